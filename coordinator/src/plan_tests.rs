@@ -400,9 +400,11 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
     use docent_types::study::{Dimension, Study, Values};
     let mut case = Case::placed(2);
     let values = Values::Between { low: 1e-4, high: 1e-1, is_log: true };
+    let mut settings = TrainSettings::default();
+    settings.algorithm.fitted.push("regularization".into());
     let study = Study {
         name: "s".into(),
-        settings: TrainSettings::default(),
+        settings,
         space: vec![Dimension { setting: "regularization".into(), values }],
         trials: 3,
         metric: "ndcg@20".into(),
@@ -460,7 +462,7 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
 fn a_removed_study_takes_its_trial_along() {
     use docent_types::study::{Dimension, Study, Values};
     let mut case = Case::placed(2);
-    let space = vec![Dimension { setting: "dim".into(), values: Values::OneOf(vec![16.0, 32.0]) }];
+    let space = vec![Dimension { setting: "history_max".into(), values: Values::OneOf(vec![16.0, 32.0]) }];
     let settings = TrainSettings::default();
     let study = Study { name: "s".into(), settings, space, trials: 3, metric: "ndcg@20".into() };
     case.log.must(Command::SetStudy { study: study.clone(), now_ms: 0 });

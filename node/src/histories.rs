@@ -6,10 +6,11 @@
 
 use crate::rows::ItemRows;
 use crate::sabotage;
-use crate::serving::cache::{By, Weigh};
 use crate::shards::{Hosted, Users};
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{Clock, Deadline, Threads};
+use docent_serving::cache::{By, Weigh};
+use docent_serving::family::Said;
 use docent_shard::{History, Opinion, Reading};
 use docent_types::catalog::Catalog;
 use docent_types::schema::Schema;
@@ -57,7 +58,7 @@ impl Person {
     }
 }
 
-impl Weigh for Arc<Summary> {
+impl Weigh for Summary {
     fn heap_bytes(&self) -> usize {
         // An id has its counts beside it.
         let id = |id: &ItemId| 16 + id.as_str().len();
@@ -67,15 +68,6 @@ impl Weigh for Arc<Summary> {
         let blocks = self.person.blocks.iter().map(|blocked| size_of::<ItemId>() + id(blocked));
         size_of::<Summary>() + prints.chain(said).chain(blocks).sum::<usize>()
     }
-}
-
-/// The newest of what a user said, as much as counts; by id, so that the same history gives the same bits on every node.
-#[derive(Debug, Default)]
-pub struct Said {
-    /// Items that the user likes.
-    pub liked: Vec<Opinion>,
-    /// Items that the user dislikes.
-    pub disliked: Vec<Opinion>,
 }
 
 /// What is known of a user.

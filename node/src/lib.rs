@@ -10,7 +10,6 @@
 //! | `steward` | makes a led group what the catalog says |
 //! | [`shards`] | the hosted replicas |
 //! | [`machine`] | a shard as raft's state machine |
-//! | [`serving`] | what replicas keep in memory |
 //! | [`service`] | requests of gateways to shards |
 //! | [`personal`] | answers about users |
 //! | [`histories`] | users' histories as queries need them |
@@ -21,19 +20,17 @@
 //! | `disk` | what a node does about a disk that is full or damaged |
 //! | [`digest`] | digests of replicas, compared once in a while |
 //! | `ready` | whether this node should get requests, and the next one of a rolling restart may be stopped |
-//! | [`counts`] | item counts on their way to item shards |
+//! | [`tallies`], `popular` | likes counted on user shards, and fetched by item shards |
 //! | [`parts`] | model parts on disk and between nodes |
 //! | [`staging`] | model versions on their way to serving |
 //! | `sabotage` | known bugs of the node that take more than a line |
 //! | [`training`] | cut, input, worker, driver |
 
 pub mod backup;
-pub mod changes;
 mod copies;
 pub mod digest;
 mod disk;
 pub mod export;
-pub mod families;
 pub mod histories;
 pub mod identity;
 pub mod machine;
@@ -46,7 +43,6 @@ mod replicas;
 pub mod rows;
 mod sabotage;
 pub mod service;
-pub mod serving;
 pub mod settings;
 pub mod shards;
 pub mod staging;

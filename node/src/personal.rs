@@ -1,14 +1,14 @@
 //! What a user's home shard answers to a query: consent, blocks, hidden items, what to look for, and reasons.
 
-use crate::families::{Kept, Shares};
-use crate::histories::{Histories, Said};
-use crate::rows::{ItemRows, Rows};
-use crate::serving::cache::By;
-use crate::serving::models::{Models, Version};
+use crate::histories::Histories;
+use crate::rows::ItemRows;
 use crate::shards::{Hosted, Users};
 use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::UserState;
 use docent_runtime::Deadline;
+use docent_serving::cache::By;
+use docent_serving::family::{Kept, Rows, Said, Shares};
+use docent_serving::models::{Models, Version};
 use docent_shard::{History, Reading};
 use docent_types::sabotage::{Bug, is};
 use docent_types::schema::Schema;

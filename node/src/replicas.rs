@@ -1,9 +1,6 @@
 //! The replicas that the catalog places on this node: opened where they belong, destroyed where they do not any more.
 
-use crate::changes::Changes;
 use crate::machine::ShardMachine;
-use crate::serving::cache::{Cache, Queries, Records};
-use crate::serving::items::Items;
 use crate::settings::Settings;
 use crate::shards::{Departed, Hosted, ItemsRole, Recovery, Role, Shards, Users};
 use crate::steward::{Steward, Wished, member, replica_key};
@@ -14,6 +11,9 @@ use docent_placement::SlotHasher;
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{Host, MachineError};
 use docent_runtime::{Clock, OnExit, Supervisor, Threads};
+use docent_serving::cache::{Cache, Queries, Records};
+use docent_serving::changes::Changes;
+use docent_serving::table::ItemTable;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::Store;
 use docent_types::catalog::{Catalog, Replica, Shard};
@@ -378,7 +378,7 @@ impl Replicas {
             Keyspace::Items => {
                 let view = store.view().map_err(Error::from)?;
                 let engine = (self.settings.serving.engine, self.settings.index.clone());
-                let serving = Items::open(shard.slots, engine, &view, self.clock.now_ms())?;
+                let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
                 // Whether anything changed is all that is asked of items.
                 let changes = Arc::new(Changes::new(0));
                 let shards = current.shards.keys().filter(|id| id.keyspace == Keyspace::Items).count().max(1);

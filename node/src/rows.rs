@@ -1,6 +1,5 @@
 //! What a model version keeps of items, wherever they are: from this node's own indexes, and one call a node for the rest.
 
-use crate::families::Kept;
 use crate::shards::Shards;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
@@ -10,6 +9,7 @@ use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::{Read, Request, Response, What};
 use docent_rpc::Caller;
 use docent_runtime::Deadline;
+use docent_serving::family::{Kept, Rows};
 use docent_types::catalog::Catalog;
 use docent_types::{Error, ItemId, Keyspace, Kind, NodeId, Result, ShardId, TenantId, codec};
 use std::collections::BTreeMap;
@@ -24,9 +24,6 @@ pub struct ItemRows {
     catalog: watch::Receiver<Arc<Catalog>>,
     hasher: SlotHasher,
 }
-
-/// Rows by item; items without a row in the version are missing.
-pub type Rows = BTreeMap<ItemId, Vec<f32>>;
 
 impl ItemRows {
     /// Rows from `shards` first and over `caller` else.

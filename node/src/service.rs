@@ -2,13 +2,8 @@
 
 use crate::backup::{check_whole, restoring, standing};
 use crate::digest::Taker;
-use crate::families::{self, Kept};
 use crate::personal::Personal;
 use crate::sabotage;
-use crate::serving::cache::By;
-use crate::serving::index::Index;
-use crate::serving::popularity;
-use crate::serving::together::Together;
 use crate::shards::{Hosted, ItemsRole, Shards};
 use crate::stubs;
 use crate::tallies::Tallies;
@@ -19,6 +14,12 @@ use docent_proto::internal::shard::{PerShard, Read, Request, Response, Search, S
 use docent_rpc::Handler;
 use docent_runtime::threads::aside;
 use docent_runtime::{Deadline, Threads};
+use docent_serving::cache::By;
+use docent_serving::family::{self, Kept};
+use docent_serving::index::Index;
+use docent_serving::pool::{Pool, Priority};
+use docent_serving::popularity;
+use docent_serving::together::Together;
 use docent_shard::View;
 use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
 use docent_types::item::ItemState;
@@ -36,8 +37,12 @@ const EVENTS_BYTES: usize = 1 << 20;
 
 /// Items of an answer with text that is written on the thread that serves, see [`is_long_read`].
 const FEW: usize = 64;
-/// Bytes of a query that is answered on the thread that serves: some 500 items of a history, and a vector beside them. Most users have some dozen items.
+/// Bytes from which a query is long: some 500 items of a history, and a vector beside them. Most users have some dozen items.
 const LONG_BYTES: usize = 6 << 10;
+
+/// Items times bytes of the query, which stand for its dimensions, up to which a search runs on the thread that serves: 65,000 items of 64 dimensions,
+/// some 0.3 ms (decision 0044).
+const INLINE_WORK_MAX: usize = 1 << 24;
 
 /// Serves requests about this node's shards.
 #[derive(Clone)]
@@ -49,6 +54,7 @@ pub struct ShardService {
     digests: Taker,
     threads: Threads,
     scans: Arc<Together<Search, PerShard<ShardHits>>>,
+    pool: Arc<Pool>,
     tallies: Tallies,
 }
 
@@ -71,18 +77,18 @@ impl ShardService {
         tallies: Tallies,
         threads: Threads,
     ) -> ShardService {
-        let (digests, scans) = (Taker::new(threads), Arc::default());
-        ShardService { shards, personal, staleness, cuts, digests, threads, scans, tallies }
+        let (digests, scans, pool) = (Taker::new(threads), Arc::default(), Arc::new(Pool::new(threads)));
+        ShardService { shards, personal, staleness, cuts, digests, threads, scans, pool, tallies }
     }
 
-    async fn answer(&self, request: Request, deadline: Deadline) -> Result<Response> {
+    async fn answer(&self, request: Request, body: &[u8], deadline: Deadline) -> Result<Response> {
         match request {
             Request::WriteUsers { shard, command } => {
                 let hosted = self.shards.get(shard)?;
                 if let Some(early) = sabotage::ack_early(&hosted, &command) {
                     return Ok(early);
                 }
-                let (position, bytes) = hosted.propose(codec::encode(&command), deadline).await?;
+                let (position, bytes) = hosted.propose(Request::user_command(body)?, deadline).await?;
                 match codec::decode("a write's outcome", &bytes)? {
                     UserOutcome::Restoring => Err(restoring(shard)),
                     outcome => Ok(Response::WroteUsers { position, outcome }),
@@ -147,7 +153,7 @@ impl ShardService {
     async fn write_items(&self, shard: ShardId, command: ItemCommand, deadline: Deadline) -> Result<Response> {
         let (hosted, items) = self.shards.items(shard)?;
         let Some(command) = stubs::lacking(&items.serving, command) else {
-            let position = Position { shard, index: hosted.group.status().applied.unwrap_or(0) };
+            let position = Position { shard, index: hosted.group.applied() };
             return Ok(Response::WroteItems { position, outcome: ItemOutcome::Done, holders: hosted.holders() });
         };
         let (position, bytes) = hosted.propose(codec::encode(&command), deadline).await?;
@@ -183,13 +189,31 @@ impl ShardService {
     }
 
     async fn search(&self, search: Search) -> Result<Response> {
-        let is_long = is_long_search(&search);
-        Ok(Response::Hits(match &search.wanted {
-            Wanted::Popular(among) => aside(is_long, || self.popular(among, &search)),
-            // Batched with others, a long history would keep them waiting.
-            Wanted::Model { .. } if is_long => aside(is_long, || self.scan(&[search])).swap_remove(0),
-            Wanted::Model { .. } => self.scans.ask(search, |searches| self.scan(searches)).await?,
-        }))
+        let (service, priority) = (self.clone(), self.priority(&search));
+        let hits = match search.wanted.clone() {
+            Wanted::Popular(among) => self.pool.run(priority, move || service.popular(&among, &search)).await,
+            // Batched with others, a long history would keep them waiting; a short search costs less than waiting for company.
+            Wanted::Model { .. } if priority != Priority::Usual => {
+                self.pool.run(priority, move || service.scan(&[search]).swap_remove(0)).await
+            }
+            Wanted::Model { .. } => self.scans.ask(search, &self.pool, move |searches| service.scan(searches)).await,
+        };
+        hits.map(Response::Hits)
+    }
+
+    /// A window has to be looked for among all items, and an account may have a history of thousands.
+    fn priority(&self, search: &Search) -> Priority {
+        match &search.wanted {
+            Wanted::Popular(Among { window_days: None, category: None }) => Priority::Inline,
+            Wanted::Popular(Among { window_days: None, .. }) => Priority::Usual,
+            Wanted::Popular(_) => Priority::Low,
+            Wanted::Model { query, .. } if query.bytes() > LONG_BYTES => Priority::Low,
+            Wanted::Model { version, query } => {
+                let indexes = search.shards.iter().filter_map(|filter| self.index(*version, filter.shard).ok());
+                let items: usize = indexes.map(|index| index.retriever().len()).sum();
+                if items * query.bytes() <= INLINE_WORK_MAX { Priority::Inline } else { Priority::Usual }
+            }
+        }
     }
 
     fn popular(&self, Among { window_days, category }: &Among, search: &Search) -> PerShard<ShardHits> {
@@ -220,7 +244,7 @@ impl ShardService {
     fn applied(&self, id: ShardId) -> Result<u64> {
         let hosted = self.shards.get(id)?;
         self.staleness.check(&hosted)?;
-        Ok(hosted.group.status().applied.unwrap_or(0))
+        Ok(hosted.group.applied())
     }
 
     /// What each of some searches of model versions finds in each shard that it asks; those that ask a shard for the same read its rows together.
@@ -240,9 +264,9 @@ impl ShardService {
         let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
         for together in parts.chunk_by(|left, right| alike(left) == alike(right)) {
             let (shard, version, n) = alike(&together[0]);
-            let searches: Vec<families::Search<'_>> = together
+            let searches: Vec<family::Search<'_>> = together
                 .iter()
-                .map(|(_, Asked { query, filter, .. })| families::Search {
+                .map(|(_, Asked { query, filter, .. })| family::Search {
                     query,
                     exclude: &filter.exclude,
                     seen: filter.seen.as_slice(),
@@ -271,7 +295,7 @@ impl ShardService {
         let (hosted, items) = self.shards.items(shard)?;
         check_whole(&hosted)?;
         let is_stale = self.staleness.check(&hosted)?;
-        let applied = hosted.group.status().applied.unwrap_or(0);
+        let applied = hosted.group.applied();
         let started = tokio::time::Instant::now();
         let (found, items) = find(&items)?;
         metrics::histogram!("docent_index_search_seconds").record(started.elapsed().as_secs_f64());
@@ -330,16 +354,7 @@ impl Staleness {
     }
 }
 
-/// Whether the answer takes long enough for others to notice: a window or a category has to be looked for among all items, and an account may have a history of
-/// thousands.
-fn is_long_search(search: &Search) -> bool {
-    match &search.wanted {
-        Wanted::Popular(Among { window_days, category }) => window_days.is_some() || category.is_some(),
-        Wanted::Model { query, .. } => query.bytes() > LONG_BYTES,
-    }
-}
-
-/// The same of a question about items: they may have much text.
+/// Whether the answer takes long enough for others to notice: items may have much text.
 fn is_long_read(read: &Read) -> bool {
     match &read.what {
         What::Metadata => read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>() > FEW,
@@ -361,7 +376,7 @@ impl Handler for ShardService {
         async move {
             let request = codec::decode("a request to a shard", &body)?;
             let is_long = matches!(&request, Request::Read(read) if is_long_read(read));
-            let response = service.answer(request, deadline).await?;
+            let response = service.answer(request, &body, deadline).await?;
             Ok(aside(is_long, || codec::encode(&response)))
         }
         .boxed()

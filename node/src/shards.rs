@@ -1,14 +1,14 @@
 //! The replicas that this node hosts.
 
-use crate::changes::Changes;
 use crate::histories::Summary;
-use crate::serving::cache::{Cache, Queries, Records};
-use crate::serving::items::Items;
 use crate::tallies::Counted;
 use docent_proto::internal::coordinator::{Condition, Membership, ReplicaReport};
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{Group, MemberStatus, ProposeError, ReadError, Status};
 use docent_runtime::Deadline;
+use docent_serving::cache::{Cache, Queries, Records};
+use docent_serving::changes::Changes;
+use docent_serving::table::ItemTable;
 use docent_shard::view::View;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::ShardStore;
@@ -110,7 +110,7 @@ pub struct ItemsRole {
     /// Items that were asked for.
     pub records: Records,
     /// Popularity and indexes.
-    pub serving: Items,
+    pub serving: ItemTable,
 }
 
 impl Hosted {

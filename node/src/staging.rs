@@ -1,12 +1,12 @@
 //! Brings model versions to this node: parts pulled and verified, indexes built and probed, then told with the heartbeat.
 
-use crate::families::Part;
 use crate::membership::StagedModels;
 use crate::parts::{Parts, name};
-use crate::serving::models::{Models, Version};
 use crate::shards::{Hosted, ItemsRole, Role, Shards};
 use docent_rpc::Caller;
 use docent_runtime::Threads;
+use docent_serving::family::{Part, Servable};
+use docent_serving::models::{Models, Version};
 use docent_types::catalog::{Catalog, Model, ModelPart, ModelState};
 use docent_types::{Error, Kind, NodeId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +25,8 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// Keeps this node's versions as the catalog wants them.
 pub struct Staging {
+    /// The families that this node serves.
+    pub families: Vec<&'static dyn Servable>,
     /// The node's replicas.
     pub shards: Arc<Shards>,
     /// Loaded versions.
@@ -98,7 +100,8 @@ impl Staging {
         let version = model.version;
         if !self.models.has(version) {
             let bytes = self.bytes(catalog, &model.global).await?;
-            let loaded = self.blocking(move || Version::load(version, &bytes)).await?;
+            let (families, name) = (self.families.clone(), model.settings.algorithm.name.clone());
+            let loaded = self.blocking(move || Version::load(&families, &name, version, &bytes)).await?;
             self.models.insert(Arc::new(loaded));
         }
         let loaded = self.models.get(version)?;

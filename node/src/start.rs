@@ -13,7 +13,6 @@ use crate::ready::Readiness;
 use crate::replicas::Replicas;
 use crate::rows::ItemRows;
 use crate::service::{ShardService, Staleness};
-use crate::serving::models::Models;
 use crate::settings::Settings;
 use crate::shards::{Hosted, Shards};
 use crate::staging::Staging;
@@ -23,6 +22,7 @@ use crate::training::cut::Cuts;
 use crate::training::drive::Drive;
 use crate::training::exchange::{TrainPeers, TrainService};
 use crate::training::input::{DiskSink, NodeInputs, VersionParts};
+use docent_families::Family;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_journal::Journal;
 use docent_meta::Meta;
@@ -34,14 +34,35 @@ use docent_runtime::disk::Reserve;
 use docent_runtime::net::Listen;
 use docent_runtime::telemetry::Metrics;
 use docent_runtime::{Background, Engine, Hits, OnExit, Platform, Port, Supervisor};
+use docent_serving::models::Models;
 use docent_store::Store;
 use docent_train::Worker;
+use docent_train::family::Trainables;
 use docent_types::catalog::Catalog;
+use docent_types::training::Families;
 use docent_types::{Error, Kind, NodeId, ReplicaId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// Every family of models. The first that suits a job's settings is trained where the job names none.
+const FAMILIES: &[&dyn Family] = &[
+    &docent_families::blend::Blend,
+    &docent_families::ials::Ials,
+    &docent_families::graph::Graph,
+    &docent_families::gradient::Gradient::Softmax,
+    &docent_families::gradient::Gradient::Tower,
+];
+
+/// The families' names and settings.
+pub fn families() -> Families {
+    FAMILIES.iter().map(|family| *family as _).collect()
+}
+
+fn trainables() -> Trainables {
+    FAMILIES.iter().map(|family| *family as _).collect()
+}
 
 /// How long a new node waits for its cluster.
 const JOIN_NEW: Duration = Duration::from_secs(120);
@@ -218,7 +239,7 @@ impl Ground {
         server.serve(members, &self.background, None);
 
         let gateway = Gateway::new(
-            self.gateway_settings(),
+            (self.gateway_settings(), families()),
             id,
             caller.clone(),
             catalog.clone(),
@@ -293,6 +314,7 @@ impl Ground {
             threads => threads,
         };
         let seams = docent_train::worker::Parts {
+            families: trainables(),
             inputs: Arc::new(NodeInputs { cuts: cuts.clone(), hasher, known: Arc::default() }),
             sink: Arc::new(DiskSink(parts.clone())),
             source: Arc::new(VersionParts { parts: parts.clone(), caller: caller.clone() }),
@@ -350,6 +372,7 @@ impl Ground {
         let (staged, told) = watch::channel(StagedModels::default());
         let ready = told.clone();
         let staging = Staging {
+            families: FAMILIES.iter().map(|family| *family as _).collect(),
             shards: shards.clone(),
             models,
             parts: parts.clone(),
@@ -366,6 +389,7 @@ impl Ground {
         let beat = teller.beat(told, buried, catalog.clone());
         supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, beat);
         let drive = Drive {
+            families: trainables(),
             node: id,
             caller: caller.clone(),
             coordinators: self.coordinators.clone(),

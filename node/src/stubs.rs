@@ -1,12 +1,12 @@
 //! Whether items are there is asked far more often than one is new: each gateway asks for a stub of every item that it has not seen. A replica
 //! has the ids in memory, so that an item which is there, or was deleted, costs no entry of the log and no read of the store.
 
-use crate::serving::items::Items;
+use docent_serving::table::ItemTable;
 use docent_types::ItemId;
 use docent_types::command::ItemCommand;
 
 /// What is left of a command for the log, by what this replica knows; `None` where nothing is.
-pub(crate) fn lacking(items: &Items, command: ItemCommand) -> Option<ItemCommand> {
+pub(crate) fn lacking(items: &ItemTable, command: ItemCommand) -> Option<ItemCommand> {
     let unknown =
         |ids: &mut dyn Iterator<Item = &ItemId>| Some(items.unknown(ids)).filter(|unknown| !unknown.is_empty());
     match command {
@@ -30,7 +30,7 @@ mod tests {
     #[test]
     fn an_item_that_is_there_costs_no_entry_of_the_log_and_no_read() {
         let slots = SlotRange { first: 0, end: SLOTS };
-        let items = Items::open(slots, Default::default(), &MemView::default(), 0).unwrap();
+        let items = ItemTable::open(slots, Default::default(), &MemView::default(), 0).unwrap();
         let [old, new] = ["old", "new"].map(|id| ItemId::new(id).unwrap());
         let there = ItemState { item: Item::stub(old.clone()), is_taken_down: false, events: 0 };
         items.follow(&[Effects { items_upserted: vec![there], ..Effects::default() }]);

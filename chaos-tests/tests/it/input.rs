@@ -86,6 +86,12 @@ fn bad_queries(client: &Client) {
         case("n of 0", recommend(json!({ "user_id": "u", "n": 0 })), 400, "n"),
         case("n of 1001", recommend(json!({ "user_id": "u", "n": 1001 })), 400, "n"),
         case("reserved", recommend(json!({ "user_id": "u", "diversity": 0.5 })), 501, "diversity"),
+        case(
+            "misspelt dry run",
+            client.post("/v1/placement", &json!({ "action": "drain", "node": 102, "dryrun": true })),
+            400,
+            "dryrun",
+        ),
         case("unknown field", recommend(json!({ "user_id": "u", "mood": 1 })), 400, "mood"),
         case("bad session", recommend(json!({ "user_id": "u", "session": "garbage" })), 400, "session"),
         case("no user", recommend(json!({ "n": 5 })), 400, "user_id"),

@@ -20,7 +20,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-store", &["types", "runtime", "shard"]),
     ("docent-index", &[]),
     ("docent-model", &[]),
-    ("docent-train", &["model", "placement", "runtime"]),
+    ("docent-train", &["types", "model", "runtime"]),
+    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index"]),
+    ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
     ("docent-gateway", &["types", "api", "placement", "runtime", "proto", "rpc"]),
     (
         "docent-node",
@@ -38,6 +40,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "index",
             "model",
             "train",
+            "serving",
+            "families",
             "gateway",
         ],
     ),
@@ -238,11 +242,20 @@ fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
     assert!(broken.is_empty(), "unsafe code outside its rooms: {broken:#?}");
 }
 
-/// What serves and what asks goes through `node/src/families`; beside that only the trainer knows what families there are.
+/// Families are known to `node/families`, to their algorithms in `node/model`, and to one list.
 #[test]
-fn serving_and_the_gateway_name_no_family_of_models() {
-    let rooms = ["node/gateway/src/", "node/src/"];
-    let allowed = ["node/src/families/", "node/src/training/"];
+fn training_serving_and_the_gateway_name_no_family_of_models() {
+    let rooms = [
+        "node/train/src/",
+        "node/serving/src/",
+        "node/gateway/src/",
+        "node/src/",
+        "coordinator/src/",
+        "cluster/types/src/",
+        "proto/src/",
+    ];
+    let allowed = ["node/src/start.rs"];
+    let names = ["ials", "softmax", "towers", "graph", "blend", "transitions"];
     let mut broken = Vec::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();
@@ -251,11 +264,7 @@ fn serving_and_the_gateway_name_no_family_of_models() {
         }
         let text = std::fs::read_to_string(&path).unwrap().to_lowercase();
         let mut words = text.split(|letter: char| !letter.is_alphanumeric());
-        broken.extend(
-            words
-                .find(|word| ["ials", "softmax", "graph", "blend"].contains(word))
-                .map(|word| format!("{name}: {word}")),
-        );
+        broken.extend(words.find(|word| names.contains(word)).map(|word| format!("{name}: {word}")));
     }
     assert!(broken.is_empty(), "{broken:#?}");
 }

@@ -2,8 +2,9 @@
 
 use crate::endpoint::{Endpoint, REFUSED};
 use crate::errors::{self, Refusal};
+use crate::foreign::Settings;
 use crate::{answers, cluster, events, imports, items, jobs, models, schedules, schema, studies, users};
-use std::sync::LazyLock;
+use docent_types::training::Families;
 use utoipa::openapi::path::PathsBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::tag::TagBuilder;
@@ -34,12 +35,6 @@ Any node answers any request. Ids are UTF-8 text; in a path they are percent-enc
 Bodies are strict JSON of at most 8 MiB: an unknown field is refused by name, and so is a parameter or a body where none is \
 taken. The `Content-Type` may be left out.";
 
-/// The OpenAPI 3.1 document of the whole interface.
-pub fn document() -> &'static utoipa::openapi::OpenApi {
-    static DOCUMENT: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(build);
-    &DOCUMENT
-}
-
 /// Schema of the document itself.
 pub(crate) enum OpenApi {}
 
@@ -51,7 +46,8 @@ impl PartialSchema for OpenApi {
 
 impl ToSchema for OpenApi {}
 
-fn build() -> utoipa::openapi::OpenApi {
+/// The OpenAPI 3.1 document of the whole interface, with the settings of `families`.
+pub fn document(families: &Families) -> utoipa::openapi::OpenApi {
     let refusal = Content::new(Some(Ref::from_schema_name(Refusal::name())));
     let refused = ResponseBuilder::new().description(errors::description()).content("application/json", refusal);
     let (mut paths, mut components) = (PathsBuilder::new(), ComponentsBuilder::new().response(REFUSED, refused));
@@ -63,6 +59,7 @@ fn build() -> utoipa::openapi::OpenApi {
             components = components.schemas_from_iter(schemas);
         }
     }
+    components = components.schema(Settings::name(), Settings::of(families));
     let info = InfoBuilder::new().title("Docent").version(env!("CARGO_PKG_VERSION")).description(Some(DESCRIPTION));
     let tags = ROOMS.map(|(name, about, _)| TagBuilder::new().name(name).description(Some(about)).build());
     OpenApiBuilder::new().info(info.build()).paths(paths).components(Some(components.build())).tags(Some(tags)).build()
@@ -88,7 +85,7 @@ mod tests {
 
     #[test]
     fn every_reference_leads_somewhere_and_everything_is_described() {
-        let document = serde_json::to_value(document()).unwrap();
+        let document = serde_json::to_value(document(&Families::from_iter([]))).unwrap();
         let mut found = BTreeSet::new();
         references(&document, &mut found);
         assert!(found.len() > 40, "{found:?}");

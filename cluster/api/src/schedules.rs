@@ -4,7 +4,7 @@ use crate::endpoint::Endpoint;
 use crate::foreign;
 use crate::nothing::Nothing;
 use docent_types::schedule::{self, Scheduled};
-use docent_types::training::GivenSettings;
+use docent_types::training::{Families, GivenSettings};
 use docent_types::{Error, Kind, Result};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -32,9 +32,14 @@ impl NewSchedule {
     ///
     /// # Errors
     /// `Invalid` for settings that no job can have, or where `every` is no time.
-    pub fn named(self, name: String) -> Result<schedule::Schedule> {
+    pub fn named(self, name: String, families: &Families) -> Result<schedule::Schedule> {
         let every_ms = self.every.as_deref().map(milliseconds).transpose()?;
-        Ok(schedule::Schedule { name, settings: self.settings.settings()?, every_ms, after_events: self.after_events })
+        Ok(schedule::Schedule {
+            name,
+            settings: families.settings(self.settings)?,
+            every_ms,
+            after_events: self.after_events,
+        })
     }
 }
 

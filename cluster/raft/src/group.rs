@@ -215,6 +215,16 @@ impl Group {
         self.shared.status.borrow().clone()
     }
 
+    /// The applied index of [`Group::status`], 0 for none, without a copy of the members.
+    pub fn applied(&self) -> u64 {
+        self.shared.status.borrow().applied.unwrap_or(0)
+    }
+
+    /// The term, likewise.
+    pub(crate) fn term(&self) -> u64 {
+        self.shared.status.borrow().term
+    }
+
     /// The last entry of this replica's log; `None` where it never had one. Of several survivors the one with the highest has all that was
     /// acknowledged, as far as any of them has it.
     pub fn last_entry(&self) -> Option<LogMark> {

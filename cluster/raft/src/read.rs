@@ -81,16 +81,16 @@ pub(crate) async fn barrier(group: &Group, within: Duration) -> Result<ReadGuard
     let until = Instant::now() + within;
     // openraft caps any age at its own lease: who ignores the lease does not ask openraft either.
     if sabotage::is(Bug::LeaseNotRechecked) && group.status().is_leader() {
-        let (term, index) = (group.status().term, group.status().applied.unwrap_or(0));
+        let (term, index) = (group.term(), group.applied());
         return Ok(ReadGuard { group: group.clone(), term, confirmed: Instant::now(), index, until });
     }
     // The last eighth is for clocks, the one before it for the read itself.
     let age = lease(group) * 3 / 4;
     loop {
-        let (started, term) = (Instant::now(), group.status().term);
+        let (started, term) = (Instant::now(), group.term());
         let index = ask(group, age, until).await?;
         // A guard of the term that answered: the barrier may have been asked just as that term began.
-        let term = term.max(group.status().term);
+        let term = term.max(group.term());
         match group.leases().answers_from(Instant::now(), term) {
             None => {
                 let confirmed = started.checked_sub(age).unwrap_or(started);

@@ -10,12 +10,28 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The format that this docent reads and writes. Those of 1 to 10 were given up before the first release.
-pub const VERSION: u8 = 19;
+pub const VERSION: u8 = 20;
 
 /// The bytes of `value`.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let bytes = postcard::serialize_with_flavor(value, Buffer(vec![VERSION]));
     Bytes::from(bytes.expect("postcard writes any value of our types to a growing buffer"))
+}
+
+/// The length of [`encode`]'s bytes, without making them.
+pub fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    1 + size.expect("postcard measures any value of our types")
+}
+
+/// The last field of an encoded value as if it had been encoded alone; `Head` is everything before it.
+///
+/// # Errors
+/// `Corrupt` if `bytes` do not begin with a `Head`.
+pub fn after<Head: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<Bytes> {
+    let (format, body) = bytes.split_at(bytes.len().min(1));
+    let (_, rest) = postcard::take_from_bytes::<Head>(body).map_err(|error| undecodable(what, &error))?;
+    Ok([format, rest].concat().into())
 }
 
 /// Says that `what` has another format than ours, and what to do.

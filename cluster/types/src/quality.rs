@@ -5,6 +5,7 @@
 //! happened since do the figures of both jobs decide. Why: docs/decisions/0033-the-live-version-measured-anew.md.
 
 use crate::catalog::{Catalog, Model, ModelState};
+use crate::training::Algorithm;
 
 /// The figure that versions are compared by. Its 95 % interval is beside it, as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARED_BY: &str = "ndcg@20";
@@ -12,15 +13,11 @@ pub const COMPARED_BY: &str = "ndcg@20";
 pub const COMPARISON: [&str; 5] =
     ["beside.version", "beside.users", "beside.ndcg@20", "beside.ndcg@20.live", "beside.ndcg@20.error"];
 
-/// Names of what else ranked for the users that a version was measured on: how many those are, [`COMPARED_BY`] of the most liked items, the standard
-/// error of the difference, and of a blend the figures of its graph filter and of its other model alone.
-pub const RIVALS: [&str; 5] = [
-    "popularity.users",
-    "popularity.ndcg@20",
-    "popularity.ndcg@20.error",
-    "blend_graph_alone.ndcg@20",
-    "blend_with_alone.ndcg@20",
-];
+/// Names of the figures of the most liked items, for the users that a version was measured on: their number, [`COMPARED_BY`], and the standard error of
+/// the difference.
+pub const RIVALS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popularity.ndcg@20.error"];
+/// Follows a family's name in the figure that this model has by itself, where a version has several.
+pub const ALONE: &str = ".alone.ndcg@20";
 
 /// Least users that prove anything.
 const USERS_MIN: f64 = 30.0;
@@ -84,22 +81,17 @@ impl Model {
         Some(Comparison { version: version as u64, users, ours, theirs, error }).filter(|of| of.users >= USERS_MIN)
     }
 
-    /// What the version is and how it was measured beside popularity, and a blend beside its models, in one line; `None` where nothing was held out.
+    /// What the version is and how it was measured beside popularity, and beside each of its models, in one line; `None` where nothing was held out.
     pub fn told(&self) -> Option<String> {
         let figure = |name: &str| self.metrics.get(name).copied();
-        let [_, popularity, _, graph, with] = RIVALS.map(figure);
-        let (ours, popularity) = (self.compared()?.0, popularity?);
-        let algorithm = &self.settings.algorithm;
-        let partner = algorithm.partner();
-        let name = partner.map_or_else(|| algorithm.name().to_owned(), |with| format!("blend of graph and {with}"));
-        let chosen = algorithm.ials().and_then(|ials| Some((ials.unobserved_weight?, ials.regularization?)));
-        let chosen = chosen.map_or_else(String::new, |(weight, regularization)| {
-            format!(" (unobserved_weight {weight}, regularization {regularization})")
-        });
-        let alone = [("graph", graph), (partner.unwrap_or_default(), with)].into_iter();
-        let alone = alone.filter_map(|(name, figure)| Some(format!(", {name} alone {:.4}", figure?)));
-        let alone: String = alone.collect();
-        Some(format!("{name}{chosen}: {COMPARED_BY} {ours:.4}; popularity {popularity:.4}{alone}"))
+        let (ours, popularity) = (self.compared()?.0, figure(RIVALS[1])?);
+        let Algorithm { title, values, fitted, .. } = &self.settings.algorithm;
+        let chosen: Vec<String> = fitted.iter().filter_map(|key| Some(format!("{key} {}", values.get(key)?))).collect();
+        let chosen = if chosen.is_empty() { String::new() } else { format!(" ({})", chosen.join(", ")) };
+        let alone =
+            |(name, figure): (&String, &f64)| Some(format!(", {} alone {figure:.4}", name.strip_suffix(ALONE)?));
+        let alone: String = self.metrics.iter().filter_map(alone).collect();
+        Some(format!("{title}{chosen}: {COMPARED_BY} {ours:.4}; popularity {popularity:.4}{alone}"))
     }
 
     /// Why the version is of no use: popular items are as good, and are recommended without any model. `None` where too few users were measured.
@@ -144,7 +136,7 @@ impl Catalog {
         }
     }
 
-    /// What a version was compared with, for people: popularity, the models of a blend, and the version that was live.
+    /// What a version was compared with, for people: popularity, each of its models, and the version that was live.
     pub fn compared(&self, model: &Model) -> Option<String> {
         let both = [model.told(), self.judge(model).map(Verdict::into_text)];
         both.into_iter().flatten().reduce(|told, found| format!("{told}; {found}"))
@@ -306,8 +298,10 @@ mod tests {
         assert_eq!(Catalog::default().held_back(&beside(0.16, 400.0)), None);
         assert_eq!(Catalog::default().held_back(&beside(0.1, 9.0)), None, "a few users prove nothing");
         assert_eq!(Catalog::default().worse_than_live(&beside(0.1, 400.0)), None, "by hand it goes live");
-        let told = beside(0.16, 400.0).told();
-        assert_eq!(told.as_deref(), Some("blend of graph and ials: ndcg@20 0.1600; popularity 0.1500"));
+        let mut model = beside(0.16, 400.0);
+        model.settings.algorithm.title = "a and b".into();
+        model.metrics.insert(format!("a{ALONE}"), 0.12);
+        assert_eq!(model.told().as_deref(), Some("a and b: ndcg@20 0.1600; popularity 0.1500, a alone 0.1200"));
         assert_eq!(staged(&[]).told(), None);
     }
 

@@ -91,7 +91,7 @@ impl Scheduled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::training::GivenSettings;
+    use crate::training::Value;
 
     fn schedule() -> Schedule {
         Schedule {
@@ -116,9 +116,11 @@ mod tests {
         assert_eq!(field(Schedule { after_events: Some(0), ..schedule() }), "after_events");
         let settings = TrainSettings { holdout: 2.0, ..TrainSettings::default() };
         assert_eq!(field(Schedule { settings, ..schedule() }), "holdout");
-        let warm = |warm_from| GivenSettings { warm_epochs: Some(1), warm_from, ..GivenSettings::default() }.settings();
-        assert!(Schedule { settings: warm(None).unwrap(), ..schedule() }.validate().is_ok());
-        assert_eq!(field(Schedule { settings: warm(Some(1)).unwrap(), ..schedule() }), "warm_from");
+        let mut warm = schedule();
+        warm.settings.algorithm.values.insert("warm_epochs".into(), Value::Whole(1));
+        assert!(warm.validate().is_ok());
+        warm.settings.algorithm.set_warm_from(1);
+        assert_eq!(field(warm), "warm_from");
     }
 
     #[test]

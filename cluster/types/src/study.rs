@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::schedule::check_name;
-use crate::training::{GivenSettings, TrainSettings};
+use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
 /// Studies of a cluster.
@@ -39,7 +39,7 @@ pub struct Study {
 /// A setting that is searched.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dimension {
-    /// Its name, of a number in [`GivenSettings`].
+    /// The key of a numeric setting.
     pub setting: String,
     /// Where.
     pub values: Values,
@@ -88,14 +88,14 @@ pub struct Trial {
 }
 
 impl Study {
-    /// Checks the name, the settings with every end of the space, and the metric.
+    /// Checks the name, the space and the metric. The ranges of a family's settings are left to [`crate::training::Families::check_study`].
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
         check_name(&self.name)?;
         self.settings.validate()?;
-        if self.settings.algorithm.warm().is_some() {
+        if self.settings.algorithm.is_warm() {
             return Err(Error::invalid("warm_epochs", "trials train from nothing: leave warm_epochs out"));
         }
         if self.settings.holdout == 0.0 {
@@ -127,40 +127,35 @@ impl Study {
     /// # Errors
     /// `Invalid`, naming the setting, for values that are none of the space's.
     pub fn settings_of(&self, values: &[f64]) -> Result<TrainSettings> {
-        let mut given = GivenSettings::from(&self.settings);
+        let mut settings = self.settings.clone();
         for (dimension, value) in self.space.iter().zip(values) {
-            given.set_number(&dimension.setting, *value)?;
+            settings.set_number(&dimension.setting, *value)?;
         }
-        given.settings()
+        settings.validate().map(|()| settings)
     }
 }
 
 impl Dimension {
     fn check(&self, settings: &TrainSettings) -> Result<()> {
         let refuse = |why: &str| Err(Error::invalid("space", format!("{}: {why}", self.setting)));
-        let ends = match &self.values {
-            Values::Between { low, high, is_log } => {
-                if !(low.is_finite() && high.is_finite() && low < high) {
-                    return refuse("low must be below high");
-                }
-                if *is_log && *low <= 0.0 {
-                    return refuse("a logarithmic range begins above 0");
-                }
-                if ["user_hidden", "item_hidden"].contains(&self.setting.as_str()) {
-                    return refuse("not every number is allowed: give a choice of them");
-                }
-                vec![*low, *high]
+        match &self.values {
+            Values::Between { low, high, .. } if !(low.is_finite() && high.is_finite() && low < high) => {
+                refuse("low must be below high")
             }
+            Values::Between { low, is_log: true, .. } if *low <= 0.0 => refuse("a logarithmic range begins above 0"),
             Values::OneOf(values) if !(1..=CHOICES_MAX).contains(&values.len()) => {
-                return refuse(&format!("a choice has 1 to {CHOICES_MAX} values"));
+                refuse(&format!("a choice has 1 to {CHOICES_MAX} values"))
             }
+            _ => self.ends().into_iter().try_for_each(|end| settings.clone().set_number(&self.setting, end)),
+        }
+    }
+
+    /// Both ends of a range, or every value of a choice.
+    pub(crate) fn ends(&self) -> Vec<f64> {
+        match &self.values {
+            Values::Between { low, high, .. } => vec![*low, *high],
             Values::OneOf(values) => values.clone(),
-        };
-        ends.into_iter().try_for_each(|end| {
-            let mut given = GivenSettings::from(settings);
-            given.set_number(&self.setting, end)?;
-            given.settings().map(drop)
-        })
+        }
     }
 
     /// The value at a share of the dimension, 0 to 1.
@@ -246,6 +241,38 @@ fn unit(seed: u64, trial: u64, dimension: u64) -> f64 {
 mod tests {
     use super::*;
 
+    use crate::training::Unset::{Absent, Fitted, Is};
+    use crate::training::{Declared, Families, GivenSettings, Range, Setting, Table, Unset, Value, positive, whole};
+
+    struct Plain;
+
+    const fn row(key: &'static str, range: Range, unset: Unset) -> Setting {
+        Setting { key, range, unset, help: "" }
+    }
+
+    impl Declared for Plain {
+        fn name(&self) -> &'static str {
+            "plain"
+        }
+        fn about(&self) -> &'static str {
+            ""
+        }
+        fn tables(&self) -> &'static [Table] {
+            const TABLE: Table = &[
+                row("dim", whole(1, 512), Is("64")),
+                row("epochs", whole(1, 100), Is("10")),
+                row("hidden", Range::Whole { min: 0, max: 64, step: 16 }, Is("16")),
+                row("regularization", positive(1.0), Fitted("", |_| 0.5)),
+                row("warm_epochs", whole(1, 100), Absent("")),
+            ];
+            &[TABLE]
+        }
+    }
+
+    fn families() -> Families {
+        Families::from_iter([&Plain as _])
+    }
+
     fn study() -> Study {
         let between = |setting: &str, low, high, is_log| Dimension {
             setting: setting.into(),
@@ -253,7 +280,7 @@ mod tests {
         };
         Study {
             name: "s".into(),
-            settings: TrainSettings::default(),
+            settings: families().settings(GivenSettings::default()).unwrap(),
             space: vec![
                 between("regularization", 1e-4, 1e-1, true),
                 between("epochs", 2.0, 9.0, false),
@@ -266,8 +293,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        let field = |study: Study| study.validate().unwrap_err().field.unwrap();
-        assert!(study().validate().is_ok());
+        let field = |study: Study| families().check_study(&study).unwrap_err().field.unwrap();
+        assert!(families().check_study(&study()).is_ok());
         assert_eq!(field(Study { name: "S".into(), ..study() }), "name");
         assert_eq!(field(Study { trials: 0, ..study() }), "trials");
         assert_eq!(field(Study { trials: 101, ..study() }), "trials");
@@ -275,7 +302,7 @@ mod tests {
         assert_eq!(field(Study { space: Vec::new(), ..study() }), "space");
         let unmeasured = TrainSettings { holdout: 0.0, ..TrainSettings::default() };
         assert_eq!(field(Study { settings: unmeasured, ..study() }), "holdout");
-        let warm = GivenSettings { warm_epochs: Some(1), ..GivenSettings::default() }.settings().unwrap();
+        let warm = families().settings(GivenSettings::default().with("warm_epochs", Value::Whole(1))).unwrap();
         assert_eq!(field(Study { settings: warm, ..study() }), "warm_epochs");
         let with = |setting: &str, values: Values| Study {
             space: vec![Dimension { setting: setting.into(), values }],
@@ -291,6 +318,7 @@ mod tests {
         {
             assert_eq!(field(with("regularization", values.clone())), "space", "{values:?}");
         }
+        assert_eq!(field(with("hidden", between(0.0, 32.0, false))), "space", "not every number is allowed");
         let twice = Study { space: [study().space, study().space].concat(), ..study() };
         assert_eq!(field(twice), "space");
     }

@@ -52,12 +52,16 @@ impl State {
 
     /// Names the version that a job goes on from, once for all of its attempts: the one that is asked for, or the live one if it can be.
     fn settle_warm(&self, settings: &mut TrainSettings) -> Result<(), Error> {
-        let Some(warm) = settings.algorithm.warm() else { return Ok(()) };
+        if !settings.algorithm.is_warm() {
+            return Ok(());
+        }
         let live = self.catalog.live;
-        let Some(version) = warm.from else {
+        let Some(version) = settings.algorithm.warm_from() else {
             let live = live.and_then(|live| self.catalog.models.get(&live.version));
             let live = live.filter(|model| settings.algorithm.continues(&model.settings.algorithm));
-            settings.algorithm.settle_warm(live.map(|model| model.version));
+            if let Some(model) = live {
+                settings.algorithm.set_warm_from(model.version);
+            }
             return Ok(());
         };
         let model = self.catalog.models.get(&version);
@@ -255,11 +259,12 @@ mod tests {
     use crate::catalog::Command;
     use crate::catalog::properties::{Log, trained};
     use docent_types::catalog::JobProgress;
-    use docent_types::training::{Graph, Ials, Size, Warm};
+    use docent_types::training::Value;
 
-    fn warm(dim: u32, from: Option<u64>) -> TrainSettings {
-        let ials = Ials { dim, warm: Some(Warm { epochs: 1, from }), ..Ials::default() };
-        TrainSettings { algorithm: Algorithm::Ials(ials), ..TrainSettings::default() }
+    fn warm(dim: u64, from: Option<u64>) -> TrainSettings {
+        let values = [("dim", Some(dim)), ("warm_epochs", Some(1)), ("warm_from", from)].into_iter();
+        let values = values.filter_map(|(key, value)| Some((key.to_owned(), Value::Whole(value?)))).collect();
+        TrainSettings { algorithm: Algorithm { values, ..Algorithm::default() }, ..TrainSettings::default() }
     }
 
     /// The version that a job of these settings goes on from.
@@ -267,7 +272,7 @@ mod tests {
         let Answer::Job(job) = log.apply(Command::QueueJob { settings, now_ms: 0 }).map_err(|error| error.kind)? else {
             panic!("no job")
         };
-        Ok(job.settings.algorithm.warm().and_then(|warm| warm.from))
+        Ok(job.settings.algorithm.warm_from())
     }
 
     #[test]
@@ -290,8 +295,9 @@ mod tests {
         for (dim, from, kind) in refused {
             assert_eq!(base(&mut log, warm(dim, Some(from))), Err(kind), "{dim} {from}");
         }
-        let graph = TrainSettings { algorithm: Algorithm::Graph(Graph::default()), ..TrainSettings::default() };
-        let version = log.train(graph);
+        let mut other = warm(64, None);
+        other.algorithm.name = "another".into();
+        let version = log.train(other);
         log.must(Command::Stage(version));
         log.must(Command::Activate(version));
         assert_eq!(base(&mut log, warm(64, None)), Ok(None), "of another family");
@@ -300,15 +306,12 @@ mod tests {
     #[test]
     fn what_is_left_to_the_data_is_decided_once_and_is_in_the_jobs_version() {
         let mut log = Log::placed(2);
-        log.must(Command::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
+        let open = Algorithm { fitted: vec!["weight".into()], ..Algorithm::default() };
+        let settings = TrainSettings { algorithm: open.clone(), ..TrainSettings::default() };
+        log.must(Command::QueueJob { settings, now_ms: 0 });
         let driver = NodeId(101);
         log.must(Command::AssignJob { job: 1, epoch: 1, driver });
-        let open = TrainSettings::default().algorithm;
-        let fitted = |positives| {
-            let mut algorithm = open.clone();
-            algorithm.fit(Size { users: 10, items: 100, positives });
-            algorithm
-        };
+        let fitted = |weight| Algorithm { values: [("weight".into(), Value::Whole(weight))].into(), ..open.clone() };
         let mut decide = |epoch, algorithm: Algorithm| {
             let attempt = Attempt { job: 1, epoch, driver };
             log.apply(Command::DecideJob { attempt, algorithm }).map_err(|error| error.kind)

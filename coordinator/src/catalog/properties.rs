@@ -405,11 +405,11 @@ fn schedules() -> impl Strategy<Value = Command> {
 }
 
 fn studies() -> impl Strategy<Value = Command> {
-    let values = Values::Between { low: 0.001, high: 0.1, is_log: true };
+    let values = Values::Between { low: 10.0, high: 1_000.0, is_log: true };
     let study = move |name: &str, trials| Study {
         name: name.into(),
         settings: TrainSettings::default(),
-        space: vec![Dimension { setting: "regularization".into(), values: values.clone() }],
+        space: vec![Dimension { setting: "history_max".into(), values: values.clone() }],
         trials,
         metric: "ndcg@20".into(),
     };

@@ -20,12 +20,12 @@ pub(crate) fn check(things: &str, count: usize) -> Result<()> {
 /// `values` in order, in parts that each fit one proposal. A value that alone is larger (none that passed validation) is a part by itself.
 pub(crate) fn split<T: Serialize>(values: Vec<T>) -> Vec<Vec<T>> {
     let bytes_max = PROPOSAL_BYTES_MAX - COMMAND_BYTES;
-    if values.len() <= limits::BATCH_MAX && codec::encode(&values).len() <= bytes_max {
+    if values.len() <= limits::BATCH_MAX && codec::encoded_len(&values) <= bytes_max {
         return if values.is_empty() { Vec::new() } else { vec![values] };
     }
     let (mut parts, mut part, mut part_bytes) = (Vec::new(), Vec::new(), 0);
     for value in values {
-        let bytes = codec::encode(&value).len();
+        let bytes = codec::encoded_len(&value);
         if !part.is_empty() && (part_bytes + bytes > bytes_max || part.len() == limits::BATCH_MAX) {
             parts.push(std::mem::take(&mut part));
             part_bytes = 0;

@@ -1,5 +1,6 @@
 //! The handle: what every request shares, and the one gate that each passes.
 
+use crate::caller::{Caller, Right};
 use crate::ids::Ids;
 use crate::known::KnownItems;
 use crate::memory::Memory;
@@ -8,15 +9,16 @@ use crate::route::health::Health;
 use crate::route::leaders::Leaders;
 use crate::settings::GatewaySettings;
 use crate::view::View;
+use bytes::Bytes;
 use docent_proto::internal::coordinator;
-use docent_rpc::Caller;
 use docent_runtime::{Clock, Deadline, Hits};
 use docent_types::catalog::Catalog;
+use docent_types::training::Families;
 use docent_types::{Error, Kind, NodeId, Result, ShardId, TenantId};
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 
@@ -40,10 +42,14 @@ pub trait Coordinator: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Gateway {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) caller: Arc<Caller>,
 }
 
 pub(crate) struct Shared {
     pub(crate) settings: Arc<GatewaySettings>,
+    pub(crate) families: Families,
+    /// The OpenAPI document as JSON, made when it is first asked for.
+    pub(crate) document: OnceLock<Bytes>,
     pub(crate) route: Route,
     pub(crate) coordinators: Arc<dyn Coordinator>,
     pub(crate) ids: Ids,
@@ -70,9 +76,9 @@ impl std::fmt::Debug for Gateway {
 impl Gateway {
     /// The gateway of node `me`.
     pub fn new(
-        settings: GatewaySettings,
+        (settings, families): (GatewaySettings, Families),
         me: NodeId,
-        caller: Arc<dyn Caller>,
+        caller: Arc<dyn docent_rpc::Caller>,
         catalog: watch::Receiver<Arc<Catalog>>,
         coordinators: Arc<dyn Coordinator>,
         clock: Arc<dyn Clock>,
@@ -83,6 +89,8 @@ impl Gateway {
         let shared = Shared {
             route: Route { caller, me, catalog, clock: clock.clone(), settings: settings.clone(), leaders, health },
             coordinators,
+            families,
+            document: OnceLock::new(),
             ids: Ids::new(&*clock),
             known: KnownItems::new(settings.known_items_max),
             clock,
@@ -102,7 +110,13 @@ impl Gateway {
             lack: Mutex::default(),
             settings,
         };
-        Gateway { shared: Arc::new(shared) }
+        Gateway { shared: Arc::new(shared), caller: Arc::new(Caller::anonymous()) }
+    }
+
+    /// The same gateway, acting for another caller.
+    #[must_use]
+    pub fn acting_for(&self, caller: Caller) -> Gateway {
+        Gateway { shared: self.shared.clone(), caller: Arc::new(caller) }
     }
 
     /// Notes the leader of a shard, learnt outside of requests (a hosted replica's raft status).
@@ -130,9 +144,8 @@ impl Gateway {
         self.shared.is_draining.load(Ordering::Relaxed)
     }
 
-    /// The one tenant until tenants exist.
     pub(crate) fn tenant(&self) -> TenantId {
-        TenantId::default()
+        self.caller.tenant.clone()
     }
 
     pub(crate) fn view(&self) -> Result<View> {
@@ -155,6 +168,7 @@ impl Gateway {
 
     /// Every query passes here: refused at once when too many are at work, counted and timed under `method`.
     pub(crate) async fn admit<T>(&self, method: &'static str, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.caller.check(Right::Read)?;
         self.admit_by(&self.shared.queries, "gateway.in_flight_max", method, work).await
     }
 
@@ -178,6 +192,7 @@ impl Gateway {
         method: &'static str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        self.caller.check(Right::Write)?;
         self.admit_by(&self.shared.writes, "gateway.writes_in_flight_max", method, work).await
     }
 
@@ -203,6 +218,7 @@ impl Gateway {
         method: &'static str,
         open: impl Future<Output = Result<T>>,
     ) -> Result<(T, OwnedSemaphorePermit)> {
+        self.caller.check(Right::Export)?;
         let started = self.shared.clock.monotonic();
         let outcome = match self.shared.exports.clone().try_acquire_owned() {
             Ok(permit) => open.await.map(|opened| (opened, permit)),

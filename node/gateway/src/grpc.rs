@@ -11,7 +11,7 @@ use crate::recovery::SurveyedReplica;
 use crate::schema::SchemaChange;
 use docent_proto::convert::error::status;
 use docent_proto::convert::query::{self, count_or_default, deadline_ms, exclude_ids};
-use docent_proto::convert::{absent_if_empty, catalog, item_ids, keyspace, position_text};
+use docent_proto::convert::{absent_if_empty, catalog, item_ids, keyspace, position_text, study};
 use docent_proto::v1;
 use docent_proto::v1::docent_server::Docent;
 use docent_types::command::Which;
@@ -21,7 +21,6 @@ use docent_types::item::{Item, ItemState};
 use docent_types::query::{Among, Recommend};
 use docent_types::schedule::Scheduled;
 use docent_types::study::Studied;
-use docent_types::training::GivenSettings;
 use docent_types::user::{Profile, User, UserChange};
 use docent_types::{Error, EventId, ItemId, NodeId, UserId, codec};
 use futures::stream::BoxStream;
@@ -314,8 +313,7 @@ impl Docent for Grpc {
     }
 
     async fn start_training(&self, request: Request<v1::StartTrainingRequest>) -> Answer<v1::Job> {
-        let given = request.into_inner().settings.unwrap_or_default();
-        let settings = GivenSettings::from(given).settings().map_err(status)?;
+        let settings = catalog::settings(request.get_ref().settings.as_ref());
         answer(self.0.start_training(settings).await, |job| (&job).into())
     }
 
@@ -328,7 +326,8 @@ impl Docent for Grpc {
     }
 
     async fn set_schedule(&self, request: Request<v1::SetScheduleRequest>) -> Answer<v1::Schedule> {
-        let schedule = request.into_inner().schedule.unwrap_or_default().try_into().map_err(status)?;
+        let schedule = request.into_inner().schedule.unwrap_or_default();
+        let schedule = catalog::schedule(schedule, &self.0.shared.families).map_err(status)?;
         answer(self.0.set_schedule(schedule).await, |set| (&set).into())
     }
 
@@ -352,7 +351,8 @@ impl Docent for Grpc {
     }
 
     async fn start_study(&self, request: Request<v1::StartStudyRequest>) -> Answer<v1::Study> {
-        let study = request.into_inner().study.unwrap_or_default().try_into().map_err(status)?;
+        let study = request.into_inner().study.unwrap_or_default();
+        let study = study::study(study, &self.0.shared.families).map_err(status)?;
         answer(self.0.start_study(study).await, |begun| (&begun).into())
     }
 

@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_document_has_every_route_and_no_other() {
-        let document = serde_json::to_value(docent_api::document()).unwrap();
+        let document = serde_json::to_value(docent_api::document(&[].into_iter().collect())).unwrap();
         let (mut asking_there, mut plain_there) = (BTreeSet::new(), BTreeSet::new());
         for (path, operations) in document["paths"].as_object().unwrap() {
             for (name, operation) in operations.as_object().unwrap() {

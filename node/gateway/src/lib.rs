@@ -3,6 +3,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`gateway`] | the handle, admission, the seam to the coordinator |
+//! | [`caller`] | tenant, subject and rights of a request |
 //! | [`settings`] | its numbers |
 //! | [`events`], [`users`], [`items`] | writes and the reads beside them |
 //! | [`guard`] | writes that count only while their object is as the client saw it |
@@ -26,6 +27,7 @@
 pub mod admin;
 pub mod backup;
 mod batch;
+pub mod caller;
 pub mod events;
 mod exchange;
 pub mod export;

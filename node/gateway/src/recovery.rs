@@ -1,5 +1,6 @@
 //! What an operator can know and do about shards that lost their majority.
 
+use crate::caller::Right;
 use crate::gateway::Gateway;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{ReplicaLog, Request, Response};
@@ -28,6 +29,7 @@ impl Gateway {
     /// # Errors
     /// `Unavailable` while there are no shards.
     pub async fn survey(&self) -> Result<Vec<SurveyedReplica>> {
+        self.caller.check(Right::Read)?;
         let view = self.view()?;
         let replicas = view
             .catalog
@@ -51,6 +53,7 @@ impl Gateway {
     /// # Errors
     /// `Conflict` where the shard has a living majority or the log ends elsewhere; the node's.
     pub async fn recover_shard(&self, shard: ShardId, node: NodeId, last: u64) -> Result<u64> {
+        self.caller.check(Right::Write)?;
         let deadline = self.write_deadline();
         let log = match self.ask(node, &Request::ReplicaLog { shard }, deadline).await? {
             Response::ReplicaLog(log) => log,

@@ -6,7 +6,7 @@ use docent_proto::internal::coordinator::{Request as Ask, Response as Told};
 use docent_types::catalog::{Job, JobState, Step};
 use docent_types::schedule::{Schedule, Scheduled, check_name};
 use docent_types::study::{Studied, Study};
-use docent_types::training::TrainSettings;
+use docent_types::training::GivenSettings;
 use docent_types::{Error, Kind, Result};
 
 impl Gateway {
@@ -27,9 +27,9 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` naming the setting; the coordinator's.
-    pub async fn start_training(&self, settings: TrainSettings) -> Result<Job> {
+    pub async fn start_training(&self, given: GivenSettings) -> Result<Job> {
         let work = async {
-            settings.validate()?;
+            let settings = self.shared.families.settings(given)?;
             self.change_job(Ask::StartTraining(settings)).await
         };
         self.admit_write("start_training", work).await
@@ -108,7 +108,7 @@ impl Gateway {
     /// there is another one of that name, or too many.
     pub async fn start_study(&self, study: Study) -> Result<Studied> {
         let work = async {
-            study.validate()?;
+            self.shared.families.check_study(&study)?;
             let name = study.name.clone();
             self.change(Ask::SetStudy(study)).await?;
             let set = self.shared.route.catalog.borrow().studies.get(&name).cloned();

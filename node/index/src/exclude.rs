@@ -47,7 +47,7 @@ impl<'a> Excluded<'a> {
     /// The positions of `live` that are not excluded.
     pub(crate) fn allowed<'l>(&self, ids: &Ids, prints: &Prints, live: &'l Bitmap) -> Cow<'l, Bitmap> {
         let mut allowed = Cow::Borrowed(live);
-        let by_id = self.ids.iter().filter_map(|id| ids.position(id));
+        let by_id = self.ids.iter().filter_map(|id| prints.position(ids, id));
         by_id.for_each(|position| allowed.to_mut().clear(position));
         prints.each(self.prints, |position| allowed.to_mut().clear(position));
         allowed
@@ -87,6 +87,16 @@ impl Prints {
 
     pub(crate) fn of(&self, id: &str) -> u64 {
         (self.of)(id)
+    }
+
+    /// As [`Ids::position`], with three looks at memory in place of one for each halving.
+    pub(crate) fn position(&self, ids: &Ids, id: &str) -> Option<u32> {
+        if self.sorted.is_empty() {
+            return ids.position(id);
+        }
+        let mut found = None;
+        self.each(&[self.of(id)], |position| found = found.or((ids.get(position as usize) == id).then_some(position)));
+        found
     }
 
     /// Visits the positions of all items with one of `prints`, which ascend.

@@ -8,7 +8,7 @@
 //! | [`bitmap`] | which positions a query may return |
 //! | [`top`] | the best k, with the tie rule |
 //! | [`segment`] | the seam: [`Segment`], an immutable searchable set of rows |
-//! | [`exact`] | the exact engine: blocked scan, AVX-512, AVX2 or portable at run time |
+//! | [`exact`] | the exact engine: a coarse scan with AVX2, then exact scores of what is left |
 //! | `hnsw` | the approximate engine on faiss (feature `faiss`), with a recall floor |
 //! | [`exclude`] | what an answer must not hold |
 //! | [`settings`] | which engine, and its numbers |

@@ -8,7 +8,7 @@
 //!
 //! in f32, components ascending, each product rounded and then each sum rounded (IEEE 754 round to nearest, ties to even;
 //! never a fused multiply-add, which not every processor has). Rust never contracts `a * b + c`, so any code that adds in
-//! this order gives the same bits; the kernels of [`crate::exact`] put 64 *items* side by side and keep the order within each.
+//! this order gives the same bits; [`crate::exact`] scores several *items* side by side and keeps the order within each.
 //!
 //! With components bounded by [`COMPONENT_MAX`] a score is always finite, and a sum that starts at +0.0 is never -0.0: scores
 //! are totally ordered by `<`, and equal scores have equal bits.

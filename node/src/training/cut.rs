@@ -3,9 +3,9 @@
 //! Leaders mark the moment by a `Digest` command in the shard's log, which changes nothing and at which every replica keeps its state for a
 //! while (`docent_store::digest`). So replicas pin the same state without waiting for one another, and any of them can take a lost host's place.
 
-use crate::changes::Changes;
 use crate::shards::{Hosted, Shards};
 use docent_runtime::Deadline;
+use docent_serving::changes::Changes;
 use docent_shard::view::View;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::schema::Schema;

@@ -5,26 +5,22 @@ use super::cut::Cuts;
 use super::exchange::TrainPeers;
 use crate::membership::Coordinators;
 use crate::parts::Parts;
-use docent_model::blend::Channel;
 use docent_model::evaluation::Report;
 use docent_placement::initial::WORKER_SLOTS;
 use docent_proto::internal::coordinator::{JobReport, JobUpdate, Request, TrainedModel};
 use docent_rpc::Caller;
 use docent_runtime::{Clock, Deadline, OnExit, Supervisor};
 use docent_train::driver::Driver;
-use docent_train::part::Global;
+use docent_train::family::Trainables;
 use docent_train::plan::{Counts, Phase};
 use docent_train::{
-    Base, Checkpoints, Comparison, Earlier, Evaluate, HoldOut, Incumbent, JobPlan, JobSettings, Outcome, PartInfo,
-    Progress, Rivals, VWORKERS, Worker,
+    Checkpoints, Comparison, Earlier, Evaluate, HoldOut, Incumbent, JobPlan, JobSettings, Outcome, PartInfo, Progress,
+    Rivals, VWORKERS, Worker,
 };
 use docent_types::catalog::{Catalog, Job, JobProgress, JobState, ModelPart, Step};
 use docent_types::quality::{COMPARISON, RIVALS};
 use docent_types::schema::Schema;
-use docent_types::training::{
-    Admission, Algorithm, Graph, Ials, ItemNorm, Loss, Partner, Precision, Size, Softmax, Split, Tower, TrainSettings,
-    Warm,
-};
+use docent_types::training::{Admission, Algorithm, Families, Size, Split, TrainSettings};
 use docent_types::{Error, Keyspace, Kind, NodeId, Position, Result, SLOTS, Slot, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +43,8 @@ const PAGE: Duration = Duration::from_secs(60);
 /// Drives jobs from this node.
 #[derive(Clone)]
 pub struct Drive {
+    /// The families that this node trains.
+    pub families: Trainables,
     /// This node.
     pub node: NodeId,
     /// Other nodes.
@@ -154,6 +152,8 @@ impl Drive {
         progress: mpsc::Sender<Step>,
         cancel: CancellationToken,
     ) -> Result<TrainedModel> {
+        // A study's trial combines values that were only checked one by one.
+        self.declared().settings((&job.settings).into())?;
         let schema = schema(&catalog.borrow(), job)?;
         let input = Asking { caller: &*self.caller, job, catalog, schema }.input().await?;
         // Borrowed once: with a second borrow beside it, a change that comes in between waits for this thread, and this thread for the change.
@@ -175,7 +175,7 @@ impl Drive {
             page_timeout: PAGE,
         };
         let clock = self.clock.clone();
-        let driver = Driver::new(Arc::new(move || clock.monotonic()));
+        let driver = Driver::new(self.families.clone(), Arc::new(move || clock.monotonic()));
         let peers = Arc::new(TrainPeers(self.caller.clone()));
         // A full queue means that newer progress is on its way.
         let tell = move |step: Progress| {
@@ -199,11 +199,15 @@ fn schema(catalog: &Catalog, job: &Job) -> Result<Arc<Schema>> {
 }
 
 impl Drive {
+    fn declared(&self) -> Families {
+        self.families.iter().map(|family| *family as _).collect()
+    }
+
     /// Decides what a job's settings leave to the data. The catalog has it before anything is trained: a later attempt, maybe on newer data, trains
     /// the same model.
     async fn decide(&self, job: &Job, Counts { users, items, positives, .. }: Counts) -> Result<TrainSettings> {
         let mut settings = job.settings.clone();
-        settings.algorithm.fit(Size { users, items, positives });
+        self.declared().fit(&mut settings.algorithm, Size { users, items, positives })?;
         self.report_until_heard((job.id, job.epoch), JobUpdate::Decided(settings.algorithm.clone())).await?;
         tracing::info!(job = job.id, users, items, positives, algorithm = ?settings.algorithm, "settings follow the data");
         Ok(settings)
@@ -211,14 +215,13 @@ impl Drive {
 }
 
 /// The parts of the version that a job goes on from. The job names it since it was queued, so that every attempt goes on from the same one.
-fn base(catalog: &Catalog, algorithm: &Algorithm) -> Result<Option<Base>> {
-    let Some(Warm { epochs, from: Some(version) }) = algorithm.warm() else { return Ok(None) };
+fn base(catalog: &Catalog, algorithm: &Algorithm) -> Result<Option<Vec<Earlier>>> {
+    let Some(version) = algorithm.warm_from() else { return Ok(None) };
     let model = catalog.models.get(&version).ok_or_else(|| {
         let message = format!("version {version}, which the job goes on from, is forgotten; start another job");
         Error::new(Kind::Invalid, message)
     })?;
-    let parts = model.parts.iter().map(|part| earlier(catalog, part)).collect();
-    Ok(Some(Base { parts, epochs: u16::try_from(epochs).unwrap_or(u16::MAX) }))
+    Ok(Some(model.parts.iter().map(|part| earlier(catalog, part)).collect()))
 }
 
 /// A part of an earlier version, and who may have it.
@@ -238,6 +241,7 @@ fn incumbent(catalog: &Catalog, settings: &TrainSettings) -> Option<Incumbent> {
     };
     Some(Incumbent {
         version: live.version,
+        family: live.settings.algorithm.name.clone(),
         global: earlier(catalog, &live.global),
         parts: live.parts.iter().map(|part| earlier(catalog, part)).collect(),
         cuts: (0..VWORKERS).map(cut).collect::<Option<_>>()?,
@@ -251,22 +255,6 @@ fn is_over(catalog: &Catalog, job: u64) -> bool {
 }
 
 fn job_settings(settings: &TrainSettings) -> JobSettings {
-    // Ranges were checked when the job was queued.
-    let seed = settings.seed;
-    let (algorithm, filter) = match &settings.algorithm {
-        Algorithm::Ials(ials) => (ials_settings(ials, seed), None),
-        Algorithm::Graph(graph) => (docent_train::Algorithm::Graph(graph_settings(graph)), None),
-        Algorithm::Softmax(softmax) => (docent_train::Algorithm::Softmax(softmax_settings(softmax, seed)), None),
-        Algorithm::Tower(tower) => (tower_settings(tower, seed), None),
-        Algorithm::Blend(blend) => {
-            let with = match &blend.with {
-                Partner::Ials(ials) => ials_settings(ials, seed),
-                Partner::Softmax(softmax) => docent_train::Algorithm::Softmax(softmax_settings(softmax, seed)),
-                Partner::Tower(tower) => tower_settings(tower, seed),
-            };
-            (with, Some(graph_settings(&blend.graph)))
-        }
-    };
     let share = settings.holdout as f32;
     let hold_out = match settings.split {
         Split::Time => HoldOut::Newest(share),
@@ -274,76 +262,9 @@ fn job_settings(settings: &TrainSettings) -> JobSettings {
     };
     let evaluate = Evaluate { hold_out, retrain: settings.refit, users_max: MEASURED_MAX, ..Evaluate::default() };
     let evaluate = (share > 0.0).then_some(evaluate);
-    let loss = match settings.algorithm.softmax().map(|softmax| softmax.loss) {
-        Some(Loss::Bpr) => docent_model::softmax::Loss::Bpr,
-        Some(Loss::Softmax) | None => docent_model::softmax::Loss::Softmax,
-    };
-    let ials = settings.algorithm.ials();
-    let rows = match ials.map(|ials| ials.row_precision) {
-        Some(Precision::Bf16) => docent_train::Precision::Bf16,
-        Some(Precision::F32) | None => docent_train::Precision::F32,
-    };
-    let popularity = ials.map_or(0.0, |ials| ials.popularity_exponent as f32);
     let Admission { min_positives, items_max, history_max } = settings.admission;
     let admission = docent_train::plan::Admission { min_positives, items_max };
-    let (bias, staleness) = (settings.algorithm.popularity_bias() as f32, settings.algorithm.staleness());
-    JobSettings { algorithm, filter, bias, popularity, rows, loss, staleness, admission, history_max, seed, evaluate }
-}
-
-fn ials_settings(ials: &Ials, seed: u64) -> docent_train::Algorithm {
-    let default = docent_model::Settings::default();
-    docent_train::Algorithm::Ials(docent_model::Settings {
-        dim: u16::try_from(ials.dim).unwrap_or(u16::MAX),
-        epochs: u16::try_from(ials.epochs).unwrap_or(u16::MAX),
-        // What is open yet is not read while the input is only counted.
-        alpha0: ials.unobserved_weight.map_or(default.alpha0, |weight| weight as f32),
-        regularization: ials.regularization.map_or(default.regularization, |weight| weight as f32),
-        frequency_exponent: ials.frequency_scaling as f32,
-        seed,
-        ..default
-    })
-}
-
-fn graph_settings(graph: &Graph) -> docent_model::graph::Settings {
-    docent_model::graph::Settings {
-        user_exponent: graph.user_exponent as f32,
-        source_exponent: graph.source_exponent as f32,
-        target_exponent: graph.target_exponent as f32,
-        power: graph.power as f32,
-        neighbours: graph.neighbours,
-        source_mass_exponent: graph.source_mass_exponent as f32,
-        target_mass_exponent: graph.target_mass_exponent as f32,
-        idf_power: graph.idf_power as f32,
-        item_norm: match graph.item_norm {
-            ItemNorm::Positives => docent_model::graph::ItemNorm::Positives,
-            ItemNorm::Weights => docent_model::graph::ItemNorm::Weights,
-            ItemNorm::Length(share) => docent_model::graph::ItemNorm::Length { share: share as f32 },
-        },
-    }
-}
-
-fn tower_settings(tower: &Tower, seed: u64) -> docent_train::Algorithm {
-    docent_train::Algorithm::Tower(docent_model::tower::Settings {
-        base: softmax_settings(&tower.softmax, seed),
-        user_hidden: u16::try_from(tower.user_hidden).unwrap_or(u16::MAX),
-        item_hidden: u16::try_from(tower.item_hidden).unwrap_or(u16::MAX),
-        dense_rate: tower.dense_rate as f32,
-    })
-}
-
-fn softmax_settings(softmax: &Softmax, seed: u64) -> docent_model::softmax::Settings {
-    docent_model::softmax::Settings {
-        dim: u16::try_from(softmax.dim).unwrap_or(u16::MAX),
-        epochs: u16::try_from(softmax.epochs).unwrap_or(u16::MAX),
-        batch: softmax.batch,
-        negatives: softmax.negatives,
-        temperature: softmax.temperature as f32,
-        folds: u16::try_from(softmax.folds).unwrap_or(u16::MAX),
-        learning_rate: softmax.learning_rate as f32,
-        popularity_exponent: softmax.popularity_exponent as f32,
-        uniform_share: softmax.uniform_share as f32,
-        seed,
-    }
+    JobSettings { algorithm: settings.algorithm.clone(), admission, history_max, seed: settings.seed, evaluate }
 }
 
 fn measure(step: &Progress) {
@@ -417,24 +338,14 @@ fn metrics(outcome: &Outcome) -> BTreeMap<String, f64> {
         let figures = [version as f64, users, ours, theirs, error];
         named.extend(COMPARISON.into_iter().map(str::to_owned).zip(figures));
     }
-    if let Some(Rivals { users, popularity, error, models }) = outcome.rivals {
-        let measured =
-            outcome.reports.iter().find(|report| report.cutoff == 20).map_or(0.0, |report| report.means.ndcg);
-        let alone = models.map_or_else(Vec::new, |ahead| ahead.map(|ahead| measured + ahead).to_vec());
-        let figures = [users, popularity, error].into_iter().chain(alone);
-        named.extend(RIVALS.into_iter().map(str::to_owned).zip(figures));
+    if let Some(Rivals { users, popularity, error }) = outcome.rivals {
+        named.extend(RIVALS.into_iter().map(str::to_owned).zip([users, popularity, error]));
     }
     if let Some(loss) = outcome.losses.last() {
         named.insert("loss".to_owned(), *loss);
     }
     named.extend(outcome.reports.iter().flat_map(Report::figures));
-    if let Ok(Global::Blend(global)) = Global::decode(&outcome.global) {
-        let channels = ["blend_graph", "blend_with", "blend_popularity"].into_iter().zip(global.blend.channels);
-        named.extend(channels.flat_map(|(name, Channel { unit, weights, .. })| {
-            let figures = [("unit", unit), ("weight", weights.base), ("slope", weights.slope)];
-            figures.map(|(figure, value)| (format!("{name}_{figure}"), f64::from(value)))
-        }));
-    }
+    named.extend(outcome.figures.clone());
     named
 }
 

@@ -11,7 +11,7 @@ use zerocopy::IntoBytes;
 /// Largest blob that a host accepts from another: 16 GiB, far beyond what fits a training host.
 const BLOB_BYTES_MAX: u64 = 16 << 30;
 /// What a host believes of a length before it sees the bytes: 64 MiB.
-pub(crate) const BELIEVED_BYTES: usize = 64 << 20;
+pub const BELIEVED_BYTES: usize = 64 << 20;
 const ATTEMPTS: u32 = 4;
 
 /// Appends some of a blob's rows.
@@ -19,7 +19,7 @@ type Pack = Box<dyn Fn(Range<usize>, &mut Vec<u8>) -> Result<(), Error> + Send +
 
 /// What a blob is read from: bytes that are there, in one part or several, rows that are packed a page at a time as they are sent, or listed rows of a
 /// table, which are sent from where they lie.
-pub(crate) enum Content {
+pub enum Content {
     Parts(Vec<Bytes>),
     Rows { count: usize, row_bytes: usize, pack: Pack },
     Table { table: Bytes, row_bytes: usize, list: Arc<Vec<u32>> },
@@ -35,7 +35,7 @@ impl AsRef<[u8]> for Shared {
 }
 
 /// Rows as bytes, where they lie.
-pub(crate) fn shared(rows: Arc<Vec<f32>>) -> Bytes {
+pub fn shared(rows: Arc<Vec<f32>>) -> Bytes {
     Bytes::from_owner(Shared(rows))
 }
 
@@ -47,11 +47,7 @@ impl From<Bytes> for Content {
 
 impl Content {
     /// `count` rows of `row_bytes`, where `push` appends row `n`.
-    pub(crate) fn of_rows(
-        count: usize,
-        row_bytes: usize,
-        push: impl Fn(usize, &mut Vec<u8>) + Send + Sync + 'static,
-    ) -> Self {
+    pub fn of_rows(count: usize, row_bytes: usize, push: impl Fn(usize, &mut Vec<u8>) + Send + Sync + 'static) -> Self {
         let pack = move |rows: Range<usize>, bytes: &mut Vec<u8>| {
             rows.for_each(|row| push(row, bytes));
             Ok(())
@@ -60,7 +56,7 @@ impl Content {
     }
 
     /// The rows of `list`, of `dim` values each; zeros for those that are beyond the table.
-    pub(crate) fn of_table(rows: Arc<Vec<f32>>, dim: usize, list: Arc<Vec<u32>>) -> Self {
+    pub fn of_table(rows: Arc<Vec<f32>>, dim: usize, list: Arc<Vec<u32>>) -> Self {
         Self::Table { table: shared(rows), row_bytes: dim * size_of::<f32>(), list }
     }
 
@@ -90,7 +86,7 @@ impl Content {
     }
 
     /// All of it, for a reader on this host; parts that are there are not copied.
-    pub(crate) fn parts(self) -> Result<Vec<Bytes>, Error> {
+    pub fn parts(self) -> Result<Vec<Bytes>, Error> {
         match self {
             Self::Parts(parts) => Ok(parts),
             others => Ok(vec![others.whole()?]),
@@ -98,7 +94,7 @@ impl Content {
     }
 
     /// All of it at once, for a reader on this host.
-    pub(crate) fn whole(self) -> Result<Bytes, Error> {
+    pub fn whole(self) -> Result<Bytes, Error> {
         match self {
             Self::Parts(parts) => Ok(page_of_parts(&parts, 0, parts.iter().map(Bytes::len).sum())),
             Self::Rows { count, row_bytes, pack } => {

@@ -75,7 +75,8 @@ impl Error {
         matches!(self, Self::Peer { .. } | Self::Overloaded)
     }
 
-    pub(crate) fn out_of_turn(request: &str, reason: &str) -> Self {
+    /// [`Error::OutOfTurn`].
+    pub fn out_of_turn(request: &str, reason: &str) -> Self {
         Self::OutOfTurn { request: request.to_owned(), reason: reason.to_owned() }
     }
 }
@@ -87,5 +88,11 @@ impl From<docent_model::Error> for Error {
             docent_model::Error::Setting { .. } => Self::Invalid(error.to_string()),
             other => Self::Internal(other.to_string()),
         }
+    }
+}
+
+impl From<docent_types::Error> for Error {
+    fn from(error: docent_types::Error) -> Self {
+        Self::Invalid(error.message)
     }
 }

@@ -53,7 +53,7 @@ impl ItemInfo {
     }
 
     /// Those of `infos` that are each of `items`, which are sorted.
-    pub(crate) fn of_each(mut infos: Vec<Self>, items: &[ItemKey]) -> impl Iterator<Item = Option<Self>> {
+    pub fn of_each(mut infos: Vec<Self>, items: &[ItemKey]) -> impl Iterator<Item = Option<Self>> {
         // Stable, because it finds out what is in order already.
         infos.sort_by(|a, b| a.key().cmp(&b.key()));
         let mut left = infos.into_iter().peekable();

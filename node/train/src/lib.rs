@@ -14,30 +14,24 @@
 //! | [`input`] | the seams to the node: users, items, where parts go |
 //! | [`numbers`] | numbers for item ids while users are read |
 //! | [`message`] | requests and responses between hosts |
-//! | [`part`] | the files of a finished model |
-//! | [`fold`] | a user's vector under a finished model |
+//! | [`family`] | the seam to the families of models, none of which is named here |
 //! | [`driver`] | the phases of a job |
 //! | [`worker`] | one host's sessions |
-//! | `blob` | streams of bytes between hosts: what they are read from, and how they are read |
-//! | `ascending` | keys of rows, as bytes |
-//! | `load`, `link`, `pairs`, `wire` | pure: building sorted input, exchanging adjacency and what is liked together, numbers as bytes |
+//! | [`blob`] | streams of bytes between hosts: what they are read from, and how they are read |
+//! | [`load`], [`link`], [`wire`] | pure: building sorted input, exchanging adjacency, numbers as bytes |
 
-mod ascending;
-mod blob;
+pub mod blob;
 pub mod driver;
 pub mod error;
-pub mod fold;
+pub mod family;
 pub mod input;
-mod link;
-mod load;
+pub mod link;
+pub mod load;
 pub mod message;
 pub mod numbers;
 pub mod packed;
-mod pairs;
-pub mod part;
 pub mod plan;
-pub mod precision;
-mod wire;
+pub mod wire;
 pub mod worker;
 
 pub use driver::Driver;
@@ -46,10 +40,9 @@ pub use input::{CheckpointStore, ItemInfo, ItemInput, PartSink, PartSource, Posi
 pub use message::{Peers, ReadRequest, Reading, TrainRequest, TrainResponse};
 pub use numbers::ItemNumbers;
 pub use plan::{
-    Algorithm, Base, Checkpoints, Comparison, Earlier, Evaluate, HoldOut, Hosts, Incumbent, JobPlan, JobSettings,
-    Outcome, PartInfo, Progress, Rivals,
+    Checkpoints, Comparison, Earlier, Evaluate, HoldOut, Hosts, Incumbent, JobPlan, JobSettings, Outcome, PartInfo,
+    Progress, Rivals,
 };
-pub use precision::Precision;
 pub use worker::Worker;
 
 /// Virtual workers of each keyspace.

@@ -113,17 +113,17 @@ fn ends(reader: &mut Reader<'_>, own: &[u16]) -> Option<Vec<(u16, u32)>> {
 }
 
 /// An owner's items.
-pub(crate) struct ItemSide {
+pub struct ItemSide {
     /// (virtual worker, its rows).
-    pub(crate) vworkers: Vec<(u16, Range<usize>)>,
+    pub vworkers: Vec<(u16, Range<usize>)>,
     /// Keys of the rows.
-    pub(crate) items: Vec<ItemKey>,
+    pub items: Vec<ItemKey>,
     /// Rows: items; columns: places in the panel of user rows that this owner pulls.
-    pub(crate) adjacency: Adjacency,
+    pub adjacency: Adjacency,
     /// Per user host, the number of its rows that this owner needs; the panel holds them host after host.
-    pub(crate) panel: BTreeMap<u64, usize>,
+    pub panel: BTreeMap<u64, usize>,
     /// Per user host, this owner's row for each item that the host touched (`u32::MAX`: not in the model).
-    pub(crate) places: BTreeMap<u64, Arc<Vec<u32>>>,
+    pub places: BTreeMap<u64, Arc<Vec<u32>>>,
 }
 
 /// Builds the owner's side from what each user host wrote, per own virtual worker in order.

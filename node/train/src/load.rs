@@ -7,26 +7,28 @@ use docent_model::{Adjacency, parallel};
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
 
 /// A key of an item in the order of everything: (slot, id bytes).
-pub(crate) type ItemKey = (u16, Arc<str>);
+pub type ItemKey = (u16, Arc<str>);
 
 /// A host's users. Rows are numbered over its virtual workers in order, touched items in the order of their keys.
-pub(crate) struct UserSide {
+pub struct UserSide {
     /// (virtual worker, its rows).
-    pub(crate) vworkers: Vec<(u16, Range<usize>)>,
+    pub vworkers: Vec<(u16, Range<usize>)>,
     /// Rows: users; columns: touched items.
-    pub(crate) adjacency: Adjacency,
+    pub adjacency: Adjacency,
     /// Rows: touched items; columns: users.
-    pub(crate) by_item: Adjacency,
+    pub by_item: Adjacency,
     /// Rows: users; columns: touched items that were held out.
-    pub(crate) held_out: Adjacency,
+    pub held_out: Adjacency,
     /// Of those, the ones that came after the live version's cut.
-    pub(crate) newer: Adjacency,
+    pub newer: Adjacency,
+    /// Rows: users; columns: their items, held out or not; values: places in time, from 1. No rows unless [`Splitting::is_ordered`].
+    steps: Adjacency,
     /// Users with too many items, and how many of those do not count.
     shortened: [u64; 2],
     /// Per user a hash, to draw those that are measured.
-    pub(crate) lots: Vec<u64>,
+    pub lots: Vec<u64>,
     /// Keys of touched items (trained on or held out), sorted.
-    pub(crate) touched: Arc<Vec<ItemKey>>,
+    pub touched: Arc<Vec<ItemKey>>,
 }
 
 /// What one thread read: users of some virtual workers, and the numbers of their items.
@@ -67,6 +69,8 @@ pub(crate) struct Splitting<'a> {
     pub(crate) history_max: usize,
     /// By virtual worker, the cut of the live version; empty where there is none.
     pub(crate) cuts: &'a [u64],
+    /// Whether the order in time is kept, for 8 bytes a positive.
+    pub(crate) is_ordered: bool,
 }
 
 /// The items of some users: keys of all, and the place of each number among them.
@@ -80,6 +84,7 @@ struct Split {
     train: Adjacency,
     held_out: Adjacency,
     newer: Adjacency,
+    steps: Adjacency,
     lots: Vec<u64>,
     shortened: [u64; 2],
 }
@@ -92,6 +97,7 @@ impl Split {
             train: Adjacency::with_capacity(users.len(), entries),
             held_out: Adjacency::new(),
             newer: Adjacency::new(),
+            steps: Adjacency::new(),
             lots: Vec::with_capacity(users.len()),
             shortened: [0; 2],
         };
@@ -109,7 +115,7 @@ impl Split {
         &mut self,
         user: &mut UserHistory,
         items: &Items<'_>,
-        (Splitting { hold_out, history_max, .. }, cut): (Splitting<'_>, Option<u64>),
+        (Splitting { hold_out, history_max, is_ordered, .. }, cut): (Splitting<'_>, Option<u64>),
         lots: &Lots,
     ) -> Result<(), Error> {
         let positives = &mut user.positives;
@@ -127,6 +133,9 @@ impl Split {
             self.shortened[1] += (positives.len() - newest.len()) as u64;
         }
         let positives = newest.as_ref().unwrap_or(&*positives);
+        if is_ordered {
+            self.steps.push_row(steps(positives, items.keys));
+        }
         let count = match hold_out {
             None => 0,
             Some(HoldOut::LastOne) => 1,
@@ -168,6 +177,15 @@ fn newest(positives: &[Positive], most: usize) -> Option<Vec<Positive>> {
     newest.truncate(most);
     newest.sort_unstable_by_key(|positive| positive.item);
     Some(newest)
+}
+
+/// Each item of `positives` with its place in time, from 1. Of equal times the lower id is the newer, as in serving: the order of the log must not count.
+fn steps(positives: &[Positive], keys: &[ItemKey]) -> Vec<(u32, f32)> {
+    let mut ordered = positives.to_vec();
+    ordered.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&keys[positive.item as usize].1)));
+    let mut steps: Vec<(u32, f32)> = ordered.iter().zip(1u32..).map(|(of, step)| (of.item, step as f32)).collect();
+    steps.sort_unstable_by_key(|(item, _)| *item);
+    steps
 }
 
 /// Random numbers from a seed and names, the same everywhere.
@@ -231,7 +249,7 @@ pub(crate) fn join(
         let split = Split::of(vworker, &mut users, &Items { keys: &touched, places }, splitting)?;
         Ok::<_, Error>((vworker, is_kept.then_some(users), split))
     };
-    let (mut vworkers, mut lots, mut histories) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut vworkers, mut lots, mut histories, mut steps) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let (mut train, mut held_out, mut newer, mut shortened) = (Vec::new(), Vec::new(), Vec::new(), [0; 2]);
     for split in parallel::map(threads, tasks, split) {
         let (vworker, users, split) = split?;
@@ -242,19 +260,32 @@ pub(crate) fn join(
         train.push(split.train);
         held_out.push(split.held_out);
         newer.push(split.newer);
+        steps.push(split.steps);
         shortened.iter_mut().zip(split.shortened).for_each(|(sum, count)| *sum += count);
     }
     let (adjacency, held_out) = (Adjacency::stacked(threads, &train), Adjacency::stacked(threads, &held_out));
-    let newer = Adjacency::stacked(threads, &newer);
+    let [newer, steps] = [newer, steps].map(|rows| Adjacency::stacked(threads, &rows));
     if u32::try_from(adjacency.rows()).is_err() {
         return Err(Error::Input("this host has more than 2^32 users".into()));
     }
     let by_item = adjacency.transposed(touched.len());
     let touched = Arc::new(touched);
-    Ok((UserSide { vworkers, adjacency, by_item, held_out, newer, shortened, lots, touched }, histories))
+    Ok((UserSide { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched }, histories))
 }
 
 impl UserSide {
+    /// The touched items that a user is trained on, oldest first. Empty unless a family of the job [asks for the order](crate::family::Trainable::is_ordered).
+    pub fn sequence(&self, user: usize) -> Vec<u32> {
+        if user >= self.steps.rows() {
+            return Vec::new();
+        }
+        let ((items, steps), (trained, _)) = (self.steps.row(user), self.adjacency.row(user));
+        let mut sequence: Vec<_> =
+            items.iter().zip(steps).filter(|(item, _)| trained.binary_search(item).is_ok()).collect();
+        sequence.sort_unstable_by(|a, b| a.1.total_cmp(b.1));
+        sequence.into_iter().map(|(item, _)| *item).collect()
+    }
+
     /// The same users, with nothing held out.
     pub(crate) fn whole(&self) -> Self {
         let mut adjacency = Adjacency::new();
@@ -272,8 +303,8 @@ impl UserSide {
         (0..adjacency.rows()).for_each(|_| held_out.push_row([]));
         let by_item = adjacency.transposed(self.touched.len());
         let (vworkers, lots, touched) = (self.vworkers.clone(), self.lots.clone(), self.touched.clone());
-        let (newer, shortened) = (held_out.clone(), self.shortened);
-        Self { vworkers, adjacency, by_item, held_out, newer, shortened, lots, touched }
+        let (newer, steps, shortened) = (held_out.clone(), self.steps.clone(), self.shortened);
+        Self { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched }
     }
 
     /// The same users without their positives of items that are not admitted (by touched item). What was held out of those stays to be measured.
@@ -298,10 +329,10 @@ impl UserSide {
             numbered
         };
         let adjacency = numbered(&self.adjacency, &|item| is_admitted.get(item) == Some(&true));
-        let [held_out, newer] = [&self.held_out, &self.newer].map(|rows| numbered(rows, &|_| true));
+        let [held_out, newer, steps] = [&self.held_out, &self.newer, &self.steps].map(|rows| numbered(rows, &|_| true));
         let by_item = adjacency.transposed(touched.len());
         let (vworkers, lots, shortened) = (self.vworkers.clone(), self.lots.clone(), self.shortened);
-        Self { vworkers, adjacency, by_item, held_out, newer, shortened, lots, touched: Arc::new(touched) }
+        Self { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched: Arc::new(touched) }
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -316,7 +347,7 @@ impl UserSide {
     }
 
     /// Touched items of an item virtual worker.
-    pub(crate) fn touched_of(&self, vworker: u16) -> Range<usize> {
+    pub fn touched_of(&self, vworker: u16) -> Range<usize> {
         let from = |vworker: u16| self.touched.partition_point(|(slot, _)| slot / SLOTS_OF_VWORKER < vworker);
         from(vworker)..from(vworker + 1)
     }
@@ -369,7 +400,7 @@ mod tests {
     }
 
     fn splitting(hold_out: Option<HoldOut>, seed: u64) -> Splitting<'static> {
-        Splitting { hold_out, seed, history_max: 10, cuts: &[] }
+        Splitting { hold_out, seed, history_max: 10, cuts: &[], is_ordered: true }
     }
 
     fn side(times: &[i64], hold_out: HoldOut, seed: u64) -> UserSide {
@@ -394,6 +425,14 @@ mod tests {
         assert_eq!(counts(&[5, 9, 7, 1], HoldOut::Newest(0.5)), (2, 2));
         assert_eq!(counts(&[5], HoldOut::LastOne), (1, 0));
         assert_eq!(counts(&[5, 6], HoldOut::Newest(0.99)), (1, 1));
+    }
+
+    #[test]
+    fn a_sequence_goes_by_time_and_has_only_what_is_trained_on() {
+        let side = side(&[5, 9, 5, 1], HoldOut::LastOne, 1);
+        assert_eq!(side.sequence(0), [3, 2, 0]);
+        assert_eq!(side.whole().sequence(0), [3, 2, 0, 1]);
+        assert_eq!(side.admitted(&[false, true, true, true]).sequence(0), [2, 1], "numbered anew");
     }
 
     #[test]

@@ -3,25 +3,20 @@
 //! Anything large is a *blob*, a byte string that a host can make again at any time within a phase. It is read as a stream ([`Peers::read`]), which is sent
 //! in pages of at most [`PAGE_BYTES_MAX`], and from any offset: a reader whose stream broke goes on where it got to. Rows are packed little-endian f32.
 use crate::{
-    Error, Hosts, PartInfo, Precision,
-    plan::{Algorithm, Counts, Earlier, HoldOut, Incumbent},
+    Error, Hosts, PartInfo, packed,
+    plan::{Counts, Earlier, HoldOut, Incumbent},
+    wire,
 };
 use bytes::Bytes;
-use docent_model::{
-    blend::{Blend, Weights},
-    softmax::Loss,
-    tree::Node,
-};
+use docent_model::tree::Node;
+use docent_types::training::Algorithm;
 use futures::{future::BoxFuture, stream::BoxStream};
-use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{borrow::Cow, time::Duration};
 
 /// Largest page in bytes: what is packed, sent and read in a fraction of a millisecond, because a query waits for it (decision 0022), and what the
 /// operating system passes on in one piece, 64 KiB with all headers (decision 0028).
 pub const PAGE_BYTES_MAX: usize = 60 << 10;
-
-/// Rounds in which owners count neighbours: in each, the virtual workers whose number leaves this remainder.
-pub const COUNT_ROUNDS: u16 = 8;
 
 /// Identifies a session; ordered by age within a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,32 +25,58 @@ pub struct Key {
     pub job: u64,
     /// Its epoch.
     pub epoch: u64,
-    /// 0 while measuring, 1 on everything; of a blend, whose models come one after the other, 0 and 1, 2 and 3.
+    /// 0 while measuring, 1 on everything; with two models in a version 0 and 1, 2 and 3.
     pub run: u8,
 }
 
-/// A step of a model that is trained by gradients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct At {
-    /// From 0.
-    pub epoch: u32,
-    /// From 0 in each epoch.
-    pub step: u32,
-    /// Steps of an epoch.
-    pub steps: u32,
-}
+/// Partial sums over virtual workers, as nodes of the fixed tree.
+pub type Sums = Vec<Node<Vec<f64>>>;
 
-impl At {
-    /// Steps before this one.
-    #[must_use]
-    pub fn version(self) -> u32 {
-        self.epoch.saturating_mul(self.steps).saturating_add(self.step)
+/// A request, an answer or the name of a blob that only one family reads.
+pub trait Message: Serialize + DeserializeOwned {
+    /// Tells it from all other types of messages.
+    const KIND: &'static str;
+
+    /// Whether this phase may run beside those that say no. Phases that say the same run one after the other.
+    fn is_concurrent(&self) -> bool {
+        false
     }
 
-    /// The version of the rows that it reads: of the step so many before, but not before the epoch's first.
-    #[must_use]
-    pub fn reads(self, staleness: u32) -> u32 {
-        self.version().saturating_sub(staleness.min(self.step))
+    /// Its bytes.
+    fn opaque(&self) -> Opaque {
+        Opaque { kind: Self::KIND.into(), body: wire::encode(self).into() }
+    }
+
+    /// The request for this phase in a session.
+    fn request(&self, key: Key) -> TrainRequest {
+        TrainRequest::Family { key, is_concurrent: self.is_concurrent(), phase: self.opaque() }
+    }
+}
+
+/// An encoded [`Message`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Opaque {
+    kind: Cow<'static, str>,
+    #[serde(with = "crate::packed")]
+    body: Bytes,
+}
+
+impl Opaque {
+    /// Whether it is an `M`.
+    pub fn is<M: Message>(&self) -> bool {
+        self.kind == M::KIND
+    }
+
+    /// Decodes it; [`Error::Invalid`] unless it is an `M`.
+    pub fn read<M: Message>(&self) -> Result<M, Error> {
+        let read = self.is::<M>().then(|| packed::within(&self.body, |body| postcard::from_bytes(body).ok())).flatten();
+        read.ok_or_else(|| Error::Invalid(format!("expected a well-formed {}, got a {:.64}", M::KIND, self.kind)))
+    }
+}
+
+impl<M: Message> From<M> for Blob {
+    fn from(message: M) -> Blob {
+        Blob::Family(message.opaque())
     }
 }
 
@@ -91,14 +112,6 @@ pub struct Open {
     pub key: Key,
     /// The model's family and settings.
     pub algorithm: Algorithm,
-    /// See [`crate::JobSettings::popularity`].
-    pub popularity: f32,
-    /// See [`crate::JobSettings::rows`].
-    pub rows: Precision,
-    /// See [`crate::JobSettings::loss`].
-    pub loss: Loss,
-    /// See [`crate::JobSettings::staleness`].
-    pub staleness: u32,
     /// See [`crate::JobSettings::seed`].
     pub seed: u64,
     /// Who hosts what.
@@ -127,62 +140,18 @@ pub enum Side {
 }
 
 /// What a page can be of.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Blob {
     /// From a user host: items of virtual worker `vworker` that its users touched, with the touching rows (`link`).
     Touched {
         /// Item virtual worker.
         vworker: u16,
     },
-    /// Rows of `side` at `version` that `reader` needs, in the order that both sides derive from the link phase.
-    Rows {
-        /// Whose rows.
-        side: Side,
-        /// Half passes of that side done so far.
-        version: u32,
-        /// The host that asks.
-        reader: u64,
-    },
-    /// From an owner: all its item rows, in order.
-    Table {
-        /// As in `Rows`.
-        version: u32,
-    },
     /// From an owner: for each item that `reader` touched, its place among the owner's items (u32, `u32::MAX`: not in the model).
     Places {
         /// The host that asks.
         reader: u64,
     },
-    /// From a user host that has located: for each of its touched items of virtual worker `vworker` what is liked together with it (`pairs`).
-    Pairs {
-        /// Item virtual worker of the sources.
-        vworker: u16,
-    },
-    /// From a user host that has located: what the users of each of its touched items add to a pair, as the list of one item (`pairs`).
-    Units,
-    /// From an owner that has counted: the neighbours of each of its items, in order (`pairs`).
-    Neighbours,
-    /// From an owner: the fingerprints of its items (u64), in order.
-    Fingerprints,
-    /// From an owner that has counted: the weights that its items have for those of `reader` (`pairs`).
-    Weights {
-        /// The owner that asks.
-        reader: u64,
-    },
-    /// From an owner: the negatives that it draws in a step, with their rows.
-    Negatives {
-        /// The step.
-        at: At,
-    },
-    /// From a user host: what its users push to `reader` in a step.
-    Push {
-        /// The step.
-        at: At,
-        /// The owner that asks.
-        reader: u64,
-    },
-    /// From an owner of rows that are trained by gradients: all of them as they are, in order.
-    Trained,
     /// From a host: what it needs of a virtual worker to go on from a step (`worker::checkpoint`).
     State {
         /// Of users or of items.
@@ -192,8 +161,10 @@ pub enum Blob {
         /// Steps that are done.
         step: u32,
     },
-    /// From an owner that has published: postcard of its `Vec<Node<CategorySums>>`.
-    Means,
+    /// From an owner that has published: [`crate::worker::Published::summary`].
+    Summary,
+    /// A family's own.
+    Family(Opaque),
     /// From an owner: the positives of each of its items (u32), in order.
     Positives,
     /// From a user host that has measured: in how many of its users' lists each item is (u32), cut-off by cut-off, in the order of everything.
@@ -204,7 +175,7 @@ pub enum Blob {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TrainRequest {
     /// Opens a session.
-    Open(Open),
+    Open(Box<Open>),
     /// Reads and sorts this host's users. Answer: [`TrainResponse::Loaded`].
     Load(Key),
     /// Counts what is liked of this owner's items, for [`TrainRequest::Admit`]. Answer: [`TrainResponse::Linked`], without sums.
@@ -220,79 +191,12 @@ pub enum TrainRequest {
     },
     /// Builds this owner's item table from all user hosts. Answer: [`TrainResponse::Linked`].
     Link(Key),
-    /// Solves all of a side's rows on this host. Answer: [`TrainResponse::Stepped`].
-    Step {
-        /// The session.
-        key: Key,
-        /// Which rows are solved.
-        side: Side,
-        /// From 0.
-        step: u32,
-        /// The other side's packed Gramian, little-endian f64.
-        #[serde(with = "crate::packed")]
-        gramian: Bytes,
-        /// What the other side's rows in the cluster weigh together: their number, where each weighs 1.
-        others: f64,
-    },
     /// Places this user host's touched items in the order of all items. Answer: [`TrainResponse::Exchanged`].
     Locate {
         /// The session.
         key: Key,
         /// Items of each virtual worker.
         items: Vec<u32>,
-    },
-    /// Counts the neighbours of a share of this owner's items. Answer: [`TrainResponse::Exchanged`].
-    Count {
-        /// The session.
-        key: Key,
-        /// Items of each virtual worker.
-        items: Vec<u32>,
-        /// Which share, below [`COUNT_ROUNDS`].
-        round: u16,
-    },
-    /// How much of all negatives falls to each virtual worker of this owner. Answer: [`TrainResponse::Weighed`].
-    Weigh(Key),
-    /// Tells this owner what it needs to draw negatives.
-    Prepare {
-        /// The session.
-        key: Key,
-        /// Of each virtual worker of items.
-        masses: Vec<[f64; 2]>,
-    },
-    /// Computes what this host's users push in a step. Answer: [`TrainResponse::Stepped`] with the sums of loss and weight, then those of the user
-    /// tower's gradient.
-    Gradients {
-        /// The session.
-        key: Key,
-        /// The step.
-        at: At,
-    },
-    /// Applies what all users pushed in a step to this owner's rows. Answer: [`TrainResponse::Exchanged`], with towers [`TrainResponse::Stepped`] with the
-    /// sums of the item side's dense gradient.
-    Apply {
-        /// The session.
-        key: Key,
-        /// The step.
-        at: At,
-    },
-    /// Which features this owner's items have. Answer: [`TrainResponse::Surveyed`].
-    Survey(Key),
-    /// Tells this owner which features have a row, in their order; those of no rank are left out. Answer: [`TrainResponse::Done`].
-    Choose {
-        /// The session.
-        key: Key,
-        /// Sorted.
-        names: Vec<Arc<str>>,
-    },
-    /// Tells a host the dense weights of a step (of the one after the last, once all are done). Answer: [`TrainResponse::Done`].
-    Dense {
-        /// The session.
-        key: Key,
-        /// The step.
-        at: At,
-        /// Packed f32 (`docent_model::tower::Dense::to_vec`).
-        #[serde(with = "crate::packed")]
-        weights: Bytes,
     },
     /// Measures this host's held-out positives with the trained model. Answer: [`TrainResponse::Evaluated`].
     Evaluate {
@@ -340,62 +244,15 @@ pub enum TrainRequest {
     Publish(Key),
     /// Ends a session and frees its memory. Answer: [`TrainResponse::Done`], also when there is none.
     Close(Key),
-    /// Keeps what ranks by this run's model, for the blend that it is part of. Answer: [`TrainResponse::Exchanged`].
-    Rank {
+    /// A phase of the session's family.
+    Family {
         /// The session.
         key: Key,
-        /// Items of each virtual worker.
-        items: Vec<u32>,
+        /// See [`Message::is_concurrent`].
+        is_concurrent: bool,
+        /// The family's message.
+        phase: Opaque,
     },
-    /// Scores what the models of a blend find for users with something held out. Answer: [`TrainResponse::Stepped`] with the sums of the graph filter's
-    /// best scores (`docent_model::blend::Bests`).
-    Candidates {
-        /// The session.
-        key: Key,
-        /// Items of each virtual worker.
-        items: Vec<u32>,
-        /// As in `Evaluate`.
-        users_max: u32,
-    },
-    /// By how much proposed weights are ahead of a blend's. Answer: [`TrainResponse::Stepped`] with users, sum and squares of each proposal.
-    Gains {
-        /// The session.
-        key: Key,
-        /// The blend as it is.
-        blend: Blend,
-        /// One weight a channel.
-        proposals: Vec<Vec<Weights>>,
-        /// The users who are asked ([`docent_model::blend::search::half_of`]); none: all.
-        half: Option<u8>,
-    },
-    /// As `Evaluate`, by a blend.
-    Judge {
-        /// The session.
-        key: Key,
-        /// Items of each virtual worker.
-        items: Vec<u32>,
-        /// Users in the cluster.
-        users: u64,
-        /// Cut-offs.
-        cutoffs: Vec<u16>,
-        /// See [`crate::Evaluate::users_max`].
-        users_max: u32,
-        /// What ranks for each half of the users.
-        blends: [Blend; 2],
-    },
-    /// As `Publish`, but keeps the parts for the blend that they are part of. Answer: [`TrainResponse::Published`].
-    Shelve(Key),
-    /// Tells a host how much each item counts beside its row. Answer: [`TrainResponse::Exchanged`].
-    Odds {
-        /// The session.
-        key: Key,
-        /// Items of each virtual worker.
-        items: Vec<u32>,
-        /// Of the items' positives, above 0.
-        exponent: f32,
-    },
-    /// Writes this owner's parts of a blend. Answer: [`TrainResponse::Published`].
-    Compose(Key),
 }
 
 /// A worker's answer.
@@ -410,39 +267,30 @@ pub enum TrainResponse {
         /// Items of each of this owner's virtual workers.
         items: Vec<(u16, u32)>,
         /// Partial sums of the first rows' packed Gramian; none for a model without rows.
-        sums: Vec<Node<Vec<f64>>>,
+        sums: Sums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::Step`], [`TrainRequest::Gradients`], [`TrainRequest::Restore`], [`TrainRequest::Candidates`] and [`TrainRequest::Gains`].
+    /// After [`TrainRequest::Restore`], and after a family's phase that adds something up.
     Stepped {
-        /// Partial sums over virtual workers. Of half a pass: packed Gramian of the solved side, of items each times what it weighs by its number of
-        /// positives, then weighted squared error (0 for users), then regularisation.
-        sums: Vec<Node<Vec<f64>>>,
+        /// Partial sums over virtual workers.
+        sums: Sums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::Weigh`].
-    Weighed {
-        /// Of each of this owner's virtual workers.
-        masses: Vec<(u16, [f64; 2])>,
-    },
-    /// After [`TrainRequest::Survey`].
-    Surveyed {
-        /// Feature, and how many items have it: of each virtual worker those that most have, added up.
-        names: Vec<(Arc<str>, u64)>,
-    },
-    /// After [`TrainRequest::Locate`], [`TrainRequest::Count`], [`TrainRequest::Apply`], [`TrainRequest::Keep`] and [`TrainRequest::Rank`].
+    /// A family's own answer.
+    Family(Opaque),
+    /// After a phase that only moves data.
     Exchanged {
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::Evaluate`] and [`TrainRequest::Judge`].
+    /// After [`TrainRequest::Evaluate`].
     Evaluated {
         /// Partial sums of the measurement, cut-off by cut-off (`docent_model::evaluation::Sums::to_vec`).
-        sums: Vec<Node<Vec<f64>>>,
+        sums: Sums,
         /// Partial sums of the comparison with the live version (`Comparison`); none where there is none, or where it could not be read.
-        beside: Vec<Node<Vec<f64>>>,
+        beside: Sums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
@@ -464,16 +312,6 @@ pub enum Source {
         key: Key,
         /// Which.
         blob: Blob,
-    },
-    /// Rows of an owner at a step, as they are asked for.
-    Rows {
-        /// The session.
-        key: Key,
-        /// The step.
-        at: At,
-        /// Places among the owner's items.
-        #[serde(with = "crate::ascending")]
-        places: Vec<u32>,
     },
     /// A state that the node keeps of a job, whichever attempt it is of.
     Kept {

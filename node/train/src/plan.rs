@@ -1,17 +1,15 @@
 //! What a job is, how it tells where it stands, and what it leaves.
-use crate::{
-    Error, Precision, VWORKERS,
-    message::{COUNT_ROUNDS, Side},
-};
+use crate::{Error, VWORKERS, message::Side};
 use bytes::Bytes;
-use docent_model::{Settings, evaluation::Report, graph, settings::DIM_MAX, softmax, tower};
+use docent_model::evaluation::Report;
+use docent_types::training::Algorithm;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-/// Most steps that hosts may be apart: owners remember what so many steps changed.
-pub const STALENESS_MAX: u32 = 16;
-
-/// The run that is measured, and the one that is published, of a job that is no blend.
+/// The run that is measured, and the one that is published, of a job with one model.
 pub(crate) const MEASURE: u8 = 0;
 pub(crate) const FINAL: u8 = 1;
 
@@ -77,7 +75,7 @@ impl Hosts {
     }
 
     /// Positions of `node` in `table`: its virtual workers, sorted.
-    pub(crate) fn vworkers_of(table: &[u64], node: u64) -> Vec<u16> {
+    pub fn vworkers_of(table: &[u64], node: u64) -> Vec<u16> {
         (0u16..).zip(table).filter(|(_, host)| **host == node).map(|(vworker, _)| vworker).collect()
     }
 
@@ -122,80 +120,16 @@ impl Default for Evaluate {
     }
 }
 
-/// The family of a model, with its settings.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Algorithm {
-    /// Matrix factorisation by implicit alternating least squares.
-    Ials(Settings),
-    /// The item-item graph filter.
-    Graph(graph::Settings),
-    /// Matrix factorisation by sampled softmax.
-    Softmax(softmax::Settings),
-    /// Two towers.
-    Tower(tower::Settings),
-}
-
-impl Algorithm {
-    /// Steps that progress is told in: passes, or rounds of counting.
-    #[must_use]
-    pub fn epochs(&self) -> u16 {
-        match self {
-            Self::Ials(settings) => settings.epochs,
-            Self::Graph(_) => COUNT_ROUNDS,
-            Self::Softmax(settings) => settings.epochs,
-            Self::Tower(settings) => settings.base.epochs,
-        }
-    }
-
-    /// Whose states a checkpoint has.
-    pub(crate) fn sides(&self) -> &'static [Side] {
-        match self {
-            Self::Ials(_) => &[Side::Users, Side::Items],
-            Self::Graph(_) | Self::Softmax(_) | Self::Tower(_) => &[Side::Items],
-        }
-    }
-
-    /// The step from which on the state of a virtual worker of items does not change; none where every step changes it.
-    pub(crate) fn settled(&self, vworker: u16) -> Option<u32> {
-        match self {
-            Self::Graph(_) => Some(u32::from(vworker % COUNT_ROUNDS) + 1),
-            Self::Ials(_) | Self::Softmax(_) | Self::Tower(_) => None,
-        }
-    }
-
-    pub(crate) fn validate(&self) -> Result<(), Error> {
-        match self {
-            Self::Ials(settings) => settings.validate(),
-            Self::Graph(settings) => settings.validate(),
-            Self::Softmax(settings) => settings.validate(),
-            Self::Tower(settings) => settings.validate(),
-        }
-        .map_err(Error::from)
-    }
-}
-
 /// Settings of a training job; part of its identity.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSettings {
     /// The model.
     pub algorithm: Algorithm,
-    /// Makes a blend of it: with a graph filter of these settings, and popularity. Its weights are learned on what is held out.
-    pub filter: Option<graph::Settings>,
-    /// Exponent of items' odds in sampled softmax and two towers (`softmax::odds`), 0 (none) to 2.
-    pub bias: f32,
-    /// Exponent of the weight of an item's pairs in iALS (`docent_model::settings::popularity_weight`), 0 (all alike) to 1.
-    pub popularity: f32,
-    /// What rows of iALS are rounded to, and sent in.
-    pub rows: Precision,
-    /// What sampled softmax and two towers minimise.
-    pub loss: softmax::Loss,
-    /// How many steps hosts of sampled softmax may be apart, and older the rows are that a step reads: 0 (none) to [`STALENESS_MAX`].
-    pub staleness: u32,
     /// Which items are in the model.
     pub admission: Admission,
-    /// Most items of a user that count, from 1 on: the newest ones. A graph filter's work grows with the square of it.
+    /// Most items of a user that count, from 1 on: the newest ones.
     pub history_max: u32,
-    /// Draws what is held out, and who is measured; the model has its own.
+    /// Seed of the model, of what is held out, and of who is measured.
     pub seed: u64,
     /// Measure first; none trains on everything at once.
     pub evaluate: Option<Evaluate>,
@@ -207,39 +141,6 @@ impl JobSettings {
     /// # Errors
     /// [`Error::Invalid`] naming the setting.
     pub fn validate(&self) -> Result<(), Error> {
-        self.algorithm.validate()?;
-        let dim = match &self.algorithm {
-            Algorithm::Softmax(settings) => Some(settings.dim),
-            Algorithm::Tower(settings) => Some(settings.base.dim),
-            Algorithm::Ials(_) | Algorithm::Graph(_) => None,
-        };
-        let is_fit = self.bias == 0.0 || (self.bias > 0.0 && self.bias <= 2.0 && dim.is_some_and(|dim| dim < DIM_MAX));
-        if !is_fit {
-            return Err(Error::Invalid(format!(
-                "a bias is 0 to 2, of sampled softmax and towers below {DIM_MAX} dimensions"
-            )));
-        }
-        let is_ials = matches!(self.algorithm, Algorithm::Ials(_));
-        if self.rows != Precision::default() && !is_ials {
-            return Err(Error::Invalid("rows are rounded by iALS alone".into()));
-        }
-        if !(0.0..=1.0).contains(&self.popularity) || (self.popularity > 0.0 && !is_ials) {
-            return Err(Error::Invalid("pairs weigh by popularity in iALS alone, to an exponent of 0 to 1".into()));
-        }
-        if self.loss != softmax::Loss::default() && dim.is_none() {
-            return Err(Error::Invalid("a loss is of sampled softmax and towers".into()));
-        }
-        if self.staleness > STALENESS_MAX || (self.staleness > 0 && !matches!(self.algorithm, Algorithm::Softmax(_))) {
-            return Err(Error::Invalid(format!("a staleness is 0 to {STALENESS_MAX}, of sampled softmax")));
-        }
-        if let Some(filter) = &self.filter {
-            filter.validate()?;
-            if self.evaluate.is_none() || matches!(self.algorithm, Algorithm::Graph(_)) {
-                return Err(Error::Invalid(
-                    "a blend is of a graph filter and another family, and needs something held out".into(),
-                ));
-            }
-        }
         let Some(evaluate) = &self.evaluate else { return Ok(()) };
         if let HoldOut::Newest(fraction) | HoldOut::Random(fraction) = evaluate.hold_out
             && !(fraction > 0.0 && fraction < 1.0)
@@ -285,6 +186,8 @@ pub struct Earlier {
 pub struct Incumbent {
     /// Its number.
     pub version: u64,
+    /// The name of its family.
+    pub family: String,
     /// Its global part.
     pub global: Earlier,
     /// Its parts, by virtual worker of items.
@@ -330,26 +233,14 @@ pub struct Rivals {
     pub popularity: f64,
     /// Standard error of what the model is ahead of that, paired by user.
     pub error: f64,
-    /// Of a blend: how far the graph filter and the other model alone are ahead of it.
-    pub models: Option<[f64; 2]>,
 }
 
 impl Rivals {
     /// By the sums of a comparison with popularity; none where nobody was measured.
-    pub(crate) fn new(sums: [f64; Comparison::SUMS], known: Option<Self>) -> Option<Self> {
+    pub(crate) fn new(sums: [f64; Comparison::SUMS]) -> Option<Self> {
         let Comparison { users, theirs, error, .. } = Comparison::new(0, sums);
-        (users > 0.0).then_some(Self { users, popularity: theirs, error, models: known.and_then(|known| known.models) })
+        (users > 0.0).then_some(Self { users, popularity: theirs, error })
     }
-}
-
-/// What a job goes on from: the item rows of an earlier version of the same family and dimension. Only the model that is published does; one that
-/// is measured trains from nothing, because the earlier version has seen what is held out.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Base {
-    /// Its parts, by virtual worker of items.
-    pub parts: Vec<Earlier>,
-    /// Passes from there, 1..=1000.
-    pub epochs: u16,
 }
 
 /// How a job keeps what it has done, so that another attempt on the same input goes on from there.
@@ -374,8 +265,9 @@ pub struct JobPlan {
     pub epoch: u64,
     /// Its settings.
     pub settings: JobSettings,
-    /// What its last model goes on from; none: it trains from nothing.
-    pub base: Option<Base>,
+    /// Parts of the version that the published model goes on from, by virtual worker of items. A measured model trains from nothing all the same, because
+    /// that version has seen what is held out.
+    pub base: Option<Vec<Earlier>>,
     /// What its model is measured beside; none: nothing is live.
     pub incumbent: Option<Incumbent>,
     /// Who hosts what.
@@ -401,31 +293,17 @@ impl JobPlan {
             return Err(Error::Invalid(format!("the live version has {VWORKERS} parts, and as many cuts")));
         }
         let Some(base) = &self.base else { return Ok(()) };
-        let is_ials = matches!(self.settings.algorithm, Algorithm::Ials(_)) && self.settings.filter.is_none();
-        if !is_ials || self.settings.evaluate.as_ref().is_some_and(|evaluate| !evaluate.retrain) {
-            return Err(Error::Invalid("only iALS that trains on everything goes on from an earlier version".into()));
+        if !self.settings.algorithm.is_warm()
+            || self.settings.evaluate.as_ref().is_some_and(|evaluate| !evaluate.retrain)
+        {
+            return Err(Error::Invalid(
+                "only a job with warm_epochs that trains on everything goes on from an earlier version".into(),
+            ));
         }
-        if base.parts.len() != usize::from(VWORKERS) {
-            return Err(Error::Invalid(format!("a version has {VWORKERS} parts, not {}", base.parts.len())));
+        if base.len() != usize::from(VWORKERS) {
+            return Err(Error::Invalid(format!("a version has {VWORKERS} parts, not {}", base.len())));
         }
-        self.algorithm(FINAL).validate()
-    }
-
-    /// The model of a run ([`crate::message::Key::run`]).
-    pub(crate) fn algorithm(&self, run: u8) -> Algorithm {
-        match (self.settings.filter, &self.base, self.settings.algorithm.clone()) {
-            (Some(filter), ..) if run.is_multiple_of(2) => Algorithm::Graph(filter),
-            (None, Some(base), Algorithm::Ials(settings)) if !self.is_measuring(run) => {
-                Algorithm::Ials(Settings { epochs: base.epochs, ..settings })
-            }
-            (.., algorithm) => algorithm,
-        }
-    }
-
-    /// Whether a run is trained without what is held out.
-    pub(crate) fn is_measuring(&self, run: u8) -> bool {
-        let models = if self.settings.filter.is_some() { 2 } else { 1 };
-        self.settings.evaluate.is_some() && run < models
+        Ok(())
     }
 
     /// Every node that takes part, sorted.
@@ -473,7 +351,7 @@ pub enum Phase {
     Epoch,
     /// The neighbours of a share of the items are counted.
     Count,
-    /// The weights of a blend are found.
+    /// The weights of a version's models are found.
     Weigh,
     /// Held-out positives are measured.
     Evaluate,
@@ -494,6 +372,13 @@ pub struct PartInfo {
     pub rows: u64,
     /// The node that stored it; 0 for the global part, which the driver hands over in [`Outcome::global`].
     pub node: u64,
+}
+
+impl PartInfo {
+    /// Describes a part by its bytes.
+    pub(crate) fn of(bytes: &[u8], slots: Option<(u16, u16)>, rows: u64, node: u64) -> Self {
+        Self { slots, blake3: *blake3::hash(bytes).as_bytes(), bytes: bytes.len() as u64, rows, node }
+    }
 }
 
 /// Sizes of what was trained on.
@@ -537,6 +422,8 @@ pub struct Outcome {
     pub comparison: Option<Comparison>,
     /// What else was measured; none where nobody was.
     pub rivals: Option<Rivals>,
+    /// Figures that only its family has, by name.
+    pub figures: BTreeMap<String, f64>,
     /// What the published model was trained on.
     pub counts: Counts,
     /// The objective after each pass of the published model.

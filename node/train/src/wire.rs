@@ -10,47 +10,47 @@ const LENGTH_BYTES: usize = size_of::<u64>();
 // What travels is little-endian, as every machine is that Docent is built for: numbers are copied as they lie in memory.
 const _: () = assert!(cfg!(target_endian = "little"), "rows travel as they lie in memory, which must be little-endian");
 
-pub(crate) fn push_floats(row: &[f32], bytes: &mut Vec<u8>) {
+pub fn push_floats(row: &[f32], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(row.as_bytes());
 }
 
-pub(crate) fn pack_floats(values: &[f32]) -> Bytes {
+pub fn pack_floats(values: &[f32]) -> Bytes {
     Bytes::copy_from_slice(values.as_bytes())
 }
 
 /// Fills `row` from its bytes; where there are too few, the rest stays as it is.
-pub(crate) fn read_floats(bytes: &[u8], row: &mut [f32]) {
+pub fn read_floats(bytes: &[u8], row: &mut [f32]) {
     let row = row.as_mut_bytes();
     let len = row.len().min(bytes.len());
     row[..len].copy_from_slice(&bytes[..len]);
 }
 
 /// Appends all whole numbers in `bytes`.
-pub(crate) fn extend_floats(bytes: &[u8], values: &mut Vec<f32>) {
+pub fn extend_floats(bytes: &[u8], values: &mut Vec<f32>) {
     values.extend(bytes.as_chunks().0.iter().map(|four| f32::from_le_bytes(*four)));
 }
 
 /// All whole numbers in `bytes`.
-pub(crate) fn floats(bytes: &[u8]) -> Vec<f32> {
+pub fn floats(bytes: &[u8]) -> Vec<f32> {
     let mut values = Vec::with_capacity(bytes.len() / 4);
     extend_floats(bytes, &mut values);
     values
 }
 
-pub(crate) fn numbers(bytes: &[u8]) -> impl Iterator<Item = u32> {
+pub fn numbers(bytes: &[u8]) -> impl Iterator<Item = u32> {
     bytes.as_chunks().0.iter().map(|four| u32::from_le_bytes(*four))
 }
 
-pub(crate) fn pack_doubles(values: &[f64]) -> Bytes {
+pub fn pack_doubles(values: &[f64]) -> Bytes {
     Bytes::copy_from_slice(values.as_bytes())
 }
 
-pub(crate) fn doubles(bytes: &[u8]) -> Vec<f64> {
+pub fn doubles(bytes: &[u8]) -> Vec<f64> {
     bytes.as_chunks().0.iter().map(|eight| f64::from_le_bytes(*eight)).collect()
 }
 
 /// A blob that begins with `head`; there is room for so many bytes behind it, which begin at a multiple of four.
-pub(crate) fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Error> {
+pub fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Error> {
     let head = postcard::to_stdvec(head).map_err(|error| Error::Internal(error.to_string()))?;
     let mut blob = Vec::with_capacity((LENGTH_BYTES + head.len()).next_multiple_of(4) + room);
     blob.extend((head.len() as u64).to_le_bytes());
@@ -60,47 +60,52 @@ pub(crate) fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Err
 }
 
 /// How many bytes of a blob its head takes, when the first ones are there that tell.
-pub(crate) fn head_bytes(blob: &[u8]) -> Option<usize> {
+pub fn head_bytes(blob: &[u8]) -> Option<usize> {
     let len = usize::try_from(Reader(blob).u64()?).unwrap_or(usize::MAX);
     Some(len.saturating_add(LENGTH_BYTES).checked_next_multiple_of(4).unwrap_or(usize::MAX))
 }
 
 /// The head of such a blob and what is behind it.
-pub(crate) fn beheaded<T: DeserializeOwned>(blob: &Bytes) -> Option<(T, Bytes)> {
+pub fn split_header<T: DeserializeOwned>(blob: &Bytes) -> Option<(T, Bytes)> {
     let (head, _) = blob.split_at_checked(head_bytes(blob)?)?;
     Some((postcard::from_bytes(&head[LENGTH_BYTES..]).ok()?, blob.slice(head.len()..)))
 }
 
 /// Takes fields off the front of bytes from outside; none when they are too few.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+    pub fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(head)
     }
 
-    pub(crate) fn u16(&mut self) -> Option<u16> {
+    pub fn u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
-    pub(crate) fn u32(&mut self) -> Option<u32> {
+    pub fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(crate) fn u64(&mut self) -> Option<u64> {
+    pub fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
-    pub(crate) fn f32(&mut self) -> Option<f32> {
+    pub fn f32(&mut self) -> Option<f32> {
         self.array().map(f32::from_le_bytes)
     }
 
-    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (head, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*head)
     }
+}
+
+/// The postcard bytes of a value.
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("postcard writes any value of our types to a growing buffer")
 }

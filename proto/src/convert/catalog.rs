@@ -2,12 +2,13 @@
 
 use super::keyspace_name;
 use crate::v1;
+use crate::v1::setting_value::Kind;
 use docent_types::catalog::{
     Activation, Job, JobProgress, JobState, Member, Model, ModelPart, ModelState, Shard, Step,
 };
 use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::schedule::{Schedule, Scheduled};
-use docent_types::training::{GivenSettings, TrainSettings};
+use docent_types::training::{Families, GivenSettings, TrainSettings, Value};
 use docent_types::{Error, NodeId, Result};
 
 impl From<&Member> for v1::Member {
@@ -146,98 +147,27 @@ impl From<Activation> for v1::ActivateModelResponse {
 
 impl From<GivenSettings> for v1::TrainSettings {
     fn from(given: GivenSettings) -> v1::TrainSettings {
-        v1::TrainSettings {
-            algorithm: given.algorithm,
-            blend_with: given.blend_with,
-            dim: given.dim,
-            epochs: given.epochs,
-            unobserved_weight: given.unobserved_weight,
-            regularization: given.regularization,
-            frequency_scaling: given.frequency_scaling,
-            user_exponent: given.user_exponent,
-            source_exponent: given.source_exponent,
-            target_exponent: given.target_exponent,
-            source_mass_exponent: given.source_mass_exponent,
-            target_mass_exponent: given.target_mass_exponent,
-            idf_power: given.idf_power,
-            item_norm: given.item_norm,
-            length_share: given.length_share,
-            power: given.power,
-            neighbours: given.neighbours,
-            batch: given.batch,
-            negatives: given.negatives,
-            temperature: given.temperature,
-            folds: given.folds,
-            learning_rate: given.learning_rate,
-            popularity_exponent: given.popularity_exponent,
-            uniform_share: given.uniform_share,
-            popularity_bias: given.popularity_bias,
-            loss: given.loss,
-            staleness: given.staleness,
-            row_precision: given.row_precision,
-            warm_epochs: given.warm_epochs,
-            warm_from: given.warm_from,
-            user_hidden: given.user_hidden,
-            item_hidden: given.item_hidden,
-            dense_rate: given.dense_rate,
-            seed: given.seed,
-            holdout: given.holdout,
-            split: given.split,
-            min_positives: given.min_positives,
-            items_max: given.items_max,
-            history_max: given.history_max,
-            refit: given.refit,
-            activate: given.activate,
-        }
+        let kind = |value| match value {
+            Value::Flag(flag) => Kind::Flag(flag),
+            Value::Whole(whole) => Kind::Whole(whole),
+            Value::Number(number) => Kind::Number(number),
+            Value::Text(text) => Kind::Text(text),
+        };
+        let values = given.0.into_iter().map(|(key, value)| (key, v1::SettingValue { kind: Some(kind(value)) }));
+        v1::TrainSettings { values: values.collect() }
     }
 }
 
-impl From<v1::TrainSettings> for GivenSettings {
-    fn from(given: v1::TrainSettings) -> GivenSettings {
-        GivenSettings {
-            algorithm: given.algorithm,
-            blend_with: given.blend_with,
-            dim: given.dim,
-            epochs: given.epochs,
-            unobserved_weight: given.unobserved_weight,
-            regularization: given.regularization,
-            frequency_scaling: given.frequency_scaling,
-            user_exponent: given.user_exponent,
-            source_exponent: given.source_exponent,
-            target_exponent: given.target_exponent,
-            source_mass_exponent: given.source_mass_exponent,
-            target_mass_exponent: given.target_mass_exponent,
-            idf_power: given.idf_power,
-            item_norm: given.item_norm,
-            length_share: given.length_share,
-            power: given.power,
-            neighbours: given.neighbours,
-            batch: given.batch,
-            negatives: given.negatives,
-            temperature: given.temperature,
-            folds: given.folds,
-            learning_rate: given.learning_rate,
-            popularity_exponent: given.popularity_exponent,
-            uniform_share: given.uniform_share,
-            popularity_bias: given.popularity_bias,
-            loss: given.loss,
-            staleness: given.staleness,
-            row_precision: given.row_precision,
-            warm_epochs: given.warm_epochs,
-            warm_from: given.warm_from,
-            user_hidden: given.user_hidden,
-            item_hidden: given.item_hidden,
-            dense_rate: given.dense_rate,
-            seed: given.seed,
-            holdout: given.holdout,
-            split: given.split,
-            min_positives: given.min_positives,
-            items_max: given.items_max,
-            history_max: given.history_max,
-            refit: given.refit,
-            activate: given.activate,
-        }
-    }
+/// The settings of a message. A key without a value is absent, as `null` is in JSON.
+pub fn settings(sent: Option<&v1::TrainSettings>) -> GivenSettings {
+    let value = |kind| match kind {
+        Kind::Flag(flag) => Value::Flag(flag),
+        Kind::Whole(whole) => Value::Whole(whole),
+        Kind::Number(number) => Value::Number(number),
+        Kind::Text(text) => Value::Text(text),
+    };
+    let sent = sent.into_iter().flat_map(|sent| &sent.values);
+    GivenSettings(sent.filter_map(|(key, sent)| Some((key.clone(), value(sent.kind.clone()?)))).collect())
 }
 
 impl From<&TrainSettings> for v1::TrainSettings {
@@ -288,13 +218,10 @@ impl From<&Step> for v1::JobStep {
     }
 }
 
-impl TryFrom<v1::Schedule> for Schedule {
-    type Error = Error;
-
-    fn try_from(given: v1::Schedule) -> Result<Schedule> {
-        let settings = GivenSettings::from(given.settings.unwrap_or_default()).settings()?;
-        Ok(Schedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
-    }
+/// A schedule; `Invalid` for settings that none of `families` takes.
+pub fn schedule(given: v1::Schedule, families: &Families) -> Result<Schedule> {
+    let settings = families.settings(settings(given.settings.as_ref()))?;
+    Ok(Schedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
 }
 
 impl From<&Scheduled> for v1::Schedule {
@@ -318,8 +245,7 @@ mod tests {
 
     #[test]
     fn settings_come_back_from_the_wire() {
-        let sent = v1::TrainSettings { algorithm: Some("graph".into()), neighbours: Some(7), ..Default::default() };
-        let settings = GivenSettings::from(sent).settings().unwrap();
-        assert_eq!(GivenSettings::from(v1::TrainSettings::from(&settings)).settings().unwrap(), settings);
+        let given = GivenSettings::from(&TrainSettings::default());
+        assert_eq!(settings(Some(&given.clone().into())), given);
     }
 }

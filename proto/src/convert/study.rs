@@ -1,27 +1,24 @@
 //! Searches for settings.
 
 use crate::v1;
+use docent_types::Result;
 use docent_types::study::{Dimension, Studied, Study, Trial, Values};
-use docent_types::training::GivenSettings;
-use docent_types::{Error, Result};
+use docent_types::training::Families;
 
 /// Trials when their number is not given.
 pub const TRIALS: u32 = 20;
 /// The metric when it is not given.
 pub const METRIC: &str = "ndcg@20";
 
-impl TryFrom<v1::Study> for Study {
-    type Error = Error;
-
-    fn try_from(given: v1::Study) -> Result<Study> {
-        Ok(Study {
-            name: given.name,
-            settings: GivenSettings::from(given.settings.unwrap_or_default()).settings()?,
-            space: given.space.into_iter().map(Into::into).collect(),
-            trials: if given.trials == 0 { TRIALS } else { given.trials },
-            metric: if given.metric.is_empty() { METRIC.to_owned() } else { given.metric },
-        })
-    }
+/// A study; `Invalid` for settings that none of `families` takes.
+pub fn study(given: v1::Study, families: &Families) -> Result<Study> {
+    Ok(Study {
+        name: given.name,
+        settings: families.settings(super::catalog::settings(given.settings.as_ref()))?,
+        space: given.space.into_iter().map(Into::into).collect(),
+        trials: if given.trials == 0 { TRIALS } else { given.trials },
+        metric: if given.metric.is_empty() { METRIC.to_owned() } else { given.metric },
+    })
 }
 
 impl From<v1::Dimension> for Dimension {

@@ -2,7 +2,9 @@
 
 use super::fingerprints::Fingerprints;
 use super::query::Query;
+use bytes::Bytes;
 use docent_types::catalog::Replica;
+use docent_types::codec;
 use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::item::ItemState;
@@ -147,6 +149,17 @@ pub enum Request {
         /// The job.
         job: u64,
     },
+}
+
+impl Request {
+    /// The command of an encoded [`Request::WriteUsers`] as the log takes it: its events keep the bytes that the gateway gave them.
+    ///
+    /// # Errors
+    /// `Corrupt` if `body` is too short.
+    pub fn user_command(body: &[u8]) -> Result<Bytes, Error> {
+        // The number of the variant and the shard stand before it.
+        codec::after::<(u32, ShardId)>("a write to a user shard", body)
+    }
 }
 
 /// A search of some shards' items.
@@ -421,4 +434,19 @@ pub enum ExportPage {
     State(Vec<u8>),
     /// The last page of a state.
     StateEnd(StateEnd),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::Keyspace;
+
+    #[test]
+    fn a_command_is_cut_out_of_its_request_as_it_would_be_encoded() {
+        let (tenant, user_id) = (TenantId::default(), UserId::new("ada").unwrap());
+        let command = UserCommand::SetConsent { tenant, user_id, consent: Consent::default() };
+        let request =
+            Request::WriteUsers { shard: ShardId { keyspace: Keyspace::Users, index: 300 }, command: command.clone() };
+        assert_eq!(Request::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));
+    }
 }

@@ -3,6 +3,7 @@
 use crate::backup::manifest::{self, Manifest, Model, Part};
 use crate::backup::{hex, part, sync_dir};
 use crate::client::{self, Client, Cluster, Repeat};
+use crate::commands::flags;
 use crate::failure::{Failure, Result};
 use crate::import::register;
 use crate::schema;
@@ -105,7 +106,7 @@ fn model(model: v1::Model) -> Model {
     let parts: Vec<&v1::ModelPart> = model.parts.iter().chain(&model.global).collect();
     Model {
         version: model.version,
-        algorithm: model.settings.as_ref().and_then(|settings| settings.algorithm.clone()).unwrap_or_default(),
+        algorithm: flags::shown(model.settings.as_ref(), "algorithm"),
         bytes: parts.iter().map(|part| part.bytes).sum(),
         parts: parts.into_iter().map(|part| part.hash.clone()).collect(),
     }

@@ -14,6 +14,7 @@ use crate::local::layout::{Layout, Wanted};
 use crate::local::ready;
 use crate::show;
 use docent_proto::v1;
+use docent_types::training::{GivenSettings, Value};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -170,7 +171,8 @@ async fn data(args: &Args, to: &Cluster, node: &str) -> Result<()> {
 
 async fn learn(args: &Args, cluster: &Cluster) -> Result<()> {
     step("training across the nodes, on each the users that it hosts");
-    let job = train::start(cluster, v1::TrainSettings { dim: args.dim, ..v1::TrainSettings::default() }).await?;
+    let dim = args.dim.map(|dim| ("dim".to_owned(), Value::Whole(dim.into())));
+    let job = train::start(cluster, GivenSettings(dim.into_iter().collect()).into()).await?;
     let (job, model) = train::wait(cluster, job.id, true).await?;
     for line in train::summary(&job, &model).lines() {
         say(line);

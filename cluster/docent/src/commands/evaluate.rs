@@ -2,7 +2,8 @@
 
 use crate::cli::Shared;
 use crate::client::{self, Cluster};
-use crate::commands::train::{self, ModelArgs};
+use crate::commands::flags::{MODEL, ModelArgs};
+use crate::commands::train;
 use crate::failure::{Failure, Result};
 use crate::json;
 use crate::show;
@@ -12,7 +13,7 @@ use docent_proto::v1;
 #[derive(Debug, clap::Args)]
 pub struct EvaluateArgs {
     /// A version, as it was measured when it was trained; without one, a model is trained with the settings below, measured and not made live
-    #[arg(conflicts_with = "ModelArgs")]
+    #[arg(conflicts_with = MODEL)]
     version: Option<u64>,
     #[command(flatten)]
     model: ModelArgs,
@@ -27,11 +28,10 @@ pub async fn run(shared: &Shared, args: &EvaluateArgs) -> Result<()> {
     let model = match args.version {
         Some(version) => find(&cluster, version).await?,
         None => {
-            let settings = v1::TrainSettings { refit: Some(false), activate: Some(false), ..args.model.settings() };
-            if settings.holdout == Some(0.0) {
+            if args.model.0.is_zero("holdout") {
                 return Err(Failure::usage("--holdout 0: there would be nothing to measure with"));
             }
-            let job = train::start(&cluster, settings).await?;
+            let job = train::start(&cluster, args.model.job(false, false)).await?;
             train::wait(&cluster, job.id, false).await?.1
         }
     };

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod demo;
 pub mod evaluate;
 pub mod export;
+pub mod flags;
 pub mod generate;
 pub mod import;
 pub mod imports;

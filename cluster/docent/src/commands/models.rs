@@ -2,6 +2,7 @@
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Cluster, Repeat};
+use crate::commands::flags;
 use crate::commands::train;
 use crate::failure::Result;
 use crate::json;
@@ -58,13 +59,13 @@ fn list(shared: &Shared, models: &[v1::Model]) -> Result<()> {
         return Ok(());
     }
     let rows = models.iter().map(|model| {
-        let s = model.settings.clone().unwrap_or_default();
+        let setting = |key| flags::shown(model.settings.as_ref(), key);
         let bytes = model.parts.iter().map(|part| part.bytes).sum();
         vec![
             model.version.to_string(),
             if model.held_back.is_empty() { model.state.clone() } else { format!("{}, held back", model.state) },
-            s.algorithm.unwrap_or_default(),
-            s.dim.map(|dim| dim.to_string()).unwrap_or_default(),
+            setting("algorithm"),
+            setting("dim"),
             train::quality(model).join("\n"),
             show::bytes(bytes),
             model.job.to_string(),

@@ -2,7 +2,7 @@
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Repeat};
-use crate::commands::train::JobArgs;
+use crate::commands::flags::{self, JobArgs};
 use crate::commands::users::done;
 use crate::failure::Result;
 use crate::json;
@@ -87,7 +87,7 @@ pub async fn run(shared: &Shared, command: &Schedule) -> Result<()> {
 }
 
 fn family(schedule: &v1::Schedule) -> String {
-    schedule.settings.clone().unwrap_or_default().algorithm.unwrap_or_default()
+    flags::shown(schedule.settings.as_ref(), "algorithm")
 }
 
 /// When the next job comes, in words.

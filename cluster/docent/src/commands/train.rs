@@ -2,6 +2,7 @@
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Cluster, Repeat};
+use crate::commands::flags::JobArgs;
 use crate::commands::models;
 use crate::failure::{Failure, Result};
 use crate::json;
@@ -15,167 +16,6 @@ use tokio::time::Instant;
 const POLL: Duration = Duration::from_millis(300);
 /// How long it puts up with a cluster that does not answer: elections and restarts pass.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-const BLEND: &str = "Settings of blend, beside those of its families";
-const VECTORS: &str = "Settings of ials, softmax and tower";
-const IALS: &str = "Settings of ials";
-const GRAPH: &str = "Settings of graph";
-const SOFTMAX: &str = "Settings of softmax and tower";
-const TOWER: &str = "Settings of tower";
-
-/// Which model. With nothing set it is a blend whose settings follow the data; what is set is obeyed, and the rest still follows the data.
-#[derive(Debug, Default, clap::Args)]
-pub struct ModelArgs {
-    /// The family of the model: ials (matrix factorisation), graph (item-item graph filter), softmax (vectors trained by gradients), tower
-    /// (those with hidden layers and categories) or blend (graph, another one and popularity in one ranking)
-    /// [default: blend; ials with --holdout 0 or --warm-epochs]
-    #[arg(long)]
-    algorithm: Option<String>,
-    /// What a blend adds to graph: ials, softmax or tower
-    #[arg(long, help_heading = BLEND)]
-    blend_with: Option<String>,
-    /// Dimensions of the vectors, 1 to 512
-    #[arg(long, help_heading = VECTORS)]
-    dim: Option<u32>,
-    /// Passes over the data
-    #[arg(long, help_heading = VECTORS)]
-    epochs: Option<u32>,
-    /// Regularisation [default: the more, the fewer positives users and items have]
-    #[arg(long, help_heading = IALS)]
-    regularization: Option<f64>,
-    /// Weight of an unobserved pair [default: 15 times the share of all pairs that are positives]
-    #[arg(long, help_heading = IALS)]
-    unobserved_weight: Option<f64>,
-    /// Frequency scaling exponent of the regularisation, 0 to 1
-    #[arg(long, help_heading = IALS)]
-    frequency_scaling: Option<f64>,
-    /// What vectors are rounded to between half passes, and sent between nodes in: bf16, or f32 for twice the bytes
-    #[arg(long, help_heading = IALS)]
-    row_precision: Option<String>,
-    /// Go on from the live version, where it is of the same family and dimensions: passes from there, 0 for none. What is measured on held-out
-    /// positives is a model from nothing all the same, as the live version has seen them
-    #[arg(long, help_heading = IALS)]
-    warm_epochs: Option<u32>,
-    /// Go on from this version instead
-    #[arg(long, help_heading = IALS, requires = "warm_epochs")]
-    warm_from: Option<u64>,
-    /// Exponent of a user's number of positives, 0 to 2
-    #[arg(long, help_heading = GRAPH)]
-    user_exponent: Option<f64>,
-    /// Exponent of the number of positives of an item in the history, 0 to 2
-    #[arg(long, help_heading = GRAPH)]
-    source_exponent: Option<f64>,
-    /// Exponent of the number of positives of a recommended item, 0 to 2
-    #[arg(long, help_heading = GRAPH)]
-    target_exponent: Option<f64>,
-    /// Power of a weight, above 0 and at most 4
-    #[arg(long, help_heading = GRAPH)]
-    power: Option<f64>,
-    /// Exponent of what the weights of an item in the history add up to, 0 to 2
-    #[arg(long, help_heading = GRAPH)]
-    source_mass_exponent: Option<f64>,
-    /// Exponent of what the weights of a recommended item add up to, 0 to 2
-    #[arg(long, help_heading = GRAPH)]
-    target_mass_exponent: Option<f64>,
-    /// Power of a user's inverse frequency, 0 to 8: those who like little tell more; TF-IDF and BM25 have 2
-    #[arg(long, help_heading = GRAPH)]
-    idf_power: Option<f64>,
-    /// What the exponents of items are of: positives, weights (what those who like it count, so that 0.5 is a cosine) or length (as BM25 has it)
-    #[arg(long, help_heading = GRAPH)]
-    item_norm: Option<String>,
-    /// How far an item's length counts, 0 to 1
-    #[arg(long, help_heading = GRAPH)]
-    length_share: Option<f64>,
-    /// Strongest neighbours kept of each item, 1 to 10,000
-    #[arg(long, help_heading = GRAPH)]
-    neighbours: Option<u32>,
-    /// Positives of a step over all nodes, about: 64 to 16,777,216
-    #[arg(long, help_heading = SOFTMAX)]
-    batch: Option<u32>,
-    /// Negatives drawn a step, 16 to 65,536
-    #[arg(long, help_heading = SOFTMAX)]
-    negatives: Option<u32>,
-    /// Divides scores, 0.02 to 1
-    #[arg(long, help_heading = SOFTMAX)]
-    temperature: Option<f64>,
-    /// Parts that a history is cut into, 2 to 64
-    #[arg(long, help_heading = SOFTMAX)]
-    folds: Option<u32>,
-    /// Length of a vector's first step, above 0 and at most 10
-    #[arg(long, help_heading = SOFTMAX)]
-    learning_rate: Option<f64>,
-    /// Exponent of an item's number of positives in the distribution of negatives, 0 to 2; of ials in what its unobserved pairs weigh, 0 to 1
-    #[arg(long, help_heading = SOFTMAX)]
-    popularity_exponent: Option<f64>,
-    /// Share of the negatives that are drawn uniformly, 0.01 to 1
-    #[arg(long, help_heading = SOFTMAX)]
-    uniform_share: Option<f64>,
-    /// Exponent of an item's number of positives in how much it counts beside its vector, 0 (none) to 2
-    #[arg(long, help_heading = SOFTMAX)]
-    popularity_bias: Option<f64>,
-    /// What is minimised: softmax (an item against all negatives) or bpr (against each by itself)
-    #[arg(long, help_heading = SOFTMAX)]
-    loss: Option<String>,
-    /// Steps that nodes may be apart, 0 to 16: none waits for the slowest so long, and steps read vectors that are as many steps older
-    #[arg(long, help_heading = SOFTMAX)]
-    staleness: Option<u32>,
-    /// Hidden units of the user tower, a multiple of 16 up to 512; 0: none
-    #[arg(long, help_heading = TOWER)]
-    user_hidden: Option<u32>,
-    /// Hidden units of the item tower, likewise
-    #[arg(long, help_heading = TOWER)]
-    item_hidden: Option<u32>,
-    /// First rate of the towers' weights, above 0 and at most 1
-    #[arg(long, help_heading = TOWER)]
-    dense_rate: Option<f64>,
-    /// The same data, settings and seed give the same model
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Share of each user's positives held out for evaluation, 0 to 0.5
-    #[arg(long)]
-    holdout: Option<f64>,
-    /// Which are held out: time (the newest) or random
-    #[arg(long)]
-    split: Option<String>,
-    /// Leave out items with fewer positives: they are served as new ones are
-    #[arg(long)]
-    min_positives: Option<u32>,
-    /// Leave out the least liked items beyond so many
-    #[arg(long)]
-    items_max: Option<u64>,
-    /// Let at most so many items of a user count, the newest ones
-    #[arg(long)]
-    history_max: Option<u32>,
-}
-
-/// What a job does beside the model.
-#[derive(Debug, Default, clap::Args)]
-pub struct JobArgs {
-    #[command(flatten)]
-    model: ModelArgs,
-    /// Do not train again on everything after the evaluation
-    #[arg(long)]
-    no_refit: bool,
-    /// Do not make the version live
-    #[arg(long)]
-    no_activate: bool,
-}
-
-impl JobArgs {
-    /// Whether what comes of it is to become live.
-    pub fn activates(&self) -> bool {
-        !self.no_activate
-    }
-
-    /// The settings that the flags name; the others are left to the cluster.
-    pub fn settings(&self) -> v1::TrainSettings {
-        v1::TrainSettings {
-            refit: self.no_refit.then_some(false),
-            activate: self.no_activate.then_some(false),
-            ..self.model.settings()
-        }
-    }
-}
 
 /// Flags of `docent train`.
 #[derive(Debug, Default, clap::Args)]
@@ -197,58 +37,10 @@ pub struct CancelArgs {
     job: u64,
 }
 
-impl ModelArgs {
-    /// The settings that the flags name; the others are left to the cluster.
-    pub fn settings(&self) -> v1::TrainSettings {
-        v1::TrainSettings {
-            algorithm: self.algorithm.clone(),
-            blend_with: self.blend_with.clone(),
-            dim: self.dim,
-            epochs: self.epochs,
-            unobserved_weight: self.unobserved_weight,
-            regularization: self.regularization,
-            frequency_scaling: self.frequency_scaling,
-            user_exponent: self.user_exponent,
-            source_exponent: self.source_exponent,
-            target_exponent: self.target_exponent,
-            source_mass_exponent: self.source_mass_exponent,
-            target_mass_exponent: self.target_mass_exponent,
-            idf_power: self.idf_power,
-            item_norm: self.item_norm.clone(),
-            length_share: self.length_share,
-            power: self.power,
-            neighbours: self.neighbours,
-            batch: self.batch,
-            negatives: self.negatives,
-            temperature: self.temperature,
-            folds: self.folds,
-            learning_rate: self.learning_rate,
-            popularity_exponent: self.popularity_exponent,
-            uniform_share: self.uniform_share,
-            popularity_bias: self.popularity_bias,
-            loss: self.loss.clone(),
-            staleness: self.staleness,
-            row_precision: self.row_precision.clone(),
-            warm_epochs: self.warm_epochs,
-            warm_from: self.warm_from,
-            user_hidden: self.user_hidden,
-            item_hidden: self.item_hidden,
-            dense_rate: self.dense_rate,
-            seed: self.seed,
-            holdout: self.holdout,
-            split: self.split.clone(),
-            min_positives: self.min_positives,
-            items_max: self.items_max,
-            history_max: self.history_max,
-            ..v1::TrainSettings::default()
-        }
-    }
-}
-
 /// Starts a job; waits for its version where asked to.
 pub async fn train(shared: &Shared, args: &TrainArgs) -> Result<()> {
     let cluster = shared.cluster()?;
-    let no_activate = args.job.no_activate;
+    let no_activate = !args.job.activates();
     let job = start(&cluster, args.job.settings()).await?;
     if !args.wait {
         match shared.is_json() {

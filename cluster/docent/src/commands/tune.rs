@@ -2,7 +2,8 @@
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Cluster, Repeat};
-use crate::commands::train::{self, JobArgs};
+use crate::commands::flags::{self, JobArgs};
+use crate::commands::train;
 use crate::commands::users::done;
 use crate::failure::{Failure, Result};
 use crate::json;
@@ -194,7 +195,7 @@ fn list(studies: &[v1::Study]) {
         let best = study.tried.iter().filter_map(|trial| trial.score).reduce(f64::max);
         vec![
             study.name.clone(),
-            study.settings.clone().unwrap_or_default().algorithm.unwrap_or_default(),
+            flags::shown(study.settings.as_ref(), "algorithm"),
             format!("{} of {}", study.tried.iter().filter(|trial| trial.is_over).count(), study.trials),
             best.map(|best| format!("{} {best:.5}", study.metric)).unwrap_or_default(),
             if study.best_job == 0 { String::new() } else { study.best_job.to_string() },

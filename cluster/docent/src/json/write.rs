@@ -4,7 +4,6 @@ use docent_api::errors::Refusal;
 use docent_api::users::{Consent, Profile};
 use docent_proto::v1;
 use docent_types::Error;
-use docent_types::training::GivenSettings;
 use serde_json::{Map, Value, json};
 
 /// `map[key] = text` unless it is empty.
@@ -158,7 +157,7 @@ pub fn cluster(cluster: &v1::Cluster) -> Value {
 
 /// How something was or is to be trained.
 pub fn settings(settings: Option<&v1::TrainSettings>) -> Value {
-    let given = GivenSettings::from(settings.cloned().unwrap_or_default());
+    let given = docent_proto::convert::catalog::settings(settings);
     serde_json::to_value(given).unwrap_or(Value::Null)
 }
 

@@ -2,6 +2,7 @@
 
 use super::chart::SIZE;
 use super::course::Figure;
+use crate::commands::flags;
 use crate::commands::train;
 use crate::json;
 use crate::show;
@@ -45,7 +46,7 @@ fn summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     let hosts = job.course.last().map_or(0, |step| step.hosts);
     let count = |name: &str| model.and_then(|model| model.metrics.get(name)).map(|value| show::count(*value as u64));
     let mut figures = vec![
-        ("family", job.settings.clone().unwrap_or_default().algorithm.unwrap_or_default()),
+        ("family", flags::shown(job.settings.as_ref(), "algorithm")),
         ("asked for", show::time(job.created_ms)),
         ("attempt", job.attempt.to_string()),
         ("seconds", format!("{:.1}", progress.seconds)),

@@ -1,6 +1,7 @@
 //! The page is whole, says what the cluster said, and lets nothing out of it.
 
 use super::*;
+use docent_types::training::{GivenSettings, Value};
 
 fn step(phase: &str, epoch: u32, seconds: f64, loss: Option<f64>) -> v1::JobStep {
     let bytes = (seconds * 1e6) as u64;
@@ -45,7 +46,7 @@ fn a_page_has_its_drawings_and_escapes_what_was_said() {
     let job = v1::Job {
         id: 7,
         state: "succeeded".into(),
-        settings: Some(v1::TrainSettings { algorithm: Some("ials".into()), ..Default::default() }),
+        settings: Some(GivenSettings::default().with("algorithm", Value::Text("ials".into())).into()),
         error: "<script>alert(1)</script>".into(),
         course: course(),
         version: 3,

@@ -1,8 +1,9 @@
 //! The guard of the format's number (decision 0012): a digest of every layout that is stored or sent between members.
 
 use docent_coordinator::catalog::{Answer, Command, Outcome, State};
-use docent_node::families::{Kept, graph::History};
+use docent_families::graph::History;
 use docent_proto::internal::{coordinator, shard};
+use docent_serving::family::Kept;
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
 use docent_types::catalog::{JobState, ModelState};
 use docent_types::codec::VERSION;
@@ -14,14 +15,14 @@ use docent_types::placement::{Cause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::{Hides, Meaning};
 use docent_types::study::Values;
-use docent_types::training::{Algorithm, ItemNorm, Loss, Partner, Precision, Split};
+use docent_types::training::{Split, Value};
 use docent_types::user::User;
 use docent_types::{Keyspace, Kind};
 use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (19, "99f03789538a7008");
+const KNOWN: (u8, &str) = (20, "bc9ba008be77466f");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -53,7 +54,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         Hides,
         Meaning
     );
-    inner!(Precision, Loss, ItemNorm, Partner, Algorithm, UserCommand, UserOutcome, ItemCommand, ItemOutcome, Answer);
+    inner!(Value, UserCommand, UserOutcome, ItemCommand, ItemOutcome, Answer);
     inner!(
         coordinator::Condition,
         coordinator::JobUpdate,

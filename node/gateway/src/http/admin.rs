@@ -5,7 +5,7 @@ use super::problem::Problem;
 use super::{Answer, App, Segment, segment};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::cluster::{Cluster, Moves, Placement};
 use docent_api::imports::Imports;
@@ -70,7 +70,7 @@ pub(super) async fn rollback(State(app): State<App>, _: Empty) -> Answer<Activat
 }
 
 pub(super) async fn start_training(State(app): State<App>, Json(given): Json<GivenSettings>) -> Answer<Job> {
-    Ok(axum::Json(app.gateway.start_training(given.settings()?).await?.into()))
+    Ok(axum::Json(app.gateway.start_training(given).await?.into()))
 }
 
 /// `POST /v1/jobs/{job}:cancel`.
@@ -79,8 +79,11 @@ pub(super) async fn job_action(State(app): State<App>, path: Segment, _: Empty) 
 }
 
 /// The OpenAPI document: the same on every node, and long.
-pub(super) async fn openapi() -> Response {
-    aside(true, || axum::Json(docent_api::document()).into_response())
+pub(super) async fn openapi(State(app): State<App>) -> Response {
+    let shared = &app.gateway.shared;
+    let make = || docent_api::document(&shared.families).to_json().expect("a document is JSON").into();
+    let document = aside(true, || shared.document.get_or_init(make).clone());
+    ([(header::CONTENT_TYPE, "application/json")], document).into_response()
 }
 
 /// The process runs.

@@ -7,7 +7,8 @@ use docent_api::Nothing;
 use docent_api::schedules::{NewSchedule, Schedule, Schedules};
 
 pub(super) async fn set(State(app): State<App>, name: Segment, Json(body): Json<NewSchedule>) -> Answer<Schedule> {
-    Ok(axum::Json(app.gateway.set_schedule(body.named(segment(name)?)?).await?.into()))
+    let schedule = body.named(segment(name)?, &app.gateway.shared.families)?;
+    Ok(axum::Json(app.gateway.set_schedule(schedule).await?.into()))
 }
 
 pub(super) async fn list(State(app): State<App>) -> Answer<Schedules> {

@@ -11,7 +11,7 @@ use docent_types::{Result, study};
 pub(super) async fn start(State(app): State<App>, name: Segment, Json(body): Json<NewStudy>) -> Answer<Study> {
     let study = study::Study {
         name: segment(name)?,
-        settings: body.settings.settings()?,
+        settings: app.gateway.shared.families.settings(body.settings)?,
         space: body.space.into_iter().map(|(setting, space)| space.dimension(setting)).collect::<Result<_>>()?,
         trials: body.trials.unwrap_or(TRIALS),
         metric: body.metric.unwrap_or_else(|| METRIC.to_owned()),

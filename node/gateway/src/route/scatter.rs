@@ -112,8 +112,9 @@ impl Route {
             errors: BTreeMap::new(),
             parts: BTreeMap::new(),
         };
-        scatter.after(deadline.remaining(), Event::Over);
+        // Calls first: where this node answers at once, no timer is ever set.
         scatter.launch(question.shards.clone());
+        scatter.after(deadline.remaining(), Event::Over);
         while !scatter.pending.is_empty()
             && scatter.calls.iter().any(|call| call.is_open)
             && let Some(event) = scatter.running.next().await

@@ -12,7 +12,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-static DOCUMENT: LazyLock<Value> = LazyLock::new(|| serde_json::to_value(docent_api::document()).unwrap());
+static DOCUMENT: LazyLock<Value> =
+    LazyLock::new(|| serde_json::to_value(docent_api::document(&crate::world::families())).unwrap());
 
 /// Whether a request's path is one of `template`, such as `/v1/items/{id}:restore`.
 fn is_of(template: &str, path: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Finding leaders and replicas.
 
 use crate::world::*;
+use docent_gateway::caller::{Caller, Right};
 use docent_gateway::recommend::Similar;
 use docent_proto::internal::shard::Request;
 use docent_types::item::Item;
@@ -191,4 +192,16 @@ async fn stuck_writes_shut_out_other_writes_but_no_query() {
     let answer = gateway.recommend(ask("ann", 3)).await.unwrap();
     assert_eq!(answer.items.len(), 3);
     assert_eq!(stuck.await.unwrap_err().kind, Kind::Unknown);
+}
+
+#[tokio::test]
+async fn a_request_goes_to_its_callers_tenant_and_no_further_than_its_rights() {
+    let (fake, tenant) = (Fake::new(), TenantId::new("shop").unwrap());
+    let reader = Caller { tenant: tenant.clone(), subject: "front page".to_owned(), rights: vec![Right::Read] };
+    let gateway = fake.gateway().acting_for(reader);
+    let refusals = [gateway.delete_user(user_id("ann")).await.err(), gateway.export_users().await.err()];
+    assert_eq!(refusals.map(|error| error.map(|error| error.kind)), [Some(Kind::Unauthenticated); 2]);
+    gateway.get_user(user_id("ann")).await.unwrap();
+    let is_read = |request: &Request| matches!(request, Request::GetUser { tenant: of, .. } if *of == tenant);
+    assert!(fake.requests(|request| Some(is_read(request))).iter().all(|(_, is_read)| *is_read));
 }

@@ -21,7 +21,7 @@ use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
 use docent_types::placement::NodeState;
 use docent_types::query::{Recommend, ScoredItem, rank};
-use docent_types::training::{Algorithm, Ials, TrainSettings};
+use docent_types::training::{Families, GivenSettings, TrainSettings};
 use docent_types::user::{Consent, User};
 use docent_types::*;
 use futures::future::BoxFuture;
@@ -111,7 +111,7 @@ pub(crate) fn catalog() -> Catalog {
         is_alive: true,
         state: NodeState::Active,
     };
-    let ials = TrainSettings { algorithm: Algorithm::Ials(Ials::default()), ..TrainSettings::default() };
+    let ials = families().settings(GivenSettings::default()).unwrap();
     Catalog {
         index: 5,
         cluster: Some(Cluster {
@@ -131,6 +131,10 @@ pub(crate) fn catalog() -> Catalog {
 }
 
 /// The live model.
+pub(crate) fn families() -> Families {
+    Families::from_iter([&docent_families::ials::Ials as _])
+}
+
 fn model(settings: TrainSettings) -> Model {
     let slots = SlotRange { first: 0, end: SLOTS };
     Model {
@@ -221,7 +225,15 @@ impl Fake {
         // The sender is gone: the catalog stays what it is now.
         let (_, catalog) = watch::channel(Arc::new(self.world().catalog.clone()));
         let caller = Arc::new(self.clone());
-        Gateway::new(settings, ME, caller.clone(), catalog, caller, Arc::new(SystemClock::default()), Hits::default())
+        Gateway::new(
+            (settings, families()),
+            ME,
+            caller.clone(),
+            catalog,
+            caller,
+            Arc::new(SystemClock::default()),
+            Hits::default(),
+        )
     }
 
     /// The requests that `pick` picks, with who got them.

@@ -1,8 +1,4 @@
-//! The inner loop for three instruction sets, chosen at run time.
-//!
-//! Lanes are rows: no sum crosses lanes, and within a lane each kernel multiplies, rounds, adds and rounds in the order of
-//! [`crate::score`], so all kernels give the same bits. Intrinsics rather than auto-vectorisation, which spilled the sums as soon as
-//! the comparison was added (measured: 93 us instead of 50 at 10 k x 64 on Zen 3).
+//! The inner loop over the coarse copy, for the instruction set that is found at run time. Lanes are rows: no sum crosses them.
 
 use super::sketch::{Codes, Query, Rows};
 #[cfg(target_arch = "x86_64")]
@@ -11,26 +7,24 @@ use std::arch::x86_64::*;
 /// Rows in a block: 64 running sums fill 8 of AVX2's 16 registers, and a block's filter is one `u64`.
 pub(super) const LANES: usize = 64;
 
-/// One component of the 64 rows of a block.
+/// A number for each of the 64 rows of a block.
 pub(super) type Lanes = [f32; LANES];
 
 /// An instruction set that the scan can be compiled for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kernel {
-    Avx512,
     Avx2,
-    /// Whatever the build targets: SSE2 on plain x86-64.
+    /// No coarse copy: every allowed row is scored.
     Portable,
 }
 
 impl Kernel {
     /// Best first.
-    pub const ALL: [Self; 3] = [Self::Avx512, Self::Avx2, Self::Portable];
+    pub const ALL: [Self; 2] = [Self::Avx2, Self::Portable];
 
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Avx512 => "avx512",
             Self::Avx2 => "avx2",
             Self::Portable => "portable",
         }
@@ -41,11 +35,9 @@ impl Kernel {
     pub fn is_available(self) -> bool {
         match self {
             #[cfg(target_arch = "x86_64")]
-            Self::Avx512 => is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx2"),
-            #[cfg(target_arch = "x86_64")]
             Self::Avx2 => is_x86_feature_detected!("avx2"),
             #[cfg(not(target_arch = "x86_64"))]
-            Self::Avx512 | Self::Avx2 => false,
+            Self::Avx2 => false,
             Self::Portable => true,
         }
     }
@@ -74,24 +66,6 @@ impl Loaded {
         self.0
     }
 
-    /// Writes the scores of a block's 64 rows and returns which of them are above `floor` (bit = lane).
-    /// `query` and `block` have `dim` entries each.
-    #[cfg_attr(
-        target_arch = "x86_64",
-        allow(unsafe_code, reason = "calls of functions compiled for a detected instruction set")
-    )]
-    pub(super) fn score_block(self, query: &[f32], block: &[Lanes], floor: f32, scores: &mut Lanes) -> u64 {
-        match self.0 {
-            // SAFETY: `avx512` needs AVX-512F and nothing else; `Loaded` is made only after `is_available` saw it on this processor.
-            #[cfg(target_arch = "x86_64")]
-            Kernel::Avx512 => unsafe { avx512::<4>(query, block, floor, scores) },
-            // SAFETY: as above, for AVX2.
-            #[cfg(target_arch = "x86_64")]
-            Kernel::Avx2 => unsafe { avx2::<8>(query, block, floor, scores) },
-            _ => portable(query, block, floor, scores),
-        }
-    }
-
     /// Whether [`Self::bounds`] rules anything out: in plain loops that takes longer than scores do.
     pub(super) fn has_bounds(self) -> bool {
         self.0 != Kernel::Portable
@@ -112,9 +86,9 @@ impl Loaded {
         bounds: &mut [Lanes; 2],
     ) -> u64 {
         match self.0 {
-            // SAFETY: `bounds_avx2` needs AVX2 and nothing else; `is_available` saw it on this processor, for AVX-512 as well.
+            // SAFETY: `bounds_avx2` needs AVX2 and nothing else; `is_available` saw it on this processor.
             #[cfg(target_arch = "x86_64")]
-            Kernel::Avx512 | Kernel::Avx2 => unsafe { bounds_avx2(query, [codes, next], rows, floor, bounds) },
+            Kernel::Avx2 => unsafe { bounds_avx2(query, [codes, next], rows, floor, bounds) },
             _ => {
                 *bounds = [[f32::NEG_INFINITY; LANES], [f32::INFINITY; LANES]];
                 u64::MAX
@@ -180,91 +154,4 @@ fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &Rows, floor: 
         near |= u64::from(_mm256_movemask_ps(_mm256_cmp_ps::<_CMP_GE_OQ>(upper, floor)) as u8) << lane;
     }
     near
-}
-
-/// A kernel as one program over registers of `$width` lanes: the running sums of C registers of rows stay in as many.
-#[cfg(target_arch = "x86_64")]
-macro_rules! kernel {
-    (
-        $name:ident, $feature:literal, $width:literal, $zero:ident, $splat:ident, $load:ident, $multiply:ident, $add:ident, $store:ident, $above:expr
-    ) => {
-        #[target_feature(enable = $feature)]
-        #[allow(unsafe_code, reason = "vector loads and stores through pointers")]
-        #[allow(clippy::needless_range_loop, reason = "the index is a register number and an offset as well")]
-        fn $name<const C: usize>(query: &[f32], block: &[Lanes], floor: f32, scores: &mut Lanes) -> u64 {
-            const REGISTERS: usize = LANES / $width;
-            const { assert!(REGISTERS.is_multiple_of(C)) };
-            let dim = block.len().min(query.len());
-            let (query, block, floor) = (&query[..dim], &block[..dim], $splat(floor));
-            let mut above = 0;
-            for first in (0..REGISTERS).step_by(C) {
-                let mut sums = [$zero(); C];
-                for d in 0..dim {
-                    let component = $splat(query[d]);
-                    for c in 0..C {
-                        // SAFETY: reads `$width` floats from `(first + c) * $width` on; `first + c < 64 / $width`, as C divides that, so they end
-                        // within the 64 of `block[d]`. The load is an unaligned one.
-                        let values = unsafe { $load(block[d].as_ptr().add((first + c) * $width)) };
-                        sums[c] = $add(sums[c], $multiply(component, values));
-                    }
-                }
-                for c in 0..C {
-                    let lane = (first + c) * $width;
-                    // SAFETY: writes `$width` floats from `lane` on, within the 64 of `scores` as above. The store is unaligned.
-                    unsafe { $store(scores.as_mut_ptr().add(lane), sums[c]) };
-                    above |= $above(sums[c], floor) << lane;
-                }
-            }
-            above
-        }
-    };
-}
-
-#[cfg(target_arch = "x86_64")]
-kernel!(
-    avx2,
-    "avx2",
-    8,
-    _mm256_setzero_ps,
-    _mm256_set1_ps,
-    _mm256_loadu_ps,
-    _mm256_mul_ps,
-    _mm256_add_ps,
-    _mm256_storeu_ps,
-    // The sign bits of the lanes' comparison; 8 of them, so the cast adds zeros.
-    |sums, floor| u64::from(_mm256_movemask_ps(_mm256_cmp_ps::<_CMP_GT_OQ>(sums, floor)) as u8)
-);
-
-#[cfg(target_arch = "x86_64")]
-kernel!(
-    avx512,
-    "avx512f",
-    16,
-    _mm512_setzero_ps,
-    _mm512_set1_ps,
-    _mm512_loadu_ps,
-    _mm512_mul_ps,
-    _mm512_add_ps,
-    _mm512_storeu_ps,
-    |sums, floor| u64::from(_mm512_cmp_ps_mask::<_CMP_GT_OQ>(sums, floor))
-);
-
-/// The same in plain loops, for whatever the build targets; the compiler vectorises it as far as that goes.
-#[allow(
-    clippy::needless_range_loop,
-    reason = "zip is not always inlined across codegen units without LTO: four times slower"
-)]
-fn portable(query: &[f32], block: &[Lanes], floor: f32, scores: &mut Lanes) -> u64 {
-    let dim = query.len().min(block.len());
-    let (query, block) = (&query[..dim], &block[..dim]);
-    // A local array, not `scores`: the compiler keeps it in registers.
-    let mut sums = [0.0f32; LANES];
-    for d in 0..dim {
-        let (component, values) = (query[d], &block[d]);
-        for lane in 0..LANES {
-            sums[lane] += component * values[lane];
-        }
-    }
-    *scores = sums;
-    (0..LANES).fold(0, |above, lane| above | u64::from(sums[lane] > floor) << lane)
 }

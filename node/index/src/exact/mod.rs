@@ -1,36 +1,34 @@
-//! The exact engine: every allowed row is compared, in blocks of 64 rows.
+//! The exact engine: a coarse copy ([`sketch`]) rules most rows out, and the rest are scored.
 //!
-//! Layout `[block][dim][64]`: component d of 64 rows lies side by side, so 64 scores grow at once without horizontal sums, memory
-//! is one sequential stream, and a block's filter is one `u64`. Most rows are ruled out by a coarse copy ([`sketch`]); what is left is scored.
+//! Rows lie one after the other. The few that are scored, or read for a history, are scattered: each takes 4 cache lines at 64 components, where blocks
+//! of 64 rows side by side took 64.
 
 mod kernel;
 mod sketch;
 
 pub use kernel::Kernel;
-use kernel::{LANES, Lanes, Loaded};
+use kernel::Loaded;
 use sketch::{Candidates, Sketch};
 
-use crate::bitmap::{Bitmap, Bits};
+use crate::bitmap::Bitmap;
 use crate::error::Error;
-use crate::score::{check_dim, check_vector};
+use crate::score::{check_dim, check_vector, dot};
 use crate::segment::{Probe, ROWS_MAX, Segment, check_search};
 use crate::top::{Hit, TopK};
-use std::borrow::Cow;
 
-/// Up to this many allowed rows in a block are scored one by one. A single row touches a cache line per component; measured at 64
-/// components (Zen 3, AVX2): 100 ns a row against 330 ns a block from L3, 140 ns against 590 ns from RAM.
-const GATHER_ROWS_MAX: u32 = 3;
+/// Rows that are scored side by side: each sum waits for its own last addition, and memory serves several rows at a time.
+const ABREAST: usize = 8;
 
 /// Where fewer than one in so many rows are allowed, all of them are scored: that is less work than a look at the coarse copy of every row.
 const SPARSE: usize = 32;
 
-/// All rows in the blocked layout, 4 bytes a component, and a fifth one for the coarse copy; the last block is padded with zeros, which no filter allows.
+/// All rows: 4 bytes a component, and a fifth one for the coarse copy.
 #[derive(Debug)]
 pub struct Exact {
     dim: usize,
     len: usize,
-    /// `dim` entries a block.
-    components: Vec<Lanes>,
+    /// `dim` for each row.
+    components: Vec<f32>,
     /// Empty where no kernel reads it.
     sketch: Box<Sketch>,
     kernel: Loaded,
@@ -45,15 +43,15 @@ impl Exact {
             dim,
             len: 0,
             components: Vec::new(),
-            sketch: Box::new(Sketch::new(dim, 0, &[])),
+            sketch: Box::new(Sketch::new(dim, &[])),
             kernel: Loaded::best(),
         };
-        exact.components.reserve_exact(rows.size_hint().0.min(ROWS_MAX).div_ceil(LANES) * dim);
+        exact.components.reserve_exact(rows.size_hint().0.min(ROWS_MAX) * dim);
         for row in rows {
             exact.push(row.as_ref())?;
         }
         if exact.kernel.has_bounds() {
-            exact.sketch = Box::new(Sketch::new(dim, exact.len, &exact.components));
+            exact.sketch = Box::new(Sketch::new(dim, &exact.components));
         }
         Ok(exact)
     }
@@ -71,13 +69,7 @@ impl Exact {
 
     /// The score of one row, which exists.
     pub(crate) fn score(&self, query: &[f32], position: u32) -> f32 {
-        let (block, lane) = split(position);
-        // The documented order of `score::dot`, over a column of the block.
-        let mut sum = 0.0f32;
-        for (q, values) in query.iter().zip(self.block(block)) {
-            sum += q * values[lane];
-        }
-        sum
+        dot(query, self.at(position))
     }
 
     fn push(&mut self, row: &[f32]) -> Result<(), Error> {
@@ -85,43 +77,38 @@ impl Exact {
         if self.len == ROWS_MAX {
             return Err(Error::TooManyRows { rows: self.len + 1, id_bytes: 0 });
         }
-        let (block, lane) = (self.len / LANES, self.len % LANES);
-        if lane == 0 {
-            self.components.resize(self.components.len() + self.dim, [0.0; LANES]);
-        }
-        for (values, &value) in self.components[block * self.dim..].iter_mut().zip(row) {
-            values[lane] = value;
-        }
+        self.components.extend_from_slice(row);
         self.len += 1;
         Ok(())
     }
 
-    fn block(&self, block: usize) -> &[Lanes] {
-        &self.components[block * self.dim..][..self.dim]
+    fn at(&self, position: u32) -> &[f32] {
+        &self.components[position as usize * self.dim..][..self.dim]
     }
 
-    fn scan_block(&self, block: usize, query: &[f32], allowed: u64, top: &mut TopK) {
-        if allowed == 0 {
-            return;
+    /// The best `k` of some rows.
+    fn best(&self, query: &[f32], k: usize, positions: &[u32]) -> Vec<Hit> {
+        let mut top = TopK::new(k);
+        let (groups, rest) = positions.as_chunks::<ABREAST>();
+        for group in groups {
+            let scores = dots(query, group.map(|position| self.at(position)));
+            group.iter().zip(scores).for_each(|(&position, score)| top.offer(Hit { position, score }));
         }
-        let first = (block * LANES) as u32;
-        if allowed.count_ones() <= GATHER_ROWS_MAX {
-            for lane in Bits(allowed) {
-                top.offer(Hit { position: first + lane, score: self.score(query, first + lane) });
-            }
-            return;
-        }
-        let mut scores = [0.0; LANES];
-        let above = self.kernel.score_block(query, self.block(block), top.floor(), &mut scores);
-        offer(first, above & allowed, &scores, top);
+        rest.iter().for_each(|&position| top.offer(Hit { position, score: self.score(query, position) }));
+        top.into_hits()
     }
 }
 
-/// Offers the rows of a block whose bits are set; `first` is its first one's position.
-fn offer(first: u32, lanes: u64, scores: &Lanes, top: &mut TopK) {
-    for lane in Bits(lanes) {
-        top.offer(Hit { position: first + lane, score: scores[lane as usize] });
+/// [`dot`] with each of several rows.
+#[allow(clippy::needless_range_loop, reason = "zip is not always inlined across codegen units without LTO")]
+fn dots(query: &[f32], rows: [&[f32]; ABREAST]) -> [f32; ABREAST] {
+    let mut sums = [0.0; ABREAST];
+    for d in 0..query.len() {
+        for row in 0..ABREAST {
+            sums[row] += query[d] * rows[row][d];
+        }
     }
+    sums
 }
 
 impl Segment for Exact {
@@ -142,13 +129,10 @@ impl Segment for Exact {
     }
 
     fn row(&self, position: u32, out: &mut [f32]) -> bool {
-        let (block, lane) = split(position);
         if position as usize >= self.len || out.len() != self.dim {
             return false;
         }
-        for (out, values) in out.iter_mut().zip(self.block(block)) {
-            *out = values[lane];
-        }
+        out.copy_from_slice(self.at(position));
         true
     }
 
@@ -176,31 +160,25 @@ impl Segment for Exact {
                 break;
             }
         }
-        let mut left = Vec::with_capacity(asked.len());
-        for (probe, k, query) in asked {
-            let found = query.map(|(_, candidates)| Cow::Owned(candidates.rows(self.len)));
-            left.push((probe.query, found.unwrap_or(Cow::Borrowed(probe.allowed)), TopK::new(k)));
-        }
-        for block in 0..self.len.div_ceil(LANES) {
-            left.iter_mut().for_each(|(query, rows, top)| self.scan_block(block, query, rows.words()[block], top));
-        }
-        Ok(left.into_iter().map(|(_, _, top)| top.into_hits()).collect())
+        let best = asked.into_iter().map(|(probe, k, query)| {
+            let left: Vec<u32> = match query {
+                Some((_, candidates)) => candidates.rows().collect(),
+                None => probe.allowed.positions().collect(),
+            };
+            self.best(probe.query, k, &left)
+        });
+        Ok(best.collect())
     }
 
     fn memory_bytes(&self) -> u64 {
-        (self.components.capacity() * size_of::<Lanes>()) as u64 + self.sketch.memory_bytes()
+        (self.components.capacity() * size_of::<f32>()) as u64 + self.sketch.memory_bytes()
     }
-}
-
-fn split(position: u32) -> (usize, usize) {
-    (position as usize / LANES, position as usize % LANES)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::conformance;
-    use crate::score::dot;
     use proptest::prelude::*;
 
     #[test]

@@ -82,15 +82,16 @@ pub(super) struct Candidates {
 }
 
 impl Sketch {
-    /// Of `len` rows in blocks of 64: `dim` components a block.
-    pub(super) fn new(dim: usize, len: usize, blocks: &[Lanes]) -> Self {
-        let largest =
-            |d: usize| blocks.iter().skip(d).step_by(dim).flatten().fold(0.0f32, |most, value| most.max(value.abs()));
-        let units: Vec<f32> = (0..dim).map(|d| power_of_two_above(largest(d))).collect();
+    /// Of rows of `dim` components, one after the other.
+    pub(super) fn new(dim: usize, rows: &[f32]) -> Self {
+        let (len, mut largest) = (rows.len() / dim, vec![0.0f32; dim]);
+        for row in rows.chunks_exact(dim) {
+            largest.iter_mut().zip(row).for_each(|(most, value)| *most = most.max(value.abs()));
+        }
+        let units: Vec<f32> = largest.into_iter().map(power_of_two_above).collect();
         let row = |position: u32| -> Vec<f64> {
-            let (block, lane) = (position as usize / LANES, position as usize % LANES);
-            let values = blocks[block * dim..][..dim].iter().map(|values| f64::from(values[lane]));
-            values.zip(&units).map(|(value, unit)| value / f64::from(*unit)).collect()
+            let values = rows[position as usize * dim..].iter();
+            values.zip(&units).map(|(value, unit)| f64::from(*value) / f64::from(*unit)).collect()
         };
         let mut order: Vec<(f64, u32)> = (0..len as u32).map(|position| (norm(row(position)), position)).collect();
         order.sort_unstable_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
@@ -186,11 +187,10 @@ impl Candidates {
         Self { lower: TopK::new(k), found: Vec::new(), is_complete: false }
     }
 
-    /// The rows that are left, of `len`.
-    pub(super) fn rows(self, len: usize) -> Bitmap {
+    /// Positions of the rows that are left.
+    pub(super) fn rows(self) -> impl Iterator<Item = u32> {
         let floor = self.lower.floor();
-        let left = self.found.into_iter().filter(|(_, upper)| *upper >= floor);
-        Bitmap::from_positions(len, left.map(|(position, _)| position))
+        self.found.into_iter().filter(move |(_, upper)| *upper >= floor).map(|(position, _)| position)
     }
 }
 
@@ -249,8 +249,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_score_lies_within_its_bounds(rows in prop::collection::vec(vector(), LANES), query in vector()) {
-            let block: Vec<Lanes> = (0..4).map(|d| std::array::from_fn(|lane| rows[lane][d])).collect();
-            let sketch = Sketch::new(4, LANES, &block);
+            let sketch = Sketch::new(4, &rows.concat());
             let mut bounds = [[0.0; LANES]; 2];
             let asked = sketch.query(&query);
             Loaded::best().bounds(&asked, [&sketch.codes, &[]], &sketch.rows[0], f32::NEG_INFINITY, &mut bounds);

@@ -128,7 +128,7 @@ impl ItemIndex {
     /// Whether the index had a vector of the item from the beginning.
     #[must_use]
     pub fn is_built_with(&self, id: &str) -> bool {
-        self.base.ids.position(id).is_some() || self.hidden.contains_key(id)
+        self.prints.position(&self.base.ids, id).is_some() || self.hidden.contains_key(id)
     }
 
     /// Gives an item a vector, in place of any it had; it is in the next search. A taken-down item stays hidden until [`ItemIndex::restore`].
@@ -202,7 +202,7 @@ impl ItemIndex {
         if let Some(vector) = delta.vector(id) {
             return Some(vector.to_vec());
         }
-        let position = self.base.ids.position(id).filter(|&position| delta.live().contains(position))?;
+        let position = self.prints.position(&self.base.ids, id).filter(|&position| delta.live().contains(position))?;
         Some(self.base.row(position))
     }
 
@@ -212,7 +212,7 @@ impl ItemIndex {
         if let Some(vector) = self.snapshot().last_vector(id) {
             return vector.map(<[f32]>::to_vec);
         }
-        let of_segment = self.base.ids.position(id).map(|position| self.base.row(position));
+        let of_segment = self.prints.position(&self.base.ids, id).map(|position| self.base.row(position));
         of_segment.or_else(|| self.hidden.get(id).map(|vector| vector.to_vec()))
     }
 

@@ -200,7 +200,9 @@ impl Scored<'_> {
     #[must_use]
     pub fn of(&self, ids: &[&str]) -> Vec<f32> {
         ids.iter()
-            .map(|id| self.index.ids.position(id).map_or(0.0, |position| self.scores[position as usize]))
+            .map(|id| {
+                self.index.prints.position(&self.index.ids, id).map_or(0.0, |position| self.scores[position as usize])
+            })
             .collect()
     }
 }

@@ -1,13 +1,13 @@
 //! Which items are in a model: owners count what everybody likes, user hosts then leave out the rest before anything is trained.
 use super::{Job, unexpected};
 use crate::{
-    Error, Progress, TrainRequest, TrainResponse,
+    Error, TrainRequest, TrainResponse,
     message::{Blob, Key},
     plan::{Admission, Counts},
     wire,
 };
 
-impl<P: FnMut(Progress) + Send> Job<'_, P> {
+impl Job<'_> {
     /// Has user hosts leave out what is not admitted; gives what is left of `counts`.
     pub(super) async fn admit(&mut self, key: Key, counts: Counts) -> Result<Counts, Error> {
         let admission = self.plan.settings.admission;

@@ -1,54 +1,66 @@
 //! Keeping what is done at a barrier, and finding it again in another attempt.
-use super::{CLOSE_TIMEOUT, Job, Linked, unexpected};
+use super::{CLOSE_TIMEOUT, Findings, Job, Linked, unexpected};
 use crate::{
-    Checkpoints, Comparison, Error, Hosts, Progress, Rivals, TrainRequest, TrainResponse, VWORKERS,
-    message::{Barrier, Checkpoint, Side},
+    Checkpoints, Error, Hosts, TrainRequest, TrainResponse, VWORKERS,
+    message::{Barrier, Checkpoint, Side, Sums},
+    wire,
 };
-use docent_model::{blend::Blend, evaluation::Report, tower::adam::Adam, tree::Node};
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
-/// What the driver itself needs to go on.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Notes {
-    /// The objective after each pass or epoch.
-    pub(super) losses: Vec<f64>,
-    /// Sums of loss and weight in the epoch that is under way.
-    pub(super) loss: [f64; 2],
-    /// Of the model that was measured.
-    pub(super) reports: Vec<Report>,
-    /// Of the same model.
-    pub(super) comparison: Option<Comparison>,
-    /// Of the same model.
-    pub(super) rivals: Option<Rivals>,
-    /// Of a blend: its weights, once they are found.
-    pub(super) blend: Option<Blend>,
-    pub(super) bytes_pulled: u64,
-    /// Of two towers: the dense weights of users and of items.
-    pub(super) dense: Option<[Adam; 2]>,
+/// The driver's own state at a barrier.
+#[derive(Serialize, Deserialize)]
+struct Notes {
+    findings: Findings,
+    bytes_pulled: u64,
+    /// The family's; empty before its first step.
+    of_fit: Vec<u8>,
 }
 
-/// What an earlier attempt left.
-pub(super) struct Saved {
-    pub(super) barrier: Barrier,
-    pub(super) notes: Notes,
-    /// Who has the state of each virtual worker.
+/// A whole checkpoint of an earlier attempt.
+pub struct Saved {
+    barrier: Barrier,
+    notes: Notes,
+    /// The node with the state of each virtual worker.
     holders: Hosts,
 }
 
-/// Where a family begins.
-pub(super) struct Start {
-    /// Steps that are done.
-    pub(super) step: u32,
-    /// Of the items' rows as they are.
-    pub(super) sums: Vec<Node<Vec<f64>>>,
-    pub(super) notes: Notes,
+impl Saved {
+    /// The run that was under way.
+    pub fn run(&self) -> u8 {
+        self.barrier.run
+    }
+
+    /// The results of the runs before it.
+    pub fn findings(&self) -> &Findings {
+        &self.notes.findings
+    }
 }
 
-impl<P: FnMut(Progress) + Send> Job<'_, P> {
+/// The point from which a family trains.
+pub struct Start {
+    /// Steps that are done.
+    pub step: u32,
+    /// The hosts' sums of their state as it is.
+    pub sums: Sums,
+    notes: Vec<u8>,
+}
+
+impl Start {
+    /// The notes that were given to [`Job::keep_if_due`]; their default before the first step.
+    pub fn notes<T: DeserializeOwned + Default>(&self) -> Result<T, Error> {
+        if self.notes.is_empty() {
+            return Ok(T::default());
+        }
+        postcard::from_bytes(&self.notes)
+            .map_err(|error| Error::Internal(format!("the notes of a checkpoint: {error}")))
+    }
+}
+
+impl Job<'_> {
     /// The latest barrier of an earlier attempt on this input of which everything is still on some node.
-    pub(super) async fn saved(&self) -> Option<Saved> {
+    pub async fn saved(&self) -> Option<Saved> {
         let checkpoints = self.plan.checkpoints.as_ref()?;
         let request = TrainRequest::Kept { job: self.plan.job };
         let asked = checkpoints.nodes.iter().map(|node| {
@@ -67,8 +79,7 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
 
     /// Who has what of a barrier; none where something is missing.
     fn whole(&self, barrier: Barrier, copies: &[(u64, Checkpoint)]) -> Option<Saved> {
-        let algorithm = self.plan.algorithm(barrier.run);
-        let sides = if barrier.step == 0 { &[][..] } else { algorithm.sides() };
+        let sides = if barrier.step == 0 { &[][..] } else { self.family.sides(&self.open(barrier.run)) };
         let mut holders = self.plan.hosts.clone();
         for side in sides {
             for vworker in 0..VWORKERS {
@@ -88,18 +99,11 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
     }
 
     /// Takes up what an earlier attempt left; without it, or where it cannot be read, a run starts from `sums`, those of the first rows.
-    pub(super) async fn start(
-        &mut self,
-        linked: &Linked,
-        sums: Vec<Node<Vec<f64>>>,
-        saved: Option<Saved>,
-    ) -> Result<Start, Error> {
+    pub(super) async fn start(&mut self, linked: &Linked, sums: Sums, saved: Option<Saved>) -> Result<Start, Error> {
         if let Some(saved) = saved {
             let step = saved.barrier.step;
             // What was measured does not hang on the states: without it the model would go live unmeasured.
-            self.reports.clone_from(&saved.notes.reports);
-            self.comparison = saved.notes.comparison;
-            self.rivals = saved.notes.rivals;
+            self.findings.clone_from(saved.findings());
             match self.restore(linked, sums, saved).await {
                 Ok(start) => {
                     tracing::info!(job = self.plan.job, step, "training goes on from a checkpoint");
@@ -111,16 +115,16 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
                 Err(error) => return Err(error),
             }
             let (_, sums) = self.linked(TrainRequest::Link(linked.key)).await?;
-            return Ok(Start { step: 0, sums, notes: Notes::default() });
+            return Ok(Start { step: 0, sums, notes: Vec::new() });
         }
-        if !self.run.is_measuring && !self.reports.is_empty() {
+        if !self.is_measuring(self.run) && !self.findings.reports.is_empty() {
             // What was measured need not be measured again.
-            self.keep(linked, 0, Notes::default()).await;
+            self.keep(linked, 0, Vec::new()).await;
         }
-        Ok(Start { step: 0, sums, notes: Notes::default() })
+        Ok(Start { step: 0, sums, notes: Vec::new() })
     }
 
-    async fn restore(&mut self, linked: &Linked, mut sums: Vec<Node<Vec<f64>>>, saved: Saved) -> Result<Start, Error> {
+    async fn restore(&mut self, linked: &Linked, mut sums: Sums, saved: Saved) -> Result<Start, Error> {
         let Saved { barrier, notes, holders } = saved;
         if barrier.step > 0 {
             sums.clear();
@@ -135,33 +139,24 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
             }
         }
         self.bytes_pulled += notes.bytes_pulled;
-        Ok(Start { step: barrier.step, sums, notes })
+        Ok(Start { step: barrier.step, sums, notes: notes.of_fit })
     }
 
     /// Keeps what is done if the last time is long enough ago.
-    pub(super) async fn keep_if_due(&mut self, linked: &Linked, step: u32, notes: Notes) {
+    pub async fn keep_if_due(&mut self, linked: &Linked, step: u32, notes: &(impl Serialize + Sync)) {
         let every = self.plan.checkpoints.as_ref().map(|checkpoints| checkpoints.every);
         if every.is_some_and(|every| (self.clock)().saturating_sub(self.kept) >= every) {
-            self.keep(linked, step, notes).await;
+            self.keep(linked, step, wire::encode(notes)).await;
         }
     }
 
     /// Keeps what is done. A job goes on without: a host that is lost is met again in the next step.
-    async fn keep(&mut self, linked: &Linked, step: u32, notes: Notes) {
+    async fn keep(&mut self, linked: &Linked, step: u32, of_fit: Vec<u8>) {
         let Some(Checkpoints { input, keepers, .. }) = &self.plan.checkpoints else { return };
-        let (reports, blend) = (self.reports.clone(), self.blend.clone());
-        let (comparison, rivals, bytes_pulled) = (self.comparison, self.rivals, self.bytes_pulled);
-        let notes = Notes { reports, comparison, rivals, blend, bytes_pulled, ..notes };
-        let kept = match postcard::to_stdvec(&notes) {
-            Err(error) => Err(Error::Internal(error.to_string())),
-            Ok(memo) => {
-                let barrier = Barrier { run: linked.key.run, step, input: *input };
-                let (key, keepers) = (linked.key, keepers.clone());
-                let request = TrainRequest::Keep { key, barrier, keepers, memo: memo.into() };
-                self.exchange(&self.plan.nodes(), &request).await
-            }
-        };
-        if let Err(error) = kept {
+        let memo = wire::encode(&Notes { findings: self.findings.clone(), bytes_pulled: self.bytes_pulled, of_fit });
+        let barrier = Barrier { run: linked.key.run, step, input: *input };
+        let request = TrainRequest::Keep { key: linked.key, barrier, keepers: keepers.clone(), memo: memo.into() };
+        if let Err(error) = self.exchange(&self.plan.nodes(), &request).await {
             tracing::warn!(job = self.plan.job, step, %error, "a checkpoint was not made");
         }
         self.kept = (self.clock)();

@@ -1,30 +1,25 @@
-//! Leads a job through its phases; holds no rows, only Gramians and sums. What families share is here, what is a family's own in its file.
+//! Leads a job through the phases that all families share; holds no rows, only sums.
 mod admit;
-mod ahead;
-mod blend;
 mod checkpoint;
-mod graph;
-mod ials;
 mod size;
-mod softmax;
-mod tower;
+
+pub use checkpoint::{Saved, Start};
 
 use crate::{
     Comparison, Error, JobPlan, Outcome, PartInfo, Progress, Rivals, TrainRequest, TrainResponse, VWORKERS, blob,
-    message::{Blob, Key, Open, Peers, ReadRequest, Source},
-    part::{self, Category, Global},
-    plan::{Algorithm, Counts, FINAL, MEASURE, Phase},
+    family::{self, Fit, Trainable, Trainables},
+    message::{Blob, Key, Message, Open, Peers, ReadRequest, Source},
+    plan::{Counts, FINAL, MEASURE, Phase},
     wire,
 };
 use bytes::Bytes;
-use checkpoint::Saved;
 use docent_model::{
-    blend::Blend,
     evaluation::{Report, Sums},
-    mean::CategorySums,
     tree::{self, Node},
 };
 use futures::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -39,14 +34,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs jobs.
 #[derive(Clone)]
 pub struct Driver {
+    families: Trainables,
     clock: Monotonic,
 }
 
 impl Driver {
     /// A driver that tells time by `clock` (for progress alone).
     #[must_use]
-    pub fn new(clock: Monotonic) -> Self {
-        Self { clock }
+    pub fn new(families: Trainables, clock: Monotonic) -> Self {
+        Self { families, clock }
     }
 
     /// Runs a job to its end: parts are with their owners' sinks when this returns. Sessions on the hosts are closed
@@ -59,171 +55,133 @@ impl Driver {
         &self,
         plan: JobPlan,
         peers: Arc<dyn Peers>,
-        progress: impl FnMut(Progress) + Send,
+        progress: impl Fn(Progress) + Send + Sync,
         cancel: CancellationToken,
     ) -> Result<Outcome, Error> {
         plan.validate()?;
-        let mut job = Job::new(&plan, &*peers, progress, &self.clock, &cancel);
+        let mut job = Job::new(self, &plan, &*peers, &progress, &cancel)?;
         let outcome = tokio::select! {
             biased;
             () = cancel.cancelled() => Err(Error::Cancelled),
-            outcome = job.run() => outcome,
+            outcome = job.family.drive(&mut job) => outcome,
         };
         close(&plan, &*peers).await;
         outcome
     }
 }
 
-struct Job<'a, P> {
-    plan: &'a JobPlan,
-    run: Run,
+/// A job under way: the means by which a family leads its hosts.
+pub struct Job<'a> {
+    pub plan: &'a JobPlan,
+    pub findings: Findings,
+    family: &'static dyn Trainable,
     peers: &'a dyn Peers,
-    progress: P,
+    progress: &'a (dyn Fn(Progress) + Sync),
     clock: &'a Monotonic,
     started: Duration,
+    /// The run that is under way, and its passes.
+    run: u8,
+    epochs: u16,
     bytes_pulled: u64,
     /// See [`Progress::waited_seconds`], in microseconds.
     waited_us: AtomicU64,
-    /// Of the model that was measured.
-    reports: Vec<Report>,
-    /// Of the same model with the live version.
-    comparison: Option<Comparison>,
-    /// What else ranked for the same users.
-    rivals: Option<Rivals>,
-    /// The weights of a blend, once they are found.
-    blend: Option<Blend>,
     /// When the last checkpoint was made.
     kept: Duration,
     cancel: &'a CancellationToken,
 }
 
-/// The training of one model; a job has several, one after the other.
-#[derive(Clone)]
-struct Run {
-    key: Key,
-    algorithm: Algorithm,
-    is_measuring: bool,
-    /// See [`Open::is_count`].
-    is_count: bool,
+/// Results of the measured runs. Every later checkpoint has them, so that nothing is measured twice.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Findings {
+    /// One for each cut-off.
+    pub reports: Vec<Report>,
+    comparison: Option<Comparison>,
+    rivals: Option<Rivals>,
+    /// See [`Outcome::figures`].
+    pub figures: BTreeMap<String, f64>,
+    /// Whatever the family learned for its later runs, in its own encoding.
+    pub learned: Vec<u8>,
 }
 
-impl Run {
-    fn new(plan: &JobPlan, run: u8) -> Self {
-        let key = Key { job: plan.job, epoch: plan.epoch, run };
-        Self { key, algorithm: plan.algorithm(run), is_measuring: plan.is_measuring(run), is_count: false }
-    }
-}
-
-/// What a model is trained on, read and linked on its hosts.
-struct Linked {
-    key: Key,
-    counts: Counts,
+/// A model's input, read and linked on its hosts.
+pub struct Linked {
+    pub key: Key,
+    pub counts: Counts,
     /// Items of each virtual worker.
-    items: Vec<u32>,
+    pub items: Vec<u32>,
 }
 
 /// A trained model, still on its hosts.
-struct Trained {
-    algorithm: Algorithm,
-    linked: Linked,
-    fitted: Fitted,
+pub struct Trained {
+    pub linked: Linked,
+    pub fit: Box<dyn Fit>,
+    losses: Vec<f64>,
 }
 
-/// What the driver keeps of a trained model.
-enum Fitted {
-    Ials(ials::Fitted),
-    Graph,
-    /// The loss of each epoch.
-    Softmax(Vec<f64>),
-    Tower(tower::Fitted),
-}
-
-impl Trained {
-    fn losses(&self) -> &[f64] {
-        match &self.fitted {
-            Fitted::Ials(fitted) => &fitted.losses,
-            Fitted::Graph => &[],
-            Fitted::Softmax(losses) => losses,
-            Fitted::Tower(fitted) => &fitted.losses,
-        }
-    }
-}
-
-impl<'a, P: FnMut(Progress) + Send> Job<'a, P> {
+impl<'a> Job<'a> {
     fn new(
+        driver: &'a Driver,
         plan: &'a JobPlan,
         peers: &'a dyn Peers,
-        progress: P,
-        clock: &'a Monotonic,
+        progress: &'a (dyn Fn(Progress) + Sync),
         cancel: &'a CancellationToken,
-    ) -> Self {
-        let started = clock();
-        Job {
+    ) -> Result<Self, Error> {
+        let started = (driver.clock)();
+        Ok(Job {
             plan,
-            run: Run::new(plan, MEASURE),
+            findings: Findings::default(),
+            family: family::named(&driver.families, &plan.settings.algorithm.name)?,
             peers,
             progress,
-            clock,
+            clock: &driver.clock,
             started,
+            run: MEASURE,
+            epochs: 0,
             bytes_pulled: 0,
             waited_us: AtomicU64::new(0),
-            reports: Vec::new(),
-            comparison: None,
-            rivals: None,
-            blend: None,
             kept: started,
             cancel,
-        }
-    }
-}
-
-impl<P: FnMut(Progress) + Send> Job<'_, P> {
-    async fn run(&mut self) -> Result<Outcome, Error> {
-        if self.plan.settings.filter.is_some() {
-            return self.blend().await;
-        }
-        let (measure, last) = (Run::new(self.plan, MEASURE), Run::new(self.plan, FINAL));
-        let mut saved = self.saved().await;
-        let is_measured = saved.as_ref().is_some_and(|saved| saved.barrier.run == FINAL);
-        let trained = match &self.plan.settings.evaluate {
-            Some(evaluate) if !is_measured => {
-                let measured = self.train(measure, saved.take()).await?;
-                self.reports = self.evaluate(&measured).await?;
-                if evaluate.retrain { self.train(last, None).await? } else { measured }
-            }
-            _ => self.train(last, saved).await?,
-        };
-        let parts = self.publish(TrainRequest::Publish(trained.linked.key)).await?;
-        let global = self.global(&trained).await?;
-        self.outcome(parts, &global, &trained)
-    }
-
-    /// What the job leaves; its last model is `trained`.
-    fn outcome(&mut self, mut parts: Vec<PartInfo>, global: &Global, trained: &Trained) -> Result<Outcome, Error> {
-        let bytes = global.encode().map_err(|error| Error::Diverged(error.to_string()))?;
-        parts.push(part::describe(&bytes, None, trained.linked.counts.items, 0));
-        self.report(Phase::Publish, trained.algorithm.epochs(), trained.losses().last().copied());
-        Ok(Outcome {
-            parts,
-            global: bytes.into(),
-            reports: std::mem::take(&mut self.reports),
-            comparison: self.comparison,
-            rivals: self.rivals,
-            counts: trained.linked.counts,
-            losses: trained.losses().to_vec(),
-            bytes_pulled: self.bytes_pulled,
         })
     }
 
-    /// Trains from the start, or from what an earlier attempt left.
-    async fn train(&mut self, run: Run, saved: Option<Saved>) -> Result<Trained, Error> {
-        let (key, algorithm) = (run.key, run.algorithm.clone());
+    /// Trains, measures and publishes one model.
+    pub(crate) async fn single(&mut self) -> Result<Outcome, Error> {
+        let mut saved = self.saved().await;
+        let is_measured = saved.as_ref().is_some_and(|saved| saved.run() == FINAL);
+        let trained = match &self.plan.settings.evaluate {
+            Some(evaluate) if !is_measured => {
+                let measured = self.train(MEASURE, saved.take()).await?;
+                measured.fit.prepare_ranking(self, &measured.linked).await?;
+                self.measure(&measured).await?;
+                if evaluate.retrain { self.train(FINAL, None).await? } else { measured }
+            }
+            _ => self.train(FINAL, saved).await?,
+        };
+        let parts = self.publish(TrainRequest::Publish(trained.linked.key)).await?;
+        let global = self.global(&trained).await?;
+        Ok(self.outcome(parts, global, trained))
+    }
+
+    /// Ends the job; its last model is `trained`.
+    pub fn outcome(&mut self, mut parts: Vec<PartInfo>, global: Vec<u8>, trained: Trained) -> Outcome {
+        let Trained { linked: Linked { counts, .. }, losses, .. } = trained;
+        parts.push(PartInfo::of(&global, None, counts.items, 0));
+        self.report(Phase::Publish, self.epochs, losses.last().copied());
+        let Findings { reports, comparison, rivals, figures, .. } = std::mem::take(&mut self.findings);
+        let (global, bytes_pulled) = (global.into(), self.bytes_pulled);
+        Outcome { parts, global, reports, comparison, rivals, figures, counts, losses, bytes_pulled }
+    }
+
+    /// Trains the model of a run ([`Key::run`]) from the start, or from what an earlier attempt left.
+    pub async fn train(&mut self, run: u8, saved: Option<Saved>) -> Result<Trained, Error> {
         // Hosts that have their users already may answer before anybody looks whether the job is still wanted.
         if self.cancel.is_cancelled() {
             return Err(Error::Cancelled);
         }
-        self.run = run;
-        let counts = self.load(key).await?;
+        let open = self.open(run);
+        let (key, mut fit) = (open.key, self.family.fit(&open)?);
+        (self.run, self.epochs) = (run, fit.epochs());
+        let counts = self.load(open).await?;
         self.report(Phase::Load, 0, None);
         let mut counts = self.admit(key, counts).await?;
         let (items, sums) = self.linked(TrainRequest::Link(key)).await?;
@@ -234,38 +192,34 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
         self.report(Phase::Link, 0, None);
         let linked = Linked { key, counts, items };
         let start = self.start(&linked, sums, saved).await?;
-        let fitted = match &algorithm {
-            Algorithm::Ials(settings) => Fitted::Ials(self.passes(settings, &linked, start).await?),
-            Algorithm::Graph(_) => {
-                self.count(&linked, start).await?;
-                Fitted::Graph
-            }
-            Algorithm::Softmax(settings) => Fitted::Softmax(self.descend(settings, &linked, start).await?),
-            Algorithm::Tower(settings) => Fitted::Tower(self.climb(settings, &linked, start).await?),
-        };
-        Ok(Trained { algorithm, linked, fitted })
+        let losses = fit.train(self, &linked, start).await?;
+        Ok(Trained { linked, fit, losses })
     }
 
-    async fn load(&mut self, key: Key) -> Result<Counts, Error> {
-        let hold_out = self.plan.settings.evaluate.as_ref().filter(|_| self.run.is_measuring).map(|e| e.hold_out);
-        let page_timeout_ms = u64::try_from(self.plan.page_timeout.as_millis()).unwrap_or(u64::MAX);
-        let open = Open {
-            key,
-            algorithm: self.run.algorithm.clone(),
-            popularity: self.plan.settings.popularity,
-            rows: self.plan.settings.rows,
-            loss: self.plan.settings.loss,
-            staleness: self.plan.settings.staleness,
-            history_max: self.plan.settings.history_max,
-            seed: self.plan.settings.seed,
-            hosts: self.plan.hosts.clone(),
-            incumbent: self.plan.incumbent.clone().filter(|_| self.run.is_measuring),
-            hold_out,
-            base: self.plan.base.as_ref().filter(|_| self.run.key.run == FINAL).map(|base| base.parts.clone()),
-            is_count: self.run.is_count,
-            page_timeout_ms,
-        };
-        self.all(&self.plan.nodes(), &TrainRequest::Open(open)).await?;
+    /// Whether a run is trained without what is held out.
+    pub fn is_measuring(&self, run: u8) -> bool {
+        self.plan.settings.evaluate.is_some() && run < self.family.models()
+    }
+
+    fn open(&self, run: u8) -> Open {
+        let (plan, is_measuring) = (self.plan, self.is_measuring(run));
+        Open {
+            key: Key { job: plan.job, epoch: plan.epoch, run },
+            algorithm: plan.settings.algorithm.clone(),
+            history_max: plan.settings.history_max,
+            seed: plan.settings.seed,
+            hosts: plan.hosts.clone(),
+            incumbent: plan.incumbent.clone().filter(|_| is_measuring),
+            hold_out: plan.settings.evaluate.as_ref().filter(|_| is_measuring).map(|evaluate| evaluate.hold_out),
+            base: plan.base.clone().filter(|_| !is_measuring),
+            is_count: false,
+            page_timeout_ms: u64::try_from(plan.page_timeout.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    async fn load(&mut self, open: Open) -> Result<Counts, Error> {
+        let key = open.key;
+        self.all(&self.plan.nodes(), &TrainRequest::Open(Box::new(open))).await?;
         let mut counts = Counts::default();
         for (node, response) in self.all(&self.plan.hosts.user_nodes(), &TrainRequest::Load(key)).await? {
             let TrainResponse::Loaded(host) = response else { return Err(unexpected(node)) };
@@ -291,9 +245,9 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
         Ok((items, sums))
     }
 
-    async fn evaluate(&mut self, trained: &Trained) -> Result<Vec<Report>, Error> {
-        let Some(evaluate) = &self.plan.settings.evaluate else { return Ok(Vec::new()) };
-        self.solve_readers(trained).await?;
+    /// Measures by the hosts' ranking; the figures go to [`Job::findings`].
+    pub async fn measure(&mut self, trained: &Trained) -> Result<(), Error> {
+        let Some(evaluate) = &self.plan.settings.evaluate else { return Ok(()) };
         let request = TrainRequest::Evaluate {
             key: trained.linked.key,
             items: trained.linked.items.clone(),
@@ -301,11 +255,12 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
             cutoffs: evaluate.cutoffs.clone(),
             users_max: evaluate.users_max,
         };
-        self.measure(trained, &request, &evaluate.cutoffs).await
+        self.findings.reports = self.reports(trained, &request, &evaluate.cutoffs).await?;
+        Ok(())
     }
 
     /// Sends a request to measure; one report a cut-off.
-    async fn measure(
+    async fn reports(
         &mut self,
         trained: &Trained,
         request: &TrainRequest,
@@ -326,11 +281,11 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
         let sums: Option<Vec<Sums>> = sums.chunks(Sums::LEN).map(Sums::from_slice).collect();
         let sums = sums.filter(|sums| sums.len() == cutoffs.len());
         let sums = sums.ok_or_else(another)?;
-        self.rivals = Rivals::new(*popular, self.rivals);
-        self.comparison = self.compared(beside);
+        self.findings.rivals = Rivals::new(*popular);
+        self.findings.comparison = self.compared(beside);
         let items = usize::try_from(trained.linked.counts.items).unwrap_or(usize::MAX);
         let shown = self.shown(trained.linked.key, items.saturating_mul(sums.len())).await?;
-        self.report(Phase::Evaluate, trained.algorithm.epochs(), trained.losses().last().copied());
+        self.report(Phase::Evaluate, self.epochs, trained.losses.last().copied());
         if sums.iter().all(Sums::is_empty) {
             return Ok(Vec::new());
         }
@@ -360,13 +315,13 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
     }
 
     /// A blob of a host.
-    async fn blob(&self, node: u64, key: Key, blob: Blob) -> Result<Bytes, Error> {
-        let request = |offset| ReadRequest { source: Source::Blob { key, blob }, offset };
+    pub async fn blob(&self, node: u64, key: Key, blob: Blob) -> Result<Bytes, Error> {
+        let request = |offset| ReadRequest { source: Source::Blob { key, blob: blob.clone() }, offset };
         blob::fetch(node, |offset| self.peers.read(node, request(offset), self.plan.page_timeout)).await
     }
 
     /// Has owners write their parts.
-    async fn publish(&mut self, request: TrainRequest) -> Result<Vec<PartInfo>, Error> {
+    pub async fn publish(&mut self, request: TrainRequest) -> Result<Vec<PartInfo>, Error> {
         let owners = self.plan.hosts.item_nodes();
         let mut parts = Vec::new();
         for (node, response) in self.all(&owners, &request).await? {
@@ -381,52 +336,63 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
     }
 
     /// The global part of a model whose owners have published.
-    async fn global(&self, trained: &Trained) -> Result<Global, Error> {
-        let linked = &trained.linked;
-        Ok(match (&trained.algorithm, &trained.fitted) {
-            (Algorithm::Ials(settings), Fitted::Ials(fitted)) => {
-                Global::Ials(self.ials_global(settings, linked, fitted).await?)
-            }
-            (Algorithm::Graph(settings), Fitted::Graph) => Global::Graph(graph::global(settings, linked)),
-            (Algorithm::Softmax(settings), Fitted::Softmax(losses)) => {
-                Global::Softmax(self.softmax_global(settings, linked, losses).await?)
-            }
-            (Algorithm::Tower(settings), Fitted::Tower(fitted)) => {
-                Global::Tower(Box::new(self.tower_global(settings, linked, fitted).await?))
-            }
-            _ => return Err(Error::Internal("a model of another family than its run's".into())),
-        })
+    pub async fn global(&self, trained: &Trained) -> Result<Vec<u8>, Error> {
+        trained.fit.global(self, &trained.linked, trained.losses.last().copied().unwrap_or_default()).await
     }
 
-    /// The mean row of all live items, and of each category's.
-    async fn means(&self, linked: &Linked, dim: u16) -> Result<(Vec<f32>, Vec<Category>), Error> {
-        let mut sums: Vec<Node<CategorySums>> = Vec::new();
-        for node in self.plan.hosts.item_nodes() {
-            let blob = self.blob(node, linked.key, Blob::Means).await?;
-            let partial: Vec<Node<CategorySums>> =
-                postcard::from_bytes(&blob).map_err(|_| Error::Malformed { node, reason: "category sums".into() })?;
-            sums.extend(partial);
-        }
-        let mut sums = tree::finish(VWORKERS, sums)?;
-        let all = CategorySums { sums: sums.sums.remove_entry("").into_iter().collect() };
-        let mean = all.means(1).pop().map_or_else(|| vec![0.0; usize::from(dim)], |(_, _, mean)| mean);
-        let category = |(name, items, mean)| Category { name, items, mean };
-        Ok((mean, sums.means(part::CATEGORIES_MAX).into_iter().map(category).collect()))
+    /// Has user hosts number their items in the order of all.
+    pub async fn locate(&mut self, linked: &Linked) -> Result<(), Error> {
+        let locate = TrainRequest::Locate { key: linked.key, items: linked.items.clone() };
+        self.exchange(&self.plan.hosts.user_nodes(), &locate).await
+    }
+
+    /// The family's own answers of `nodes`, in their order.
+    pub async fn answers<M: Message>(&self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<(u64, M)>, Error> {
+        let read = |(node, response)| match response {
+            TrainResponse::Family(answer) => Ok((node, answer.read().map_err(|_| unexpected(node))?)),
+            _ => Err(unexpected(node)),
+        };
+        self.all(nodes, request).await?.into_iter().map(read).collect()
+    }
+
+    /// Sends a request to one node, and again if it is lost on the way.
+    pub async fn ask(&self, node: u64, request: &TrainRequest) -> Result<TrainResponse, Error> {
+        blob::retry(|| self.peers.call(node, request.clone(), self.plan.phase_timeout)).await
+    }
+
+    /// Time since some fixed moment, for progress alone.
+    pub fn now(&self) -> Duration {
+        (self.clock)()
+    }
+
+    /// Adds to the progress what hosts pulled and waited in requests that were sent by [`Job::ask`].
+    pub fn account(&mut self, bytes_pulled: u64, waited: Duration) {
+        self.bytes_pulled += bytes_pulled;
+        self.add_waited(waited);
+    }
+
+    fn add_waited(&self, waited: Duration) {
+        self.waited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// What `nodes` answer, added up over all virtual workers.
-    async fn sums(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<f64>, Error> {
+    pub async fn sums(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<f64>, Error> {
+        Ok(tree::finish(VWORKERS, self.partial_sums(nodes, request).await?)?)
+    }
+
+    /// The same before they are added up.
+    pub async fn partial_sums(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<Node<Vec<f64>>>, Error> {
         let mut sums = Vec::new();
         for (node, response) in self.all(nodes, request).await? {
             let TrainResponse::Stepped { sums: partial, bytes_pulled } = response else { return Err(unexpected(node)) };
             sums.extend(partial);
             self.bytes_pulled += bytes_pulled;
         }
-        Ok(tree::finish(VWORKERS, sums)?)
+        Ok(sums)
     }
 
     /// Sends a request that only moves data.
-    async fn exchange(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<(), Error> {
+    pub async fn exchange(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<(), Error> {
         for (node, response) in self.all(nodes, request).await? {
             let TrainResponse::Exchanged { bytes_pulled } = response else { return Err(unexpected(node)) };
             self.bytes_pulled += bytes_pulled;
@@ -435,28 +401,28 @@ impl<P: FnMut(Progress) + Send> Job<'_, P> {
     }
 
     /// Sends a request to all of `nodes` at once; answers in the order of the nodes.
-    async fn all(&self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<(u64, TrainResponse)>, Error> {
+    pub async fn all(&self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<(u64, TrainResponse)>, Error> {
         let one = |node: u64| async move {
-            let call = || self.peers.call(node, request.clone(), self.plan.phase_timeout);
-            let response = blob::retry(call).await?;
+            let response = self.ask(node, request).await?;
             Ok::<_, Error>(((node, response), (self.clock)()))
         };
         let answered = try_join_all(nodes.iter().map(|node| one(*node))).await?;
         let (answers, moments): (Vec<_>, Vec<Duration>) = answered.into_iter().unzip();
         let last = moments.iter().max().copied().unwrap_or_default();
         let waited: Duration = moments.iter().map(|moment| last.saturating_sub(*moment)).sum();
-        self.waited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.add_waited(waited);
         Ok(answers)
     }
 
-    fn report(&mut self, phase: Phase, epoch: u16, loss: Option<f64>) {
+    /// Tells that a phase, or a pass of it, is done.
+    pub fn report(&self, phase: Phase, epoch: u16, loss: Option<f64>) {
         let seconds = (self.clock)().saturating_sub(self.started).as_secs_f64();
         tracing::info!(job = self.plan.job, ?phase, epoch, loss, seconds, bytes_pulled = self.bytes_pulled, "training");
         (self.progress)(Progress {
             phase,
             epoch,
-            epochs: self.run.algorithm.epochs(),
-            is_measuring: self.run.is_measuring,
+            epochs: self.epochs,
+            is_measuring: self.is_measuring(self.run),
             loss,
             seconds,
             bytes_pulled: self.bytes_pulled,
@@ -472,6 +438,7 @@ async fn close(plan: &JobPlan, peers: &dyn Peers) {
     join_all(plan.nodes().into_iter().map(|node| peers.call(node, TrainRequest::Close(key), CLOSE_TIMEOUT))).await;
 }
 
-fn unexpected(node: u64) -> Error {
+/// The error for a node's answer of the wrong kind.
+pub fn unexpected(node: u64) -> Error {
     Error::Malformed { node, reason: "an answer to another question".into() }
 }

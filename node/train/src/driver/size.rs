@@ -2,10 +2,9 @@
 use super::{Driver, Job, close};
 use crate::{
     Error, JobPlan, Progress, TrainRequest,
-    message::Peers,
-    plan::{Algorithm, Counts},
+    message::{Open, Peers},
+    plan::{Counts, MEASURE},
 };
-use docent_model::graph;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -19,11 +18,11 @@ impl Driver {
         &self,
         plan: &JobPlan,
         peers: Arc<dyn Peers>,
-        progress: impl FnMut(Progress) + Send,
+        progress: impl Fn(Progress) + Send + Sync,
         cancel: &CancellationToken,
     ) -> Result<Counts, Error> {
         plan.validate()?;
-        let mut job = Job::new(plan, &*peers, progress, &self.clock, cancel);
+        let mut job = Job::new(self, plan, &*peers, &progress, cancel)?;
         let counts = tokio::select! {
             biased;
             () = cancel.cancelled() => Err(Error::Cancelled),
@@ -36,13 +35,11 @@ impl Driver {
     }
 }
 
-impl<P: FnMut(Progress) + Send> Job<'_, P> {
+impl Job<'_> {
     async fn size(&mut self) -> Result<Counts, Error> {
-        self.run.is_count = true;
-        // Has no rows to make when items are linked.
-        self.run.algorithm = Algorithm::Graph(graph::Settings::default());
-        let key = self.run.key;
-        let counts = self.load(key).await?;
+        let open = Open { is_count: true, ..self.open(MEASURE) };
+        let key = open.key;
+        let counts = self.load(open).await?;
         let mut counts = self.admit(key, counts).await?;
         let (items, _) = self.linked(TrainRequest::Link(key)).await?;
         counts.items = items.iter().map(|count| u64::from(*count)).sum();

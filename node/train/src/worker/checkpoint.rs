@@ -3,17 +3,11 @@
 //! At a barrier each host writes the *state* of its virtual workers ([`Blob::State`]) to its own disk, and the node that keeps its second copy
 //! pulls it. A state is a function of (settings, input, virtual worker, step) and of nothing else, so it serves any host of a later attempt on the
 //! same input. Two barriers are kept: while the newer one is being written, the older one is whole.
-//!
-//! | family | of | state after a step |
-//! |---|---|---|
-//! | iALS | users, items | rows, f32 |
-//! | sampled softmax, two towers | items | rows, then the squares of Adagrad, f32; the dense weights are in the driver's notes |
-//! | graph filter | items | the neighbours of each item that are counted (`pairs`) |
 use super::{Context, order::Order, session::Session};
 use crate::{
     Error, TrainResponse,
     message::{Barrier, Blob, Checkpoint, Side, Source},
-    plan::{Algorithm, Hosts},
+    plan::Hosts,
     wire,
 };
 use bytes::Bytes;
@@ -28,7 +22,7 @@ use std::{
 const KEPT: usize = 2;
 
 /// States of virtual workers, in their order.
-pub(super) type States = Vec<(u16, Bytes)>;
+pub type States = Vec<(u16, Bytes)>;
 
 /// What this node keeps, by job and barrier.
 #[derive(Default)]
@@ -125,7 +119,7 @@ impl Session {
     pub(super) async fn keep(&self, barrier: Barrier, keepers: &Hosts, memo: &Bytes) -> Result<TrainResponse, Error> {
         let node = self.context.options.node;
         // Before the first step there is nothing that the input does not say.
-        let sides = if barrier.step == 0 { &[][..] } else { self.open.algorithm.sides() };
+        let sides = if barrier.step == 0 { &[][..] } else { self.family.sides(&self.open) };
         let own = |side: &Side| {
             let of_others = keepers.vworkers(*side, node);
             let all: BTreeSet<u16> = self.open.hosts.vworkers(*side, node).into_iter().chain(of_others).collect();
@@ -147,12 +141,12 @@ impl Session {
         self.context.kept.insert(self.open.key.job, barrier, Copy { memo: memo.clone(), states });
         let context = self.context.clone();
         self.context.compute.run(move || context.sweep()).await??;
-        Ok(TrainResponse::Exchanged { bytes_pulled: self.bytes_pulled() })
+        Ok(self.exchanged())
     }
 
     /// Keeps one state; gives its name.
     async fn keep_state(&self, host: u64, barrier: Barrier, side: Side, vworker: u16) -> Result<[u8; 32], Error> {
-        let settled = self.open.algorithm.settled(vworker);
+        let settled = self.host()?.settled(vworker);
         let known =
             settled.and_then(|step| self.context.kept.settled(self.open.key.job, &barrier, (side, vworker), step));
         if let Some(name) = known {
@@ -163,15 +157,6 @@ impl Session {
         self.context.compute.run(move || context.parts.checkpoints.put(&state)).await?
     }
 
-    /// What a virtual worker of this host needs to go on from `step`.
-    pub(super) async fn state_blob(&self, side: Side, vworker: u16, step: u32) -> Result<Bytes, Error> {
-        match &self.open.algorithm {
-            Algorithm::Ials(_) => self.ials_state(side, vworker, step),
-            Algorithm::Graph(_) => self.graph_state(vworker),
-            Algorithm::Softmax(_) | Algorithm::Tower(_) => self.softmax_state(vworker, step),
-        }
-    }
-
     /// Takes up the states of this host's virtual workers from whoever keeps them.
     pub(super) async fn restore(
         &self,
@@ -180,20 +165,14 @@ impl Session {
         order: Order,
     ) -> Result<TrainResponse, Error> {
         let mut of_sides = BTreeMap::new();
-        for side in self.open.algorithm.sides() {
+        for side in self.family.sides(&self.open) {
             let own = self.open.hosts.vworkers(*side, self.context.options.node);
             let states = own.into_iter().map(|vworker| self.kept_state(barrier, holders, *side, vworker));
             of_sides.insert(*side, try_join_all(states).await?);
         }
         let users = of_sides.remove(&Side::Users).unwrap_or_default();
         let items = of_sides.remove(&Side::Items).unwrap_or_default();
-        let mut sums = Vec::new();
-        match &self.open.algorithm {
-            Algorithm::Ials(_) => sums = self.restore_rows(barrier.step, users, items).await?,
-            Algorithm::Graph(_) => self.restore_neighbours(items, order)?,
-            Algorithm::Softmax(_) | Algorithm::Tower(_) => self.restore_table(barrier.step, &items)?,
-        }
-        Ok(TrainResponse::Stepped { sums, bytes_pulled: self.bytes_pulled() })
+        Ok(self.stepped(self.host()?.restore(barrier.step, users, items, order).await?))
     }
 
     async fn kept_state(
@@ -215,7 +194,7 @@ impl Session {
 }
 
 /// The values of all rows of a host, `width` each, from the states of its virtual workers.
-pub(super) fn joined(states: &States, vworkers: &[(u16, Range<usize>)], width: usize) -> Result<Vec<f32>, Error> {
+pub fn joined(states: &States, vworkers: &[(u16, Range<usize>)], width: usize) -> Result<Vec<f32>, Error> {
     let values: Vec<f32> = states.iter().flat_map(|(_, state)| wire::floats(state)).collect();
     let kept = states.iter().map(|(vworker, state)| (*vworker, state.len()));
     let is_whole = kept.eq(vworkers.iter().map(|(vworker, rows)| (*vworker, rows.len() * width * 4)));

@@ -1,18 +1,16 @@
 //! Measuring on a user host: every item ranked for users with something held out.
-use super::{blend::Blended, order::Order, session::Session, users::Users};
-use crate::{Comparison, Error, TrainResponse, VWORKERS, message::Blob, plan::Algorithm, wire};
+use super::{order::Order, session::Session, users::Users};
+use crate::{Comparison, Error, TrainResponse, VWORKERS, family::Ranking, load::ItemKey, message::Blob, wire};
 use bytes::Bytes;
 use docent_model::{
-    Adjacency, Kernel,
+    Kernel,
     evaluation::{Catalogue, Judged, Sums, weights},
-    graph::Scorer,
     metrics::Metrics,
-    parallel, rank, tree,
+    tree,
 };
 use futures::future::try_join_all;
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
     ops::Range,
     sync::{
         Arc,
@@ -23,50 +21,21 @@ use std::{
 /// NDCG at this cut-off is compared with that of popular items.
 const CUTOFF: usize = 20;
 
-/// What ranks items for users.
-pub(super) enum Ranking {
-    /// Inner products of rows of so many values: this host's users', and all items' in their order.
-    Vectors { dim: usize, users: UserRows, items: Vec<f32> },
-    /// Neighbours of all items in their order.
-    Graph { by_source: Adjacency },
-    /// A blend of such.
-    Blend(Blended),
-}
-
-/// Rows of this host's users.
-pub(super) enum UserRows {
-    /// One after the other.
-    All(Arc<Vec<f32>>),
-    /// By number, those that are asked for.
-    Some(BTreeMap<usize, Vec<f32>>),
-}
-
-impl UserRows {
-    /// A user's row of `dim` values.
-    pub(super) fn row(&self, dim: usize, user: usize) -> Result<&[f32], Error> {
-        let row = match self {
-            Self::All(rows) => rows.get(user * dim..(user + 1) * dim),
-            Self::Some(rows) => rows.get(&user).map(Vec::as_slice),
-        };
-        row.ok_or_else(|| Error::Internal("a user without a row".into()))
-    }
-}
-
 type PartialSums = Vec<tree::Node<Vec<f64>>>;
 
 /// What the compute thread measures with.
-pub(super) struct Measure {
-    pub(super) users: Arc<Users>,
+pub struct Measure {
+    pub users: Arc<Users>,
     /// Positives of all items in their order.
-    pub(super) positives: Vec<u32>,
+    pub positives: Vec<u32>,
     /// Per touched item its number, `u32::MAX` when it is not in the model.
     places: Arc<Vec<u32>>,
     /// Users in the cluster.
     users_total: u64,
     cutoffs: Vec<u16>,
     users_max: usize,
-    pub(super) kernel: Kernel,
-    pub(super) threads: usize,
+    pub kernel: Kernel,
+    pub threads: usize,
     stop: Arc<AtomicBool>,
 }
 
@@ -78,23 +47,13 @@ impl Session {
         cutoffs: &[u16],
         users_max: u32,
     ) -> Result<TrainResponse, Error> {
-        let ranking = self.ranking(order).await?;
+        let ranking = self.host()?.ranking(order).await?;
         let measure = self.measure(order, users_max).await?.at(users_total, cutoffs)?;
         self.measured(measure, ranking).await
     }
 
-    /// What ranks by this run's model.
-    pub(super) async fn ranking(&self, order: &Order) -> Result<Ranking, Error> {
-        match &self.open.algorithm {
-            Algorithm::Ials(settings) => self.ranking_by_rows(settings, order).await,
-            Algorithm::Graph(_) => self.ranking_by_neighbours(order).await,
-            Algorithm::Softmax(settings) => self.ranking_by_histories(settings, order).await,
-            Algorithm::Tower(settings) => self.ranking_by_histories(&settings.base, order).await,
-        }
-    }
-
     /// What measures about so many users (0: all), at no cut-off yet.
-    pub(super) async fn measure(&self, order: &Order, users_max: u32) -> Result<Measure, Error> {
+    pub async fn measure(&self, order: &Order, users_max: u32) -> Result<Measure, Error> {
         let users = self.users()?;
         Ok(Measure {
             positives: self.positives(order).await?,
@@ -110,12 +69,12 @@ impl Session {
     }
 
     /// Measures on the compute thread, and after that the live version beside it.
-    pub(super) async fn measured(&self, measure: Measure, ranking: Ranking) -> Result<TrainResponse, Error> {
+    async fn measured(&self, measure: Measure, ranking: Arc<dyn Ranking>) -> Result<TrainResponse, Error> {
         let measure = Arc::new(measure);
         let (of_all, is_compared) = (measure.clone(), self.open.incumbent.is_some());
         let work = move || {
-            let (sums, shown) = of_all.run(&ranking)?;
-            let newer = if is_compared { of_all.newer(&ranking)? } else { Vec::new() };
+            let (sums, shown) = of_all.run(&*ranking)?;
+            let newer = if is_compared { of_all.newer(&*ranking)? } else { Vec::new() };
             Ok::<_, Error>((sums, shown, newer))
         };
         let (sums, shown, newer) = self.context.compute.run(work).await??;
@@ -125,7 +84,7 @@ impl Session {
     }
 
     /// All items' rows of `dim` values in their order, from what `blob` is of each owner.
-    pub(super) async fn all_rows(&self, dim: usize, blob: Blob, order: &Order) -> Result<Vec<f32>, Error> {
+    pub async fn all_rows(&self, dim: usize, blob: impl Into<Blob>, order: &Order) -> Result<Vec<f32>, Error> {
         let mut items = vec![0.0f32; order.total() * dim];
         for (node, rows) in self.pull_from_owners(blob).await? {
             let of_owner = order.of_owner(&self.open.hosts, node);
@@ -141,7 +100,7 @@ impl Session {
     }
 
     /// Positives of all items, in their order.
-    pub(super) async fn positives(&self, order: &Order) -> Result<Vec<u32>, Error> {
+    pub async fn positives(&self, order: &Order) -> Result<Vec<u32>, Error> {
         let pulled = self.pull_from_owners(Blob::Positives).await?;
         let mut positives = vec![0; order.total()];
         for (node, list) in pulled {
@@ -155,7 +114,7 @@ impl Session {
     }
 
     /// For each item that this host's users touched its number in the order of all, `u32::MAX` for one that is not in the model.
-    pub(super) async fn places(&self, users: &Users, order: &Order) -> Result<Vec<u32>, Error> {
+    pub async fn places(&self, users: &Users, order: &Order) -> Result<Vec<u32>, Error> {
         let pulled = self.pull_from_owners(Blob::Places { reader: self.context.options.node }).await?;
         let mut places = vec![u32::MAX; users.side.touched.len()];
         for (node, list) in pulled {
@@ -174,63 +133,37 @@ impl Session {
     }
 
     /// The same blob of every owner of items.
-    pub(super) async fn pull_from_owners(&self, blob: Blob) -> Result<Vec<(u64, Bytes)>, Error> {
-        let owners = self.open.hosts.item_nodes();
-        try_join_all(owners.into_iter().map(|node| async move { Ok((node, self.pull(node, blob).await?)) })).await
-    }
-}
-
-impl Ranking {
-    /// The `n` best items of each of `users`, best first, without what each has (`seen`, ascending).
-    pub(super) fn lists(
-        &self,
-        measure: &Measure,
-        users: &[usize],
-        seen: &[&[u32]],
-        n: usize,
-    ) -> Result<Vec<Vec<u32>>, Error> {
-        match self {
-            Self::Vectors { dim, users: rows, items } => {
-                let rows = users.iter().map(|user| rows.row(*dim, *user)).collect::<Result<Vec<_>, _>>()?.concat();
-                Ok(rank::Items::new(*dim, items)?.rank(measure.kernel, measure.threads, &rows, seen, n)?)
-            }
-            Self::Graph { by_source } => {
-                let mut lists = vec![Vec::new(); seen.len()];
-                parallel::for_each(
-                    measure.threads,
-                    lists.iter_mut().zip(seen).collect(),
-                    || Scorer::new(by_source, measure.positives.len()),
-                    |scorer, (list, seen)| *list = scorer.top(seen, n).into_iter().map(|(item, _)| item).collect(),
-                );
-                Ok(lists)
-            }
-            Self::Blend(blended) => blended.lists(measure, users, seen, n),
-        }
+    pub async fn pull_from_owners(&self, blob: impl Into<Blob>) -> Result<Vec<(u64, Bytes)>, Error> {
+        let (owners, blob) = (self.open.hosts.item_nodes(), &blob.into());
+        try_join_all(owners.into_iter().map(|node| async move { Ok((node, self.pull(node, blob.clone()).await?)) }))
+            .await
     }
 }
 
 impl Measure {
     /// At these cut-offs, in a cluster of so many users.
-    pub(super) fn at(self, users_total: u64, cutoffs: &[u16]) -> Result<Self, Error> {
+    fn at(self, users_total: u64, cutoffs: &[u16]) -> Result<Self, Error> {
         match cutoffs.len() {
             1..=16 => Ok(Self { users_total, cutoffs: cutoffs.to_vec(), ..self }),
             _ => Err(Error::Invalid("evaluation needs 1 to 16 cut-offs".into())),
         }
     }
 
-    /// The same users, with other items: their positives, and the number of each touched one.
-    pub(super) fn with_items(&self, positives: Vec<u32>, places: Vec<u32>) -> Self {
+    /// The same users, with another version's items: their keys, sorted, and their positives.
+    pub fn with_items(&self, keys: &[ItemKey], positives: Vec<u32>) -> Self {
+        let place = |key: &ItemKey| keys.binary_search(key).map_or(u32::MAX, |place| place as u32);
+        let places = self.users.side.touched.iter().map(place).collect();
         let (users, cutoffs, stop) = (self.users.clone(), self.cutoffs.clone(), self.stop.clone());
         Self { users, positives, places: Arc::new(places), cutoffs, stop, ..*self }
     }
 
     /// The number of a touched item, if the model has it.
-    pub(super) fn place(&self, touched: u32) -> Option<u32> {
+    pub fn place(&self, touched: u32) -> Option<u32> {
         self.places.get(touched as usize).copied().filter(|place| *place != u32::MAX)
     }
 
     /// Partial sums, and in how many lists each item is, cut-off by cut-off.
-    fn run(&self, ranking: &Ranking) -> Result<(PartialSums, Vec<u32>), Error> {
+    fn run(&self, ranking: &dyn Ranking) -> Result<(PartialSums, Vec<u32>), Error> {
         let mut shown = vec![0; self.cutoffs.len() * self.positives.len()];
         let mut popular: Vec<u32> = (0..self.positives.len() as u32).collect();
         popular.sort_by_key(|item| Reverse(self.positives[*item as usize]));
@@ -243,7 +176,7 @@ impl Measure {
     }
 
     /// The users of a virtual worker that are measured, and what each has: numbers of items, ascending.
-    pub(super) fn measured(&self, range: Range<usize>) -> Result<(Vec<usize>, Vec<Vec<u32>>), Error> {
+    pub fn measured(&self, range: Range<usize>) -> Result<(Vec<usize>, Vec<Vec<u32>>), Error> {
         if self.stop.load(Ordering::Relaxed) {
             return Err(Error::Cancelled);
         }
@@ -259,7 +192,7 @@ impl Measure {
     }
 
     /// Numbers of touched items, ascending; of those that the model has.
-    pub(super) fn in_table(&self, touched: &[u32]) -> Vec<u32> {
+    pub fn in_table(&self, touched: &[u32]) -> Vec<u32> {
         let places = touched.iter().map(|at| self.places[*at as usize]);
         let mut list: Vec<u32> = places.filter(|row| *row != u32::MAX).collect();
         list.sort_unstable();
@@ -269,7 +202,7 @@ impl Measure {
     /// Sums over the users of one virtual worker, cut-off by cut-off, and behind them those of the comparison with popular items (best first).
     fn vworker(
         &self,
-        (ranking, popular): (&Ranking, &[u32]),
+        (ranking, popular): (&dyn Ranking, &[u32]),
         range: Range<usize>,
         shown: &mut [u32],
     ) -> Result<Vec<f64>, Error> {

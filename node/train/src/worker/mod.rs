@@ -1,29 +1,28 @@
 //! One host's side of training: sessions by job, fenced by epoch.
 mod admit;
-mod blend;
 mod checkpoint;
 mod compute;
 mod evaluate;
-mod graph;
 mod histories;
-mod ials;
 mod incumbent;
-mod odds;
 mod order;
-mod panel;
 mod publish;
-mod pulled;
-mod pushed;
 mod registry;
 mod session;
-mod softmax;
-mod tower;
 mod users;
-mod versioned;
+
+pub use checkpoint::{States, joined};
+pub use evaluate::Measure;
+pub use incumbent::Stored;
+pub use order::{Order, Owned, Owners};
+pub use publish::{Published, Writer};
+pub use session::{Session, no_host};
+pub use users::Users;
 
 use crate::{
     CheckpointStore, Error, PartSink, PartSource, Peers, TrainRequest, TrainResponse, VWORKERS,
     blob::Content,
+    family::Trainables,
     input::Inputs,
     message::{Key, Open, ReadRequest, Reading, Source},
 };
@@ -33,12 +32,13 @@ use docent_model::Kernel;
 use docent_runtime::{Clock, Threads};
 use histories::Histories;
 use registry::Registry;
-use session::Session;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// What a worker needs from its node.
 #[derive(Clone)]
 pub struct Parts {
+    /// The families that it trains.
+    pub families: Trainables,
     /// Users and items at a job's cut.
     pub inputs: Arc<dyn Inputs>,
     /// Where finished parts go.
@@ -107,7 +107,7 @@ impl Worker {
     /// Any [`Error`]; [`Error::Stale`] for a request of an older epoch or run.
     pub async fn handle(&self, request: TrainRequest) -> Result<TrainResponse, Error> {
         match request {
-            TrainRequest::Open(open) => self.open(open),
+            TrainRequest::Open(open) => self.open(*open),
             TrainRequest::Close(key) => {
                 self.registry().close(key);
                 Ok(TrainResponse::Done)
@@ -117,26 +117,11 @@ impl Worker {
             | TrainRequest::Tally(key)
             | TrainRequest::Admit { key, .. }
             | TrainRequest::Link(key)
-            | TrainRequest::Step { key, .. }
+            | TrainRequest::Family { key, .. }
             | TrainRequest::Locate { key, .. }
-            | TrainRequest::Count { key, .. }
-            | TrainRequest::Weigh(key)
-            | TrainRequest::Prepare { key, .. }
-            | TrainRequest::Survey(key)
-            | TrainRequest::Choose { key, .. }
-            | TrainRequest::Dense { key, .. }
-            | TrainRequest::Gradients { key, .. }
-            | TrainRequest::Apply { key, .. }
             | TrainRequest::Evaluate { key, .. }
             | TrainRequest::Keep { key, .. }
             | TrainRequest::Restore { key, .. }
-            | TrainRequest::Rank { key, .. }
-            | TrainRequest::Candidates { key, .. }
-            | TrainRequest::Gains { key, .. }
-            | TrainRequest::Judge { key, .. }
-            | TrainRequest::Odds { key, .. }
-            | TrainRequest::Shelve(key)
-            | TrainRequest::Compose(key)
             | TrainRequest::Publish(key) => self.session(key)?.phase(request).await,
         }
     }
@@ -148,7 +133,6 @@ impl Worker {
     pub async fn read(&self, ReadRequest { source, offset }: ReadRequest) -> Result<Reading, Error> {
         let content = match source {
             Source::Blob { key, blob } => self.session(key)?.serve(blob).await?,
-            Source::Rows { key, at, places } => self.session(key)?.rows_at(at, places)?,
             Source::Kept { job, barrier, side, vworker } => {
                 let context = self.context.clone();
                 let work = move || context.kept_state(job, &barrier, side, vworker);
@@ -169,13 +153,12 @@ impl Worker {
     }
 
     fn open(&self, open: Open) -> Result<TrainResponse, Error> {
-        open.algorithm.validate()?;
         open.hosts.validate()?;
         if open.base.as_ref().is_some_and(|parts| parts.len() != usize::from(VWORKERS)) {
             return Err(Error::Invalid("a version has another number of parts".into()));
         }
         let (key, is_count) = (open.key, open.is_count);
-        let make = |shelf| Arc::new(Session::new(self.context.clone(), open, shelf));
+        let make = |shelf| Session::open(self.context.clone(), open, shelf);
         self.registry().open(key, is_count, make).map(|()| TrainResponse::Done)
     }
 

@@ -1,5 +1,5 @@
 //! Which sessions are open, and which epochs are over.
-use super::{blend::Shelf, session::Session};
+use super::session::{Opened, Session, Shelf};
 use crate::{Error, message::Key};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ const FENCES_MAX: usize = 1024;
 pub(super) struct Registry {
     sessions_max: usize,
     /// Oldest first.
-    sessions: Vec<(Key, Arc<Session>)>,
+    sessions: Vec<(Key, Opened)>,
     /// Per job, the newest (epoch, run) seen.
     fences: BTreeMap<u64, (u64, u8)>,
 }
@@ -24,7 +24,7 @@ impl Registry {
         &mut self,
         key: Key,
         is_count: bool,
-        make: impl FnOnce(Arc<Shelf>) -> Arc<Session>,
+        make: impl FnOnce(Arc<Shelf>) -> Result<Opened, Error>,
     ) -> Result<(), Error> {
         self.check(key)?;
         self.fences.insert(key.job, (key.epoch, key.run));
@@ -32,27 +32,29 @@ impl Registry {
             self.fences.pop_first();
         }
         // A late copy of the request to count must not end the run that came after it.
-        let is_open = |(open, session): &(Key, Arc<Session>)| *open == key && (is_count || !session.open.is_count);
+        let is_open =
+            |(open, Opened { session, .. }): &(Key, Opened)| *open == key && (is_count || !session.open.is_count);
         if self.sessions.iter().any(is_open) {
             return Ok(());
         }
         // What earlier runs of the attempt left for this one.
         let same = self.sessions.iter().find(|(open, _)| (open.job, open.epoch) == (key.job, key.epoch));
-        let shelf = same.map(|(_, session)| session.shelf.clone()).unwrap_or_default();
+        let shelf = same.map(|(_, Opened { session, .. })| session.shelf.clone()).unwrap_or_default();
+        let opened = make(shelf)?;
         self.end(|open| open.job == key.job);
         while self.sessions.len() >= self.sessions_max {
-            let (oldest, session) = self.sessions.remove(0);
+            let (oldest, Opened { session, .. }) = self.sessions.remove(0);
             tracing::warn!(job = oldest.job, "a training session is ended to make room for another");
             session.stop();
         }
-        self.sessions.push((key, make(shelf)));
+        self.sessions.push((key, opened));
         Ok(())
     }
 
     pub(super) fn get(&self, key: Key) -> Result<Arc<Session>, Error> {
         self.check(key)?;
         let session = self.sessions.iter().find(|(open, _)| *open == key);
-        session.map(|(_, session)| session.clone()).ok_or(Error::NotOpen { job: key.job })
+        session.map(|(_, Opened { session, .. })| session.clone()).ok_or(Error::NotOpen { job: key.job })
     }
 
     /// Ends the job's sessions up to `key`; a zombie's close leaves newer ones alone.
@@ -61,7 +63,7 @@ impl Registry {
     }
 
     fn end(&mut self, is_over: impl Fn(&Key) -> bool) {
-        self.sessions.retain(|(open, session)| {
+        self.sessions.retain(|(open, Opened { session, .. })| {
             let is_over = is_over(open);
             if is_over {
                 session.stop();

@@ -1,45 +1,69 @@
 //! A job on one host: its input, tables and phases.
 use super::{
     Context,
-    blend::{Chosen, Shelf},
-    graph, ials,
-    odds::Odds,
-    order::Order,
-    pulled::Owners,
-    softmax, tower,
-    users::Users,
+    order::{Order, Owners},
+    users::{Known, Users},
 };
 use crate::{
-    Error, TrainRequest, TrainResponse, VWORKERS,
+    Error, ItemInput, TrainRequest, TrainResponse, VWORKERS,
     blob::{self, Content},
+    family::{self, Host, Trainable},
     link::{self, ItemSide},
-    message::{Blob, Open, ReadRequest, Reading, Source},
-    plan::{Algorithm, Hosts},
-    wire,
+    message::{Blob, Open, ReadRequest, Reading, Source, Sums},
+    plan::Hosts,
 };
 use bytes::Bytes;
+use docent_model::Kernel;
+use docent_runtime::Clock;
 use futures::future::{BoxFuture, try_join_all};
 use std::{
+    any::Any,
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 use tokio::sync::OnceCell;
 
-pub(super) struct Session {
+/// A run on one host: the summary by which a family reads its input, computes and reaches other hosts.
+pub struct Session {
     pub(super) context: Arc<Context>,
-    pub(super) open: Arc<Open>,
+    pub open: Arc<Open>,
+    pub(super) family: &'static dyn Trainable,
+    /// Weak, because the host holds its session.
+    host: OnceLock<Weak<dyn Host>>,
     /// Shared with the other runs of the attempt.
     pub(super) shelf: Arc<Shelf>,
-    pub(super) stop: Arc<AtomicBool>,
+    /// Set when the session ends; long computations look at it.
+    pub stop: Arc<AtomicBool>,
     /// What runs one after the other: phases, and the steps of an owner beside them.
     phases: Lane,
     steps: Lane,
     state: Mutex<State>,
     bytes_pulled: AtomicU64,
+}
+
+/// A session with its family's state, which lives as long as this does.
+pub(super) struct Opened {
+    pub(super) session: Arc<Session>,
+    _host: Option<Arc<dyn Host>>,
+}
+
+/// State that the runs of an attempt share.
+#[derive(Default)]
+pub(super) struct Shelf {
+    /// As they were loaded last.
+    users: Mutex<Known>,
+    of_family: OnceLock<Arc<dyn Any + Send + Sync>>,
+}
+
+impl Shelf {
+    fn users(&self) -> MutexGuard<'_, Known> {
+        // Replaced whole, so a panic elsewhere leaves them usable.
+        self.users.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Serialises phases and remembers the last one's answer, for a driver that asks again.
@@ -50,21 +74,10 @@ type Lane = tokio::sync::Mutex<Option<(TrainRequest, TrainResponse)>>;
 pub(super) struct State {
     pub(super) users: Option<Arc<Users>>,
     pub(super) items: Option<Arc<ItemSide>>,
-    pub(super) rows: ials::Rows,
-    pub(super) means: Option<Bytes>,
+    pub(super) summary: Option<Bytes>,
     pub(super) shown: Option<Bytes>,
     /// On a user host: the number of each touched item, and who owns which.
     located: Option<(Arc<Vec<u32>>, Arc<Owners>)>,
-    /// Of a graph model, while and after it is counted.
-    pub(super) graph: graph::Graph,
-    /// Of a model that is trained by gradients.
-    pub(super) softmax: softmax::Softmax,
-    /// Where items count beside their rows.
-    pub(super) odds: Option<Arc<Odds>>,
-    /// Of two towers, beside what they share with the one before.
-    pub(super) tower: tower::Towers,
-    /// Of a blend's last measured run: what weights are found on.
-    pub(super) chosen: Option<Arc<Chosen>>,
     /// Blobs as they were written last, or are being written.
     written: VecDeque<(Blob, Arc<OnceCell<Bytes>>)>,
 }
@@ -73,17 +86,77 @@ pub(super) struct State {
 const WRITTEN_MAX: usize = 16;
 
 impl Session {
-    pub(super) fn new(context: Arc<Context>, open: Open, shelf: Arc<Shelf>) -> Self {
-        Self {
+    pub(super) fn open(context: Arc<Context>, open: Open, shelf: Arc<Shelf>) -> Result<Opened, Error> {
+        let family = family::named(&context.parts.families, &open.algorithm.name)?;
+        let session = Arc::new(Self {
             context,
             open: Arc::new(open),
+            family,
+            host: OnceLock::new(),
             shelf,
             stop: Arc::default(),
             phases: Lane::default(),
             steps: Lane::default(),
             state: Mutex::default(),
             bytes_pulled: AtomicU64::new(0),
+        });
+        // Settings may still be open while the input is counted.
+        let host = (!session.open.is_count).then(|| family.host(session.clone())).transpose()?;
+        if let Some(host) = &host {
+            session.host.get_or_init(|| Arc::downgrade(host));
         }
+        Ok(Opened { session, _host: host })
+    }
+
+    pub(super) fn host(&self) -> Result<Arc<dyn Host>, Error> {
+        let host = self.host.get().ok_or_else(|| Error::out_of_turn("for a model", "this session only counts"))?;
+        host.upgrade().ok_or(Error::Cancelled)
+    }
+
+    /// This node's id.
+    pub fn node(&self) -> u64 {
+        self.context.options.node
+    }
+
+    /// The arithmetic of this processor.
+    pub fn kernel(&self) -> Kernel {
+        self.context.kernel
+    }
+
+    /// Threads that a computation may use.
+    pub fn threads(&self) -> usize {
+        self.context.options.threads
+    }
+
+    /// For metrics alone.
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        self.context.parts.clock.clone()
+    }
+
+    /// Runs `work` on the compute thread, after what is queued there.
+    pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        self.context.compute.run(work).await
+    }
+
+    /// Metadata of this owner's items at the cut.
+    pub fn item_input(&self) -> Result<Arc<dyn ItemInput>, Error> {
+        self.context.parts.inputs.items(self.open.key.job, self.open.key.epoch)
+    }
+
+    /// The family's state that all runs of this attempt share.
+    pub fn shared<T: Any + Default + Send + Sync>(&self) -> Result<Arc<T>, Error> {
+        let shared = self.shelf.of_family.get_or_init(|| Arc::new(T::default())).clone();
+        shared.downcast().map_err(|_| Error::Invalid("the runs of an attempt are of different families".into()))
+    }
+
+    /// The answer to a phase that only moved data.
+    pub fn exchanged(&self) -> TrainResponse {
+        TrainResponse::Exchanged { bytes_pulled: self.bytes_pulled() }
+    }
+
+    /// The answer to a phase that added something up.
+    pub fn stepped(&self, sums: Sums) -> TrainResponse {
+        TrainResponse::Stepped { sums, bytes_pulled: self.bytes_pulled() }
     }
 
     /// Ends whatever is computing.
@@ -93,8 +166,7 @@ impl Session {
 
     /// Runs a phase, once however often it is asked for.
     pub(super) async fn phase(&self, request: TrainRequest) -> Result<TrainResponse, Error> {
-        // With a staleness this host's users are steps ahead of its items.
-        let is_step = matches!(request, TrainRequest::Apply { .. });
+        let is_step = matches!(request, TrainRequest::Family { is_concurrent: true, .. });
         let mut last = if is_step { &self.steps } else { &self.phases }.lock().await;
         if let Some((asked, answer)) = &*last
             && *asked == request
@@ -106,31 +178,12 @@ impl Session {
             TrainRequest::Tally(_) => self.tally().await,
             TrainRequest::Admit { items, least, .. } => self.admit(&Order::new(items)?, *least).await,
             TrainRequest::Link(_) => self.link().await,
-            TrainRequest::Step { side, step, gramian, others, .. } => {
-                self.step(*side, *step, wire::doubles(gramian), *others).await
-            }
+            TrainRequest::Family { phase, .. } => self.host()?.phase(phase).await,
             TrainRequest::Locate { items, .. } => self.locate(&Order::new(items)?).await,
-            TrainRequest::Weigh(_) => self.weigh(),
-            TrainRequest::Prepare { masses, .. } => self.prepare(masses),
-            TrainRequest::Survey(_) => self.survey().await,
-            TrainRequest::Choose { names, .. } => self.choose(names),
-            TrainRequest::Dense { at, weights, .. } => self.dense(*at, weights.clone()).await,
-            TrainRequest::Gradients { at, .. } => self.gradients(*at).await,
-            TrainRequest::Apply { at, .. } => self.apply(*at).await,
-            TrainRequest::Count { items, round, .. } => self.count(Order::new(items)?, *round).await,
             TrainRequest::Evaluate { items, users, cutoffs, users_max, .. } => {
                 self.evaluate(&Order::new(items)?, *users, cutoffs, *users_max).await
             }
-            TrainRequest::Rank { items, .. } => self.rank(&Order::new(items)?).await,
-            TrainRequest::Candidates { items, users_max, .. } => self.candidates(&Order::new(items)?, *users_max).await,
-            TrainRequest::Gains { blend, proposals, half, .. } => self.gains(blend, proposals, *half).await,
-            TrainRequest::Judge { items, users, cutoffs, users_max, blends, .. } => {
-                self.judge(&Order::new(items)?, *users, cutoffs, *users_max, blends).await
-            }
-            TrainRequest::Odds { items, exponent, .. } => self.odds(&Order::new(items)?, *exponent).await,
-            TrainRequest::Publish(_) => self.publish(None).await,
-            TrainRequest::Shelve(_) => self.publish(Some(self.shelf.clone())).await,
-            TrainRequest::Compose(_) => self.compose().await,
+            TrainRequest::Publish(_) => self.publish(self.writer()?).await,
             TrainRequest::Keep { barrier, keepers, memo, .. } => self.keep(*barrier, keepers, memo).await,
             TrainRequest::Restore { barrier, holders, items, .. } => {
                 self.restore(*barrier, holders, Order::new(items)?).await
@@ -151,11 +204,13 @@ impl Session {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn users(&self) -> Result<Arc<Users>, Error> {
+    /// This host's users.
+    pub fn users(&self) -> Result<Arc<Users>, Error> {
         self.state().users.clone().ok_or_else(|| Error::out_of_turn("of users", "load comes first"))
     }
 
-    pub(super) fn items(&self) -> Result<Arc<ItemSide>, Error> {
+    /// This owner's items.
+    pub fn items(&self) -> Result<Arc<ItemSide>, Error> {
         self.state().items.clone().ok_or_else(|| Error::out_of_turn("of items", "link comes first"))
     }
 
@@ -166,10 +221,10 @@ impl Session {
 
     async fn load(&self) -> Result<TrainResponse, Error> {
         let (context, open, stop) = (self.context.clone(), self.open.clone(), self.stop.clone());
-        let known = self.shelf.users();
+        let known = self.shelf.users().clone();
         let users = self.context.compute.run(move || Users::of(known, &context, &open, &stop)).await??;
         let counts = users.side.counts();
-        self.shelf.put_users(self.open.hold_out, users.clone());
+        *self.shelf.users() = Some((self.open.hold_out, users.clone()));
         *self.state() = State { users: Some(users), ..State::default() };
         Ok(TrainResponse::Loaded(counts))
     }
@@ -178,7 +233,6 @@ impl Session {
     pub(super) fn replace_users(&self, users: Arc<Users>) {
         let mut state = self.state();
         state.users = Some(users);
-        state.graph = graph::Graph::default();
         state.written.clear();
     }
 
@@ -202,33 +256,15 @@ impl Session {
     }
 
     async fn link(&self) -> Result<TrainResponse, Error> {
-        let (side, base) = (self.item_side().await?, self.base().await?);
-        let (open, kernel, threads) = (self.open.clone(), self.context.kernel, self.context.options.threads);
-        let work = move || {
-            let (mut rows, mut softmax, mut sums) = (ials::Rows::default(), softmax::Softmax::default(), Vec::new());
-            match &open.algorithm {
-                Algorithm::Ials(settings) => {
-                    let first =
-                        ials::first_rows(settings, (open.rows, open.popularity), (kernel, threads), &side, &base)?;
-                    (rows, sums) = first;
-                }
-                Algorithm::Graph(_) => {}
-                Algorithm::Softmax(settings) => softmax = softmax::first_rows(settings, kernel, &side)?,
-                Algorithm::Tower(settings) => softmax = tower::first_rows(settings, kernel, &side)?,
-            }
-            Ok::<_, Error>((side, rows, softmax, sums))
-        };
-        let (side, rows, softmax, sums) = self.context.compute.run(work).await??;
+        let side = Arc::new(self.item_side().await?);
+        let sums = if self.open.is_count { Sums::new() } else { self.host()?.link(side.clone()).await? };
         let items = side.vworkers.iter().map(|(vworker, rows)| (*vworker, rows.len() as u32)).collect();
-        let mut state = self.state();
-        state.items = Some(Arc::new(side));
-        state.rows = rows;
-        state.softmax = softmax;
+        self.state().items = Some(side);
         Ok(TrainResponse::Linked { items, sums, bytes_pulled: self.bytes_pulled() })
     }
 
     /// The parts of the version that the job goes on from, of the virtual workers that this host owns; none where it trains from nothing.
-    async fn base(&self) -> Result<Vec<Vec<u8>>, Error> {
+    pub async fn base(&self) -> Result<Vec<Vec<u8>>, Error> {
         let Some(parts) = &self.open.base else { return Ok(Vec::new()) };
         let own = Hosts::vworkers_of(&self.open.hosts.items, self.context.options.node);
         let of_own = own.iter().filter_map(|vworker| parts.get(usize::from(*vworker)));
@@ -240,16 +276,17 @@ impl Session {
         let places = self.places(&*self.users()?, order).await?;
         let owners = Owners::new(order, &self.open.hosts);
         self.state().located = Some((Arc::new(places), Arc::new(owners)));
-        Ok(TrainResponse::Exchanged { bytes_pulled: self.bytes_pulled() })
+        Ok(self.exchanged())
     }
 
     /// The number of each touched item, `u32::MAX` for one that is not in the model.
-    pub(super) fn located(&self) -> Result<Arc<Vec<u32>>, Error> {
+    pub fn located(&self) -> Result<Arc<Vec<u32>>, Error> {
         let located = self.state().located.as_ref().map(|(places, _)| places.clone());
         located.ok_or_else(|| Error::out_of_turn("for numbers of items", "locate comes first"))
     }
 
-    pub(super) fn owners(&self) -> Result<Arc<Owners>, Error> {
+    /// The owner of every item, on a user host.
+    pub fn owners(&self) -> Result<Arc<Owners>, Error> {
         let located = self.state().located.as_ref().map(|(_, owners)| owners.clone());
         located.ok_or_else(|| Error::out_of_turn("for owners of items", "locate comes first"))
     }
@@ -260,7 +297,8 @@ impl Session {
     }
 
     /// A blob of any host; of this one without the network.
-    pub(super) async fn pull(&self, node: u64, blob: Blob) -> Result<Bytes, Error> {
+    pub async fn pull(&self, node: u64, blob: impl Into<Blob>) -> Result<Bytes, Error> {
+        let blob = blob.into();
         if node == self.context.options.node {
             return self.serve(blob).await?.whole();
         }
@@ -275,13 +313,14 @@ impl Session {
     }
 
     /// Another host's blob of units of `unit` bytes, as it comes (`blob::fetch_each`); gives its length.
-    pub(super) async fn read_each(
+    pub async fn read_each(
         &self,
         node: u64,
         unit: usize,
-        source: Source,
+        blob: impl Into<Blob>,
         take: impl FnMut(u64, u64, Bytes) -> Result<(), Error>,
     ) -> Result<u64, Error> {
+        let source = Source::Blob { key: self.open.key, blob: blob.into() };
         let total = blob::fetch_each(node, unit, |offset| self.open_stream(node, &source, offset), take).await?;
         self.count_pulled(total as usize);
         Ok(total)
@@ -295,25 +334,21 @@ impl Session {
     /// What one of this host's blobs is read from.
     pub(super) async fn serve(&self, blob: Blob) -> Result<Content, Error> {
         match blob {
-            Blob::Touched { vworker } | Blob::Pairs { vworker } | Blob::State { vworker, .. }
-                if vworker >= VWORKERS =>
-            {
+            Blob::Touched { vworker } | Blob::State { vworker, .. } if vworker >= VWORKERS => {
                 Err(Error::Invalid(format!("there is no virtual worker {vworker}")))
             }
             Blob::Touched { vworker } => {
                 let users = self.users()?;
                 self.written(blob, move || Ok(link::encode(&users.side, vworker))).await.map(Content::from)
             }
-            Blob::Rows { side, version, reader } => self.serve_rows(side, version, reader),
-            Blob::Table { version } => self.serve_table(version),
             Blob::Places { reader } => {
                 let items = self.items()?;
                 let list = items.places.get(&reader).ok_or_else(|| no_host(reader))?.clone();
                 Ok(Content::of_rows(list.len(), 4, move |n, bytes| bytes.extend(list[n].to_le_bytes())))
             }
-            Blob::Means => {
-                let means = self.state().means.clone();
-                means.map(Content::from).ok_or_else(|| Error::out_of_turn("for means", "publish comes first"))
+            Blob::Summary => {
+                let summary = self.state().summary.clone();
+                summary.map(Content::from).ok_or_else(|| Error::out_of_turn("for summary", "publish comes first"))
             }
             Blob::Positives => {
                 let items = self.items()?;
@@ -325,23 +360,19 @@ impl Session {
                 let shown = self.state().shown.clone();
                 shown.map(Content::from).ok_or_else(|| Error::out_of_turn("for lists", "evaluation comes first"))
             }
-            Blob::Fingerprints => self.serve_fingerprints(),
-            Blob::Pairs { .. } | Blob::Units | Blob::Neighbours | Blob::Weights { .. } => {
-                self.graph_blob(blob).await.map(Content::from)
-            }
-            Blob::Negatives { .. } | Blob::Push { .. } => self.softmax_blob(blob).await,
-            Blob::Trained => self.serve_trained(),
-            Blob::State { side, vworker, step } => self.state_blob(side, vworker, step).await.map(Content::from),
+            Blob::Family(blob) => self.host()?.serve(&blob).await,
+            Blob::State { side, vworker, step } => self.host()?.checkpoint(side, vworker, step).map(Content::from),
         }
     }
 
     /// A blob that is written whole, once for all that ask for it in this phase (and for who asks again where a stream broke).
-    pub(super) async fn written(
+    pub async fn written(
         &self,
-        blob: Blob,
+        blob: impl Into<Blob>,
         write: impl FnOnce() -> Result<Vec<u8>, Error> + Send + 'static,
     ) -> Result<Bytes, Error> {
         let cell = {
+            let blob = blob.into();
             let mut state = self.state();
             let known = state.written.iter().find(|(known, _)| *known == blob).map(|(_, cell)| cell.clone());
             known.unwrap_or_else(|| {
@@ -357,6 +388,6 @@ impl Session {
 }
 
 /// The refusal of a reader that has no part in the job.
-pub(super) fn no_host(reader: u64) -> Error {
+pub fn no_host(reader: u64) -> Error {
     Error::Invalid(format!("node {reader} is no host of this job"))
 }

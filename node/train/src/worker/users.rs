@@ -1,7 +1,7 @@
 //! A host's users: read from its shards, or taken over from an earlier run of the attempt.
 use super::{Context, histories};
 use crate::{
-    Error, ItemNumbers,
+    Error, ItemNumbers, family,
     load::{self, Loaded, Splitting, UserSide},
     message::Open,
     plan::{HoldOut, Hosts},
@@ -17,12 +17,12 @@ use std::{
 };
 
 /// This host's users and what it exchanges with each owner.
-pub(super) struct Users {
-    pub(super) side: UserSide,
+pub struct Users {
+    pub side: UserSide,
     /// Per owner, touched items in the order of its rows.
-    pub(super) touched: BTreeMap<u64, Arc<Vec<u32>>>,
+    pub touched: BTreeMap<u64, Arc<Vec<u32>>>,
     /// Per owner, the user rows that it reads.
-    pub(super) readers: BTreeMap<u64, Arc<Vec<u32>>>,
+    pub readers: BTreeMap<u64, Arc<Vec<u32>>>,
 }
 
 /// The users of an earlier run, and what was held out of them.
@@ -68,7 +68,11 @@ fn read(context: &Context, open: &Open, stop: &AtomicBool) -> Result<UserSide, E
         Ok(load::Read { items, loaded })
     };
     let read = parallel::map(threads, (0..threads).collect(), read).into_iter().collect::<Result<_, _>>()?;
+    let live = open.incumbent.as_ref().map(|live| &live.family);
+    let is_ordered =
+        |name: &String| family::named(&context.parts.families, name).is_ok_and(|family| family.is_ordered());
     let splitting = Splitting {
+        is_ordered: is_ordered(&open.algorithm.name) || live.is_some_and(is_ordered),
         hold_out: open.hold_out,
         seed: open.seed,
         history_max: open.history_max as usize,

@@ -1,0 +1,129 @@
+//! Publishing rows, and their means: the first vectors of items that come after training.
+
+use crate::part::{self, Row};
+use docent_model::{
+    mean::CategorySums,
+    tree::{self, Node},
+};
+use docent_train::driver::{Job, Linked};
+use docent_train::load::ItemKey;
+use docent_train::message::Blob;
+use docent_train::worker::{Published, Session, Writer};
+use docent_train::{Error, ItemInfo, VWORKERS, wire};
+use docent_types::item::Item;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Most categories with a mean row, the largest ones.
+const CATEGORIES_MAX: usize = 4096;
+
+/// Most categories of an item that count.
+const CATEGORIES_OF_ITEM_MAX: usize = 32;
+
+/// A category's mean row: a new item's first vector.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Category {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Items in it, of those that were trained and live.
+    pub items: u64,
+    /// `dim` values.
+    pub mean: Vec<f32>,
+}
+
+/// Mean rows of live items.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Means {
+    pub all: Vec<f32>,
+    /// Sorted by name.
+    pub categories: Vec<Category>,
+}
+
+impl Means {
+    /// The mean row of all live items, and of each category's.
+    pub(crate) async fn gather(job: &Job<'_>, linked: &Linked, dim: u16) -> Result<Means, Error> {
+        let mut sums: Vec<Node<CategorySums>> = Vec::new();
+        for node in job.plan.hosts.item_nodes() {
+            let blob = job.blob(node, linked.key, Blob::Summary).await?;
+            let partial: Vec<Node<CategorySums>> =
+                postcard::from_bytes(&blob).map_err(|_| Error::Malformed { node, reason: "category sums".into() })?;
+            sums.extend(partial);
+        }
+        let mut sums = tree::finish(VWORKERS, sums)?;
+        let all = CategorySums { sums: sums.sums.remove_entry("").into_iter().collect() };
+        let mean = all.means(1).pop().map_or_else(|| vec![0.0; usize::from(dim)], |(_, _, mean)| mean);
+        let category = |(name, items, mean)| Category { name, items, mean };
+        Ok(Means { all: mean, categories: sums.means(CATEGORIES_MAX).into_iter().map(category).collect() })
+    }
+
+    /// Checks the mean rows of all items and of categories.
+    pub(crate) fn check(&self, dim: usize) -> Result<(), part::Error> {
+        let Means { all, categories } = self;
+        let rows = std::iter::once(all).chain(categories.iter().map(|category| &category.mean));
+        if categories.len() > CATEGORIES_MAX || rows.clone().any(|row| row.len() != dim) {
+            return Err(part::Error::Damaged("a size is not what the dimension asks for"));
+        }
+        if rows.flatten().any(|v| !v.is_finite()) {
+            return Err(part::Error::Damaged("a value is not finite"));
+        }
+        if categories.windows(2).any(|pair| pair[0].name >= pair[1].name) {
+            return Err(part::Error::Damaged("categories are not in order"));
+        }
+        Ok(())
+    }
+
+    /// The first vector of an item that was not trained: the mean of its categories' means. `None` without a known category.
+    pub(crate) fn first_vector(&self, item: &Item) -> Option<Vec<f32>> {
+        let known = |name: &String| {
+            let at = self.categories.binary_search_by(|category| category.name.as_ref().cmp(name)).ok()?;
+            Some(self.categories[at].mean.as_slice())
+        };
+        let mut names: Vec<&String> = item.categories.iter().collect();
+        names.sort();
+        names.dedup();
+        let means: Vec<&[f32]> = names.into_iter().filter_map(known).collect();
+        let share = 1.0 / means.len() as f32;
+        let mean = (0..self.all.len()).map(|d| means.iter().map(|mean| mean[d]).sum::<f32>() * share).collect();
+        (!means.is_empty()).then_some(mean)
+    }
+}
+
+/// Writes an owner's `rows` of `dim` values; the summary has the sums of each category's.
+pub(crate) async fn publish(
+    session: &Session,
+    writer: Writer,
+    rows: Arc<Vec<f32>>,
+    dim: u16,
+) -> Result<Published, Error> {
+    let (input, width) = (session.item_input()?, usize::from(dim));
+    let work = move || {
+        writer.each(|vworker, range| {
+            let vectors = rows[range.start * width..range.end * width].to_vec();
+            let sums = categories(input.items(vworker)?, &writer.items.items[range.clone()], &vectors, width);
+            let part =
+                part::Items { dim, slots: Writer::slots(vworker), items: Row::of(&writer.items, range), vectors };
+            Ok((part.encode().map_err(part::Error::diverged)?, Node { level: 0, index: vworker, value: sums }))
+        })
+    };
+    let (parts, leaves): (_, Vec<_>) = session.compute(work).await??.into_iter().unzip();
+    Ok(Published { parts, summary: session.compute(|| wire::encode(&tree::fold(leaves))).await?.into() })
+}
+
+/// Sums of live items' rows per category, in the order of the items; under the empty name those of all live items.
+fn categories(infos: Vec<ItemInfo>, items: &[ItemKey], vectors: &[f32], dim: usize) -> CategorySums {
+    let all: Arc<str> = "".into();
+    let mut sums = CategorySums::default();
+    for (info, row) in ItemInfo::of_each(infos, items).zip(vectors.chunks_exact(dim)) {
+        let mut names = match info {
+            Some(info) if !info.live => continue,
+            Some(info) => info.categories,
+            None => Vec::new(),
+        };
+        names.retain(|name| !name.is_empty());
+        names.sort_unstable();
+        names.dedup();
+        names.truncate(CATEGORIES_OF_ITEM_MAX);
+        sums.push(names.iter().chain([&all]), row);
+    }
+    sums
+}

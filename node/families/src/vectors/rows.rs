@@ -1,0 +1,310 @@
+//! The rows of one shard's items under a model version with vectors: those that were trained, and first vectors of items that came later.
+//!
+//! A first vector is a function of the version and of the item as it is now. It follows every change of the item, so replicas that applied the same
+//! log have the same rows, whenever they staged the version.
+
+use super::Vectors;
+use crate::part;
+use docent_index::{Exclude, ItemIndex, ScoredItem};
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::query::Query;
+use docent_serving::family::{Catalogue, Kept, Retriever, Search, excluded, ids_of, not_kept, unbuilt};
+use docent_types::item::Item;
+use docent_types::{Error, Kind, Result, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Changed items that an index always carries along.
+const CHANGES_MIN: usize = 4_096;
+
+/// A version's rows in a shard.
+#[derive(Debug)]
+pub(crate) struct Rows {
+    vectors: Arc<Vectors>,
+    index: ItemIndex,
+    /// Items that the index was built with and that were not trained.
+    later: BTreeSet<String>,
+}
+
+impl Rows {
+    /// Rows of the parts' items within the shard's slots, and of the other items that there are. No search reads those of items that are taken down or
+    /// deleted, but histories do.
+    pub(crate) fn build(vectors: &Arc<Vectors>, parts: &[part::Items], items: &Catalogue<'_>) -> Result<Rows> {
+        let mut trained = trained_rows(parts, items.slots)?;
+        let (mut shown, mut hidden, mut later) = (Vec::new(), Vec::new(), BTreeSet::new());
+        (items.items)(&mut |state| {
+            let id = state.item.item_id.as_str();
+            let row = trained.remove(id).or_else(|| {
+                let first = vectors.means.first_vector(&state.item)?;
+                later.insert(id.to_owned());
+                Some(first)
+            });
+            let side = if state.is_taken_down { &mut hidden } else { &mut shown };
+            side.extend(row.map(|row| (id.to_owned(), row)));
+        })?;
+        hidden.extend(trained);
+        let index = ItemIndex::build(items.engine, items.settings, vectors.means.all.len(), shown).map_err(unbuilt)?;
+        if let Some(refused) = index.refused() {
+            tracing::warn!(%refused, "faiss was not taken; the exact engine answers");
+        }
+        let index = index.with_prints(fingerprint).with_hidden(hidden).map_err(unbuilt)?;
+        Ok(Rows { vectors: vectors.clone(), index, later })
+    }
+
+    /// The `k` items whose rows are nearest to each of some vectors; none for an empty one.
+    pub(crate) fn nearest(
+        &self,
+        vectors: &[&[f32]],
+        excluded: &[Exclude<'_>],
+        k: usize,
+    ) -> Vec<Result<Vec<ScoredItem>>> {
+        let asked = vectors.iter().zip(excluded).filter(|(vector, _)| !vector.is_empty());
+        let asked = asked.map(|(&vector, &exclude)| docent_index::Query { vector, exclude });
+        let asked: Vec<docent_index::Query<'_>> = asked.collect();
+        // A vector that is refused is its own asker's fault.
+        let alone = |query: &docent_index::Query<'_>| {
+            let found = self.index.search(query.vector, k, query.exclude);
+            found.map_err(|error| Error::invalid("vector", error.to_string()))
+        };
+        let found: Vec<Result<Vec<ScoredItem>>> = match self.index.search_batch(&asked, k) {
+            Ok(found) => found.into_iter().map(Ok).collect(),
+            Err(_) => asked.iter().map(alone).collect(),
+        };
+        let mut found = found.into_iter();
+        let of =
+            |vector: &&[f32]| if vector.is_empty() { None } else { found.next() }.unwrap_or_else(|| Ok(Vec::new()));
+        vectors.iter().map(of).collect()
+    }
+
+    /// A row as a query; `bias` is how much the others' biases count, where the version has any.
+    pub(crate) fn alike(&self, id: &str, bias: f32) -> Option<Vec<f32>> {
+        let mut row = self.index.row(id)?;
+        if let Some(last) = row.last_mut().filter(|_| self.vectors.fold.has_bias()) {
+            *last = bias;
+        }
+        Some(row)
+    }
+
+    /// The row of an item, taken down or not.
+    pub(crate) fn row(&self, id: &str) -> Option<Vec<f32>> {
+        self.index.row(id)
+    }
+
+    fn is_trained(&self, id: &str) -> bool {
+        self.index.is_built_with(id) && !self.later.contains(id)
+    }
+}
+
+impl Retriever for Rows {
+    fn search(&self, searches: &[Search<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+        let ids = ids_of(searches);
+        let vectors: Vec<Result<Vec<f32>>> = searches.iter().map(|search| search.query.read()).collect();
+        let readable: Vec<&[f32]> =
+            vectors.iter().map(|vector| vector.as_ref().map_or(&[][..], |vector| &vector[..])).collect();
+        let near = self.nearest(&readable, &excluded(searches, &ids), n);
+        vectors.into_iter().zip(near).map(|(vector, near)| vector.and(near)).collect()
+    }
+
+    /// What is like an item is not what is popular: its direction alone.
+    fn alike(&self, id: &str) -> Option<Query> {
+        self.alike(id, 0.0).map(|row| Query::new(&row))
+    }
+
+    fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
+        match kept {
+            Kept::Row => Ok(ids.iter().map(|id| self.index.row(id)).collect()),
+            Kept::Weights(_) => Err(not_kept()),
+        }
+    }
+
+    fn vectors(&self) -> Result<docent_index::items::Iter> {
+        Ok(self.index.iter())
+    }
+
+    fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    fn is_worn(&self) -> bool {
+        let segment = self.index.segment_len();
+        self.index.overlay_len() > CHANGES_MIN + segment / 20 || self.index.covered_len() > CHANGES_MIN + segment / 10
+    }
+
+    fn probe(&self) -> Query {
+        Query::new(&self.vectors.means.all)
+    }
+
+    fn ids(&self) -> Vec<String> {
+        self.index.iter().map(|(id, _)| id.to_string()).collect()
+    }
+
+    /// Brings the row of an item that was not trained in line with what the item is now.
+    fn enter(&self, item: &Item) {
+        let id = item.item_id.as_str();
+        if self.is_trained(id) {
+            return;
+        }
+        let (row, first) = (self.index.row(id), self.vectors.means.first_vector(item));
+        match first {
+            Some(first) if row.as_ref() != Some(&first) => {
+                if let Err(error) = self.index.upsert(id, &first) {
+                    // The item is still found by popularity; the next version has a row for it.
+                    tracing::warn!(%error, "a new item has no place in the index");
+                }
+            }
+            None if row.is_some() => self.index.forget(id),
+            _ => {}
+        }
+    }
+
+    fn show(&self, id: &str) {
+        self.index.restore(id);
+    }
+
+    fn hide(&self, id: &str) {
+        self.index.remove(id);
+    }
+
+    fn delete(&self, id: &str) {
+        self.index.remove(id);
+        if !self.is_trained(id) {
+            self.index.forget(id);
+        }
+    }
+}
+
+/// The rows of the parts' items within `slots`.
+fn trained_rows(parts: &[part::Items], slots: SlotRange) -> Result<BTreeMap<String, Vec<f32>>> {
+    let mut rows: BTreeMap<String, Vec<f32>> = BTreeMap::new();
+    for part in parts {
+        for (at, row) in part.items.iter().enumerate() {
+            let vector =
+                part.vector(at).ok_or_else(|| Error::new(Kind::Corrupt, "a model part has a row without values"))?;
+            if (slots.first..slots.end).contains(&row.slot) {
+                rows.insert(row.id.to_string(), vector.to_vec());
+            }
+        }
+    }
+    Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::part::Row;
+    use crate::vectors::{
+        fold::Fold,
+        means::{Category, Means},
+    };
+    use docent_index::{EngineChoice, Settings};
+    use docent_serving::family::{Model, Part};
+    use docent_serving::index::Index;
+    use docent_types::item::ItemState;
+    use docent_types::{ItemId, SLOTS};
+
+    const ALL: SlotRange = SlotRange { first: 0, end: SLOTS };
+
+    /// A version that knows the categories `film` and `song`.
+    fn version() -> Box<dyn Model> {
+        let category = |name: &str, mean| Category { name: name.into(), items: 3, mean };
+        let categories = vec![category("film", vec![1.0, 0.0]), category("song", vec![0.0, 1.0])];
+        Vectors { means: Means { all: vec![0.5, 0.5], categories }, fold: Fold::sum(None, 2, 2) }.into_model()
+    }
+
+    fn parts(trained: u32) -> Vec<Part> {
+        let row = |at| Row { slot: 5, id: format!("i{at:05}").into(), positives: 1 };
+        let items = (0..trained).map(row).collect();
+        let part = part::Items { dim: 2, slots: (0, 64), items, vectors: vec![0.25; trained as usize * 2] };
+        vec![Part { name: "one".to_owned(), bytes: part.encode().unwrap() }]
+    }
+
+    fn state(id: &str, categories: &[&str], is_taken_down: bool) -> ItemState {
+        let mut item = Item::stub(ItemId::new(id).unwrap());
+        item.categories = categories.iter().map(|name| (*name).to_owned()).collect();
+        ItemState { item, is_taken_down, events: 0 }
+    }
+
+    fn index(version: &dyn Model, trained: u32, states: &[ItemState]) -> Index {
+        let items = |visit: &mut dyn FnMut(&ItemState)| {
+            states.iter().for_each(visit);
+            Ok(())
+        };
+        let settings = Settings::default();
+        let items = Catalogue { slots: ALL, engine: EngineChoice::Exact, settings: &settings, items: &items };
+        Index::build(version, parts(trained), &items).unwrap()
+    }
+
+    fn found(index: &Index) -> Vec<String> {
+        let search = Search { query: &Query::new(&vec![1.0f32, 0.1]), exclude: &[], seen: &[] };
+        let hits = index.search(&[search], 50).remove(0).unwrap();
+        hits.iter().map(|hit| format!("{} {}", hit.id, hit.score)).collect()
+    }
+
+    fn row(index: &Index, id: &str) -> Option<Vec<f32>> {
+        index.kept(&[ItemId::new(id).unwrap()], &Kept::Row).unwrap().remove(0)
+    }
+
+    /// F3: a replica that staged the version before an item's categories changed ranked it 50th, one that was restarted later 7th.
+    #[test]
+    fn replicas_rank_a_new_item_alike_whenever_they_were_started() {
+        let version = version();
+        let trained = || vec![state("i00000", &["film"], false), state("i00001", &[], false)];
+        let replica = index(&*version, 2, &trained());
+        for (categories, is_taken_down) in
+            [(&["song"][..], false), (&["film"], false), (&["film", "song"], true), (&["unknown"], false), (&[], false)]
+        {
+            let now = state("new", categories, is_taken_down);
+            replica.enter(&now);
+            let restarted = index(&*version, 2, &[trained(), vec![now]].concat());
+            assert_eq!(found(&replica), found(&restarted), "{categories:?}");
+            let rows = [&replica, &restarted].map(|index| row(index, "new"));
+            assert_eq!(rows[0], rows[1], "in histories, {categories:?}");
+        }
+        replica.enter(&state("new", &["film"], false));
+        let deleted = docent_shard::Effects { items_deleted: vec![ItemId::new("new").unwrap()], ..Default::default() };
+        replica.follow(&deleted);
+        assert_eq!(row(&replica, "new"), None, "a replica that starts now never heard of it");
+        assert_eq!(found(&replica), found(&index(&*version, 2, &trained())));
+    }
+
+    /// D4: the index was built again every two seconds for ever.
+    #[test]
+    fn an_index_is_rebuilt_once_after_most_of_its_items_were_taken_down_or_deleted() {
+        const ITEMS: u32 = 12_000;
+        let version = version();
+        let id = |at: u32| format!("i{at:05}");
+        let mut states: Vec<_> = (0..ITEMS).map(|at| state(&id(at), &[], false)).collect();
+        let old = index(&*version, ITEMS, &states);
+        assert!(!old.retriever().is_worn() && old.retriever().len() == 12_000);
+        for state in &mut states[..6_000] {
+            state.is_taken_down = true;
+            old.enter(state);
+        }
+        assert!(old.retriever().is_worn());
+        // The last 3,000 are deleted.
+        let rebuilt = index(&*version, ITEMS, &states[..9_000]);
+        states.iter().take(9_000).for_each(|state| rebuilt.enter(state));
+        assert_eq!((rebuilt.retriever().is_worn(), rebuilt.retriever().len()), (false, 3_000));
+        assert!(row(&rebuilt, &id(1)).is_some(), "those who liked it are still described by it");
+        rebuilt.enter(&state(&id(1), &[], false));
+        assert_eq!(rebuilt.retriever().len(), 3_001, "it is shown again");
+    }
+
+    #[test]
+    fn searches_find_together_what_each_finds_alone_and_one_that_is_refused_refuses_no_other() {
+        let states: Vec<ItemState> =
+            (0..40).map(|at| state(&format!("n{at}"), &[["film", "song"][at % 2]], false)).collect();
+        let index = index(&*version(), 20, &states);
+        let exclude = [ItemId::new("n39").unwrap(), ItemId::new("n6").unwrap()];
+        let vectors =
+            [vec![1.0f32, 0.0], vec![-1.0, 2.0], vec![0.5, f32::NAN], vec![0.0, 1.0]].map(|vector| Query::new(&vector));
+        let another = Query::new(&"of another family");
+        let searches: Vec<Search<'_>> =
+            vectors.iter().chain([&another]).map(|query| Search { query, exclude: &exclude, seen: &[] }).collect();
+        let alone: Vec<_> = searches.iter().flat_map(|search| index.search(&[*search], 5)).collect();
+        assert_eq!(alone.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false, true, false]);
+        assert_eq!(*alone[0].as_ref().unwrap()[0].id, *"n0");
+        assert_eq!(index.search(&searches, 5), alone);
+        assert_eq!(index.search(&searches[..2], 5), alone[..2]);
+    }
+}

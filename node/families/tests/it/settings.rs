@@ -1,0 +1,160 @@
+//! The families' tables of settings, and their global parts.
+use crate::fixture::{Cluster, Data, FAMILIES, PLANS, blend_plan, families, given};
+use docent_train::Hosts;
+use docent_types::codec;
+use docent_types::training::{GivenSettings, Size, TrainSettings};
+use proptest::prelude::*;
+
+fn settings(text: &str) -> TrainSettings {
+    families().settings(given(text)).unwrap()
+}
+
+const REFUSED: &[(&str, &str)] = &[
+    ("dim", "dim=0"),
+    ("epochs", "epochs=0"),
+    ("unobserved_weight", "unobserved_weight=NaN"),
+    ("regularization", "regularization=-1.0"),
+    ("holdout", "holdout=0.6"),
+    ("split", "split=fair"),
+    ("power", "algorithm=graph power=0.0"),
+    ("user_exponent", "algorithm=graph user_exponent=NaN"),
+    ("neighbours", "algorithm=graph neighbours=0"),
+    ("dim", "algorithm=graph dim=64"),
+    ("temperature", "algorithm=softmax temperature=0.0"),
+    ("folds", "algorithm=softmax folds=1"),
+    ("uniform_share", "algorithm=softmax uniform_share=0.0"),
+    ("power", "algorithm=softmax power=1.0"),
+    ("user_hidden", "algorithm=softmax user_hidden=16"),
+    ("user_hidden", "algorithm=tower user_hidden=8"),
+    ("item_hidden", "algorithm=tower item_hidden=4294967295"),
+    ("item_hidden", "algorithm=tower item_hidden=512 dim=512"),
+    ("dense_rate", "algorithm=tower dense_rate=0.0"),
+    ("folds", "algorithm=tower folds=1"),
+    ("neighbours", "algorithm=ials neighbours=64"),
+    ("blend_with", "algorithm=ials blend_with=ials"),
+    ("blend_with", "algorithm=blend blend_with=graph"),
+    ("batch", "algorithm=blend batch=4096"),
+    ("power", "algorithm=blend power=9.0"),
+    ("dim", "algorithm=blend dim=0"),
+    ("holdout", "algorithm=blend holdout=0.0"),
+    ("popularity_bias", "algorithm=softmax popularity_bias=2.5"),
+    ("popularity_bias", "algorithm=ials popularity_bias=0.5"),
+    ("dim", "algorithm=tower popularity_bias=0.5 dim=512"),
+    ("popularity_exponent", "algorithm=ials popularity_exponent=1.5"),
+    ("popularity_exponent", "algorithm=graph popularity_exponent=0.5"),
+    ("row_precision", "algorithm=ials row_precision=f8"),
+    ("row_precision", "algorithm=graph row_precision=bf16"),
+    ("loss", "algorithm=softmax loss=hinge"),
+    ("loss", "algorithm=ials loss=bpr"),
+    ("warm_epochs", "algorithm=ials warm_epochs=1001"),
+    ("warm_epochs", "algorithm=ials warm_epochs=1 refit=false"),
+    ("warm_epochs", "algorithm=softmax warm_epochs=1"),
+    ("warm_epochs", "algorithm=blend warm_epochs=1"),
+    ("warm_from", "algorithm=ials warm_from=1"),
+    ("staleness", "algorithm=softmax staleness=17"),
+    ("staleness", "algorithm=tower staleness=1"),
+    ("staleness", "algorithm=graph staleness=1"),
+    ("min_positives", "algorithm=ials min_positives=0"),
+    ("items_max", "algorithm=blend items_max=0"),
+    ("history_max", "algorithm=graph history_max=0"),
+    ("idf_power", "algorithm=graph idf_power=-1.0"),
+    ("idf_power", "algorithm=softmax idf_power=2.0"),
+    ("item_norm", "algorithm=blend item_norm=l2"),
+    ("item_norm", "algorithm=ials item_norm=weights"),
+    ("length_share", "algorithm=graph length_share=0.5"),
+    ("length_share", "algorithm=graph item_norm=length length_share=1.5"),
+    ("algorithm", "algorithm=magic"),
+    ("regularization", "regularization=1e308"),
+    ("regularization", "regularization=1e-60"),
+    ("unobserved_weight", "unobserved_weight=1e-60"),
+    ("popularity_bias", "algorithm=softmax popularity_bias=NaN"),
+    ("dim", "dim=8.5"),
+    ("dim", "dim=many"),
+    ("depth", "depth=3"),
+    ("warm_epochs", "warm_epochs=0"),
+];
+
+#[test]
+fn settings_outside_their_ranges_are_refused_by_name() {
+    for (field, text) in REFUSED {
+        assert_eq!(families().settings(given(text)).unwrap_err().field.as_deref(), Some(*field), "{text}");
+    }
+}
+
+#[test]
+fn the_first_family_that_suits_is_the_default() {
+    let names = ["", "holdout=0", "warm_epochs=2"].map(|text| settings(text).algorithm.title);
+    assert_eq!(names, ["blend of graph and ials", "ials", "ials"]);
+}
+
+/// One flag parses the key for all of them.
+#[test]
+fn a_key_has_one_type_in_all_families() {
+    let keys = families().keys();
+    for row in FAMILIES.iter().flat_map(|family| family.tables()).copied().flatten() {
+        let (first, ..) = keys.iter().find(|(first, ..)| first.key == row.key).unwrap();
+        assert_eq!(first.range.parse("1"), row.range.parse("1"), "{}", row.key);
+    }
+}
+
+#[test]
+fn what_is_given_comes_back_flat_and_from_its_bytes() {
+    let plain = FAMILIES.iter().map(|family| settings(&format!("algorithm={}", family.name())));
+    let others = [
+        "algorithm=graph split=random seed=7 idf_power=2 item_norm=length",
+        "warm_epochs=2 warm_from=7 min_positives=5 items_max=1000 row_precision=f32",
+        "algorithm=softmax staleness=3 loss=bpr",
+        "blend_with=softmax popularity_bias=0.5 item_norm=length",
+        "blend_with=tower user_hidden=32",
+    ];
+    for settings in plain.chain(others.map(settings)) {
+        assert_eq!(families().settings(GivenSettings::from(&settings)).unwrap(), settings);
+        assert_eq!(codec::decode::<TrainSettings>("settings", &codec::encode(&settings)).unwrap(), settings);
+    }
+}
+
+/// The unobserved weight and the regularisation, which a job must take.
+fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
+    let mut settings = settings(text);
+    assert!(settings.algorithm.is_open());
+    families().fit(&mut settings.algorithm, Size { users, items, positives }).unwrap();
+    assert!(!settings.algorithm.is_open());
+    families().settings((&settings).into()).unwrap();
+    ["unobserved_weight", "regularization"].map(|key| settings.algorithm.get(key).unwrap())
+}
+
+#[test]
+fn what_is_given_is_obeyed_and_the_rest_follows_data_of_any_size() {
+    // gowalla, ml-latest-small, foursquare-nyc.
+    assert_eq!(fitted("", [29_858, 40_980, 728_432]), [0.00893, 0.003]);
+    assert_eq!(fitted("", [610, 8_200, 80_000]), [0.24, 0.003]);
+    assert_eq!(fitted("", [1_083, 9_163, 28_068]), [0.0424, 0.0222]);
+    assert_eq!(fitted("regularization=0.5", [610, 8_200, 80_000]), [0.24, 0.5]);
+    for size in [[0, 0, 0], [1, 1, 1], [4, 5, 16], [u64::MAX, u64::MAX, 1], [1, u64::MAX, u64::MAX]] {
+        fitted("", size);
+    }
+}
+
+#[tokio::test]
+async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
+    for plan in PLANS.into_iter().chain([blend_plan as _]).map(|plan| plan(Hosts::single(1))) {
+        let name = plan.settings.algorithm.name.clone();
+        let global = Cluster::healthy(1, &Data::planted(60, 30)).run(plan).await.unwrap().global;
+        for family in FAMILIES {
+            assert_eq!(family.load(&global).is_ok(), family.name() == name, "{name} as {}", family.name());
+            // A graph filter's later settings are optional; the hash of the part tells whether they were cut off.
+            let read = (0..global.len()).filter(|end| family.load(&global[..*end]).is_ok()).count();
+            assert!(read <= if name == "graph" { 2 } else { 0 }, "{name}");
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_bytes_make_a_reader_panic(code in 0u8..8, noise in prop::collection::vec(any::<u8>(), 0..300)) {
+        for family in FAMILIES {
+            let _ = family.load(&noise);
+            let _ = family.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! The state that a node keeps in memory to answer from its replicas, and the searches over it. Knows neither raft, the network nor any family of models.
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`family`] | the seam to the families: a user's side, and a shard's retriever |
+//! | [`table`] | an item shard's items: standing, popularity, an index for each version |
+//! | [`index`] | those items under one model version |
+//! | [`popularity`] | those items by popularity |
+//! | [`seasons`] | the times at which items are available |
+//! | [`models`] | model versions that this node can answer with |
+//! | [`cache`], [`changes`] | users and items kept within stated bytes, and when they changed |
+//! | [`pool`] | threads for scans, with priorities |
+//! | [`together`] | searches that read the rows together |
+
+pub mod cache;
+pub mod changes;
+pub mod family;
+pub mod index;
+pub mod models;
+pub mod pool;
+pub mod popularity;
+pub mod seasons;
+pub mod table;
+pub mod together;

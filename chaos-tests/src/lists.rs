@@ -19,7 +19,7 @@ pub(crate) fn hold_out(lists: Lists) -> (Lists, Lists) {
 }
 
 /// Writes lists.
-pub(crate) fn write(path: &Path, lists: &Lists) -> Result<()> {
+pub fn write(path: &Path, lists: &Lists) -> Result<()> {
     let mut text = String::new();
     for (user, items) in lists {
         writeln!(text, "{user} {}", items.join(" "))?;

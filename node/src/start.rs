@@ -53,6 +53,7 @@ const FAMILIES: &[&dyn Family] = &[
     &docent_families::graph::Graph,
     &docent_families::gradient::Gradient::Softmax,
     &docent_families::gradient::Gradient::Tower,
+    &docent_families::transitions::Transitions,
 ];
 
 /// The families' names and settings.

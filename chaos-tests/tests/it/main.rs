@@ -39,6 +39,7 @@ mod schedule;
 mod storage;
 mod tidy;
 mod training;
+mod transitions;
 mod troubles;
 mod up;
 mod upgrade;

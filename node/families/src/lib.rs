@@ -5,6 +5,7 @@
 //! | [`ials`] | matrix factorisation by implicit alternating least squares |
 //! | [`graph`] | the item-item graph filter, item-kNN included |
 //! | [`gradient`] | sampled softmax and two towers, over a parameter server |
+//! | [`transitions`] | decayed transitions between items |
 //! | [`blend`] | the graph filter, a model with vectors and popularity in one ranking |
 //!
 //! Several of them share [`part`], the layouts of files, and `vectors`, everything about a row for each item.
@@ -14,6 +15,7 @@ pub mod gradient;
 pub mod graph;
 pub mod ials;
 pub mod part;
+pub mod transitions;
 mod vectors;
 
 use docent_serving::family::Servable;

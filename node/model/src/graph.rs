@@ -165,7 +165,9 @@ impl Counter {
         Self { sums: vec![0; items], touched: Marks::new(items) }
     }
 
-    fn add(&mut self, item: u32, units: u64) {
+    /// Adds to an item, in units of 2^-32.
+    #[inline]
+    pub fn add(&mut self, item: u32, units: u64) {
         // 2^32 users of one unit each fit; more than that are not on one host.
         let sum = &mut self.sums[item as usize];
         *sum = sum.saturating_add(units);
@@ -173,7 +175,7 @@ impl Counter {
     }
 
     /// What was added since the last time, ascending by item.
-    fn take(&mut self) -> Vec<(u32, u64)> {
+    pub fn take(&mut self) -> Vec<(u32, u64)> {
         let mut taken = Vec::new();
         self.touched.drain(|item| taken.push((item as u32, std::mem::take(&mut self.sums[item]))));
         taken

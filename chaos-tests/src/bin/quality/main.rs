@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "a drill measures real processes in real time")]
 
 mod dislikes;
+mod next;
 mod record;
 mod search;
 
@@ -47,6 +48,9 @@ struct Args {
     /// Only measure what dislikes change in lists
     #[arg(long)]
     dislikes: bool,
+    /// Only measure how well the next item of each user is found
+    #[arg(long, conflicts_with_all = ["dislikes", "record"])]
+    next: bool,
     /// Only compare the bytes of models and lists with those that an earlier run wrote here: for work that must not change them
     #[arg(long, value_name = "FILE", conflicts_with = "dislikes")]
     record: Option<PathBuf>,
@@ -54,6 +58,9 @@ struct Args {
 
 fn main() -> Result<()> {
     let args = Args::parse();
+    if args.next {
+        return next::measure();
+    }
     if args.dislikes {
         return dislikes::measure();
     }

@@ -1,6 +1,6 @@
 //! Workers in one process, a transport that encodes every message, and a small planted data set.
 use bytes::Bytes;
-use docent_families::{Family, blend::Blend, gradient::Gradient, graph::Graph, ials::Ials};
+use docent_families::{Family, blend::Blend, gradient::Gradient, graph::Graph, ials::Ials, transitions::Transitions};
 use docent_train::{
     CheckpointStore, Checkpoints, Earlier, Error, Evaluate, HoldOut, Hosts, ItemInfo, ItemInput, ItemNumbers, JobPlan,
     JobSettings, Outcome, PartInfo, PartSink, PartSource, Peers, Positive, Progress, ReadRequest, Reading,
@@ -412,7 +412,8 @@ pub(crate) fn hosts(nodes: u64, deal: u64) -> Hosts {
     Hosts { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }
 }
 
-pub(crate) const FAMILIES: &[&dyn Family] = &[&Blend, &Ials, &Graph, &Gradient::Softmax, &Gradient::Tower];
+pub(crate) const FAMILIES: &[&dyn Family] =
+    &[&Blend, &Ials, &Graph, &Gradient::Softmax, &Gradient::Tower, &Transitions];
 
 pub(crate) fn families() -> Families {
     FAMILIES.iter().map(|family| *family as _).collect()
@@ -497,9 +498,23 @@ pub(crate) fn stale_plan(hosts: Hosts) -> JobPlan {
     job(&[SOFTMAX, "staleness=2"], hosts)
 }
 
+pub(crate) fn transitions_plan(hosts: Hosts) -> JobPlan {
+    job(&["algorithm=transitions"], hosts)
+}
+
 /// Every family's plan.
-pub(crate) const PLANS: [fn(Hosts) -> JobPlan; 9] =
-    [plan, rounded_plan, graph_plan, tf_idf_plan, softmax_plan, tower_plan, biased_plan, bpr_plan, stale_plan];
+pub(crate) const PLANS: [fn(Hosts) -> JobPlan; 10] = [
+    plan,
+    rounded_plan,
+    graph_plan,
+    tf_idf_plan,
+    softmax_plan,
+    tower_plan,
+    biased_plan,
+    bpr_plan,
+    stale_plan,
+    transitions_plan,
+];
 
 /// A blend of the graph filter and iALS.
 pub(crate) fn blend_plan(hosts: Hosts) -> JobPlan {

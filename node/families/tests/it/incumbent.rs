@@ -37,7 +37,7 @@ async fn a_pilot_is_behind_the_model_of_a_catalogue_that_grew_tenfold_whatever_t
     let now = Data::planted(400, 120);
     let pilot = now.before(400, 12);
     // One of each way to a user's vector, and none.
-    for plan in [PLANS[0], PLANS[2], PLANS[5], PLANS[6], blend_plan] {
+    for plan in [PLANS[0], PLANS[2], PLANS[5], PLANS[6], PLANS[9], blend_plan] {
         let single = || Hosts::single(1);
         let (_, one) = both(1, [&pilot, &now], [plan(single()), by(plan, single())]).await;
         let comparison = one.comparison.unwrap();
@@ -104,4 +104,12 @@ async fn of_a_user_with_too_many_items_the_newest_count_on_any_hosts_and_it_is_t
         assert_eq!(one.counts.positives + one.counts.left_out, whole.counts.positives);
         assert!(one.counts.shortened > 100 && whole.counts.shortened == 0);
     }
+}
+
+#[tokio::test]
+async fn a_live_version_that_reads_the_order_gets_it_beside_a_job_that_does_not() {
+    let now = Data::planted(400, 120);
+    let single = || Hosts::single(1);
+    let (_, outcome) = both(1, [&now.before(400, 120), &now], [PLANS[9](single()), by(plan, single())]).await;
+    assert!(outcome.comparison.unwrap().theirs > 0.1, "{:?}", outcome.comparison);
 }

@@ -89,6 +89,20 @@ impl NeighbourIndex {
         Scored { index: self, scores, reached }
     }
 
+    /// Scores every item by sources that each count so many times, added up in their order.
+    #[must_use]
+    pub fn weighted(&self, sources: &[(u64, f32)]) -> Scored<'_> {
+        let (mut scores, mut reached) = (vec![0.0f32; self.ids.len()], Vec::new());
+        for (source, factor) in sources {
+            for entry in self.lists.of(*source).iter().filter(|entry| factor * entry.weight > 0.0) {
+                let score = &mut scores[entry.at as usize];
+                reached.extend((*score == 0.0).then_some(entry.at));
+                *score += factor * entry.weight;
+            }
+        }
+        Scored { index: self, scores, reached }
+    }
+
     /// Entries of all `sources`, in the order of their fingerprints, each source once.
     fn entries(&self, sources: &[u64]) -> impl Iterator<Item = &Entry> {
         let mut sources = sources.to_vec();

@@ -1,0 +1,34 @@
+//! Decayed transitions through the cluster: lists follow the order in which people took things.
+
+use docent_chaos::client::ids;
+use docent_chaos::lab::{Lab, Options};
+use serde_json::{Value, json};
+
+/// A user's likes, a minute apart. They are sent newest first: times count, not the log.
+fn took(user: &str, items: &[&str]) -> Vec<Value> {
+    let event = |(step, item): (usize, &&str)| json!({ "event_id": item, "user_id": user, "item_id": item, "type": "like", "timestamp": 1_700_000_000_000 + 60_000 * step });
+    items.iter().enumerate().rev().map(event).collect()
+}
+
+#[test]
+fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let series = [["tent", "mat", "stove", "pot"], ["rod", "line", "hook", "net"]];
+    let events: Vec<Value> = (0..8).flat_map(|user| took(&format!("u{user}"), &series[user % 2])).collect();
+    lab.client(0).ingest(&events).unwrap();
+    let flags = "--algorithm transitions --window 2 --decay 0.5 --recency 0.25 --source-exponent 1 --target-exponent 0";
+    lab.docent(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
+
+    lab.client(1).ingest(&[took("ada", &["tent", "rod"]), took("ben", &["rod", "tent"])].concat()).unwrap();
+    for (user, expected) in [("ada", ["line", "hook", "mat", "stove"]), ("ben", ["mat", "stove", "line", "hook"])] {
+        let (_, answer) = lab.client(2).get(&format!("/v1/users/{user}/recommendations?n=5&explain=true")).unwrap();
+        assert_eq!(ids(&answer)[..4], expected, "{answer}");
+        for (item, score) in answer["items"].as_array().unwrap().iter().zip([1.0, 0.5, 0.25, 0.125]) {
+            assert_eq!([&item["score"], &item["reasons"][0]["contribution"]], [&json!(score); 2], "{answer}");
+        }
+        assert_eq!(answer["items"][4]["source"], "popular", "three steps are beyond the window: {answer}");
+    }
+    lab.client(0).ingest(&took("ada", &["tent", "rod", "stove"])).unwrap();
+    assert_eq!(ids(&lab.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
+    assert_eq!(ids(&lab.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
+}

@@ -31,6 +31,8 @@ docent_types::settings! {
         window: u16 = whole(1, 100), Is("10");
         /// Weight of each further step after an item, relative to the one before
         decay: f64 = positive(1.0), Is("0.8");
+        /// Weight of a step back, relative to a step forward: people often take things in either order
+        backward: f64 = number(0.0, 1.0), Is("0.5");
         /// Weight of each older item of a history, relative to the next newer one; the newest 20 count
         recency: f32 = positive(1.0), Is("0.6");
         /// Exponent of the positives of an item in the history
@@ -121,6 +123,9 @@ impl Pairing for Steps {
                 // Whole units add up to the same on any hosts.
                 if let Some(later) = sequence.get(at + step) {
                     counter.add(*later, share as u64);
+                }
+                if let Some(earlier) = at.checked_sub(step) {
+                    counter.add(sequence[earlier], (share * self.own.backward) as u64);
                 }
                 share *= self.own.decay;
             }

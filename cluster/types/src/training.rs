@@ -105,10 +105,14 @@ impl TrainSettings {
     /// Sets a number that a study may search; whole numbers are rounded. Its range is not checked.
     ///
     /// # Errors
-    /// `Invalid` for a key that is no such number.
+    /// `Invalid` for a key that is no such number, and for a whole one below 0.
     pub fn set_number(&mut self, key: &str, number: f64) -> Result<()> {
         let Algorithm { name, values, fitted, .. } = &mut self.algorithm;
         match (key, values.get_mut(key)) {
+            // A cast would make them 0.
+            ("min_positives" | "history_max", _) | (_, Some(Value::Whole(_))) if number < 0.0 || number.is_nan() => {
+                return Err(Error::invalid(key, format!("{key} must be a whole number of 0 or more, not {number}")));
+            }
             ("min_positives", _) => self.admission.min_positives = number.round() as u32,
             ("history_max", _) => self.admission.history_max = number.round() as u32,
             (_, Some(Value::Whole(value))) => *value = number.round() as u64,

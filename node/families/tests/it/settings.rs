@@ -158,3 +158,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_study_does_not_take_a_negative_number_for_zero() {
+    let mut settings = settings("algorithm=softmax");
+    for number in [-1.0, f64::NAN] {
+        let error = settings.set_number("staleness", number).unwrap_err();
+        assert!(error.message.contains("0 or more"), "{error}");
+    }
+    settings.set_number("staleness", 0.0).unwrap();
+}

@@ -76,14 +76,16 @@ impl LabWorld {
         asked(nodes.collect())
     }
 
-    /// A page of the first node that gives it.
-    fn page(&self, path: &str) -> Option<Value> {
+    /// A page of the node that gives it soonest. All are asked at once: one that is cut off waits for the coordinators first, and would delay the schedule.
+    fn page(&self, path: &'static str) -> Option<Value> {
         let nodes = self.members().into_iter().filter(|name| name.role == Role::Node && self.is_up(*name));
-        let mut answers = nodes.filter_map(|name| {
-            let client = Client::with_timeout(&self.member(name).ok()?.query_addr, PATIENCE);
-            client.get(path).ok().filter(|(status, _)| *status == 200)
-        });
-        answers.next().map(|(_, body)| body)
+        let (tell, answers) = std::sync::mpsc::sync_channel(self.lab.nodes.len());
+        for node in nodes.filter_map(|name| self.member(name).ok()) {
+            let (client, tell) = (Client::with_timeout(&node.query_addr, PATIENCE), tell.clone());
+            std::thread::spawn(move || drop(tell.send(client.get(path))));
+        }
+        drop(tell);
+        answers.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
     }
 
     /// The cluster as some node sees it.

@@ -72,7 +72,7 @@ impl Loaded {
     }
 
     /// Writes the lower and the upper bounds of a block's 64 scores and returns which upper ones are not below `floor` (bit = lane).
-    /// `query` and `codes` have as many fours of components; `next` is what comes after them.
+    /// `query` and `codes` have as many fours of components; `next` is what comes after them. `rows` begins with this block's.
     #[cfg_attr(
         target_arch = "x86_64",
         allow(unsafe_code, reason = "calls of functions compiled for a detected instruction set")
@@ -81,7 +81,7 @@ impl Loaded {
         self,
         query: &Query,
         [codes, next]: [&[Codes]; 2],
-        rows: &Rows,
+        rows: &[Rows],
         floor: f32,
         bounds: &mut [Lanes; 2],
     ) -> u64 {
@@ -104,11 +104,17 @@ pub(super) const LEAST: f32 = f32::from_bits(27 << 23);
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code, reason = "vector loads and stores through pointers")]
 #[allow(clippy::needless_range_loop, reason = "the index is a register number and an offset as well")]
-fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &Rows, floor: f32, bounds: &mut [Lanes; 2]) -> u64 {
+fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &[Rows], floor: f32, bounds: &mut [Lanes; 2]) -> u64 {
     const WIDTH: usize = 8;
     const REGISTERS: usize = LANES / WIDTH;
     /// Bytes that come from memory together.
     const LINE: usize = 64;
+    if let Some(next) = rows.get(1) {
+        for offset in (0..size_of::<Rows>()).step_by(LINE) {
+            _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(next).cast::<i8>().wrapping_add(offset));
+        }
+    }
+    let rows = &rows[0];
     let fours = codes.len().min(query.codes.len());
     let (asked, codes) = (&query.codes[..fours], &codes[..fours]);
     let ones = _mm256_set1_epi16(1);

@@ -89,12 +89,11 @@ impl Exact {
     /// The best `k` of some rows.
     fn best(&self, query: &[f32], k: usize, positions: &[u32]) -> Vec<Hit> {
         let mut top = TopK::new(k);
-        let (groups, rest) = positions.as_chunks::<ABREAST>();
-        for group in groups {
-            let scores = dots(query, group.map(|position| self.at(position)));
+        for group in positions.chunks(ABREAST) {
+            // The last group is filled up with its last row.
+            let scores = dots(query, std::array::from_fn(|at| self.at(group[at.min(group.len() - 1)])));
             group.iter().zip(scores).for_each(|(&position, score)| top.offer(Hit { position, score }));
         }
-        rest.iter().for_each(|&position| top.offer(Hit { position, score: self.score(query, position) }));
         top.into_hits()
     }
 }

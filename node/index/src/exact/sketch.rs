@@ -32,6 +32,7 @@ const ROUNDINGS: f64 = 1e-6;
 
 /// What a block's rows have beside their codes.
 #[derive(Clone, Debug)]
+#[repr(align(64))]
 pub(super) struct Rows {
     /// What a step of the codes is worth.
     pub(super) step: Lanes,
@@ -164,7 +165,7 @@ impl Sketch {
         }
         let (codes, next) = self.codes[block * fours..].split_at(fours);
         let mut bounds = [[0.0; LANES]; 2];
-        let near = kernel.bounds(query, [codes, next], rows, floor, &mut bounds);
+        let near = kernel.bounds(query, [codes, next], &self.rows[block..], floor, &mut bounds);
         let [lower, upper] = &bounds;
         for lane in Bits(near) {
             let (lane, position) = (lane as usize, rows.positions[lane as usize]);
@@ -252,7 +253,7 @@ mod tests {
             let sketch = Sketch::new(4, &rows.concat());
             let mut bounds = [[0.0; LANES]; 2];
             let asked = sketch.query(&query);
-            Loaded::best().bounds(&asked, [&sketch.codes, &[]], &sketch.rows[0], f32::NEG_INFINITY, &mut bounds);
+            Loaded::best().bounds(&asked, [&sketch.codes, &[]], &sketch.rows, f32::NEG_INFINITY, &mut bounds);
             for (lane, position) in sketch.rows[0].positions.into_iter().enumerate() {
                 let score = dot(&query, &rows[position as usize]);
                 let [lower, upper] = bounds.map(|bounds| bounds[lane]);

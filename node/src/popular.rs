@@ -48,14 +48,23 @@ impl Popular {
                 items.iter().for_each(|(_, role)| role.serving.note_round(!is_heard.contains(&false)));
                 join_all(items.iter().map(make_stubs)).await;
             }
-            let is_counted = !items.is_empty() && items.iter().all(|(_, role)| role.serving.is_counted());
-            let rest = if is_counted { self.every } else { AT_FIRST.min(self.every) };
             tokio::select! {
-                () = tokio::time::sleep(rest) => {} // the interval
+                () = tokio::time::sleep(self.every) => {} // the interval
+                () = self.uncounted() => {}
                 () = supervisor.cancelled() => {}
             }
         }
         Ok(())
+    }
+
+    /// Waits until a replica here has no counts. One that was opened during a round or since must not wait an interval: in a new cluster nobody can answer for it.
+    async fn uncounted(&self) {
+        loop {
+            tokio::time::sleep(AT_FIRST).await; // between looks at the replicas
+            if self.shards.all().into_iter().filter_map(item_shard).any(|(_, role)| !role.serving.is_counted()) {
+                return;
+            }
+        }
     }
 
     /// Hears what a user shard's users said; whether all of it was heard.

@@ -140,5 +140,5 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
         assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!(field)), "{}", refused.1);
     }
     let refused = lab.docent(&["export", "vectors", "--of", "users"]).unwrap_err().to_string();
-    assert!(refused.contains("rank by more than vectors"), "{refused}");
+    assert!(refused.contains("ranks by more than vectors"), "{refused}");
 }

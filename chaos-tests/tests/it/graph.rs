@@ -231,7 +231,7 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     let refused = clients[0].post("/v1/jobs", &json!({ "algorithm": "graph", "dim": 8 })).unwrap();
     assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!("dim")), "{}", refused.1);
     let refused = lab.docent(&["export", "vectors", "--of", "users"]).unwrap_err().to_string();
-    assert!(refused.contains("rank by more than vectors"), "{refused}");
+    assert!(refused.contains("ranks by more than vectors"), "{refused}");
 
     lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--wait", "--force"]).unwrap();
     let answer = clients[1].recommend("newcomer", 5).unwrap();

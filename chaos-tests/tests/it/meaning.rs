@@ -89,6 +89,14 @@ fn shows(client: &Client, user: &str, item: &str) -> bool {
     ids(&client.recommend(user, 1_000).unwrap()).contains(&item)
 }
 
+/// Waits until a node shows new items to a stranger. Its replicas of item shards may be a moment behind an ack, and an absent item looks like a hidden one.
+fn await_items(client: &Client, items: &[&str]) {
+    let start = std::time::Instant::now();
+    while !items.iter().all(|item| shows(client, "stranger", item)) {
+        assert!(start.elapsed() < GUARD, "{items:?} never came");
+    }
+}
+
 #[test]
 fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it_back_gives_the_same_model() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -134,7 +142,9 @@ fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
         json!({ "user_id": "vo", "item_id": "coffee", "type": "purchase", "timestamp": 1_577_836_800_000u64 });
     client.ingest(&[now("shoes", "view"), now("lamp", "purchase"), now("mud", "dislike"), long_ago]).unwrap();
     for node in 0..3 {
-        let shown = ["shoes", "lamp", "mud", "coffee"].map(|item| shows(&lab.client(node), "vo", item));
+        let (client, items) = (lab.client(node), ["shoes", "lamp", "mud", "coffee"]);
+        await_items(&client, &items);
+        let shown = items.map(|item| shows(&client, "vo", item));
         assert_eq!(shown, [true, false, false, true], "coffee was bought years ago");
     }
 }
@@ -148,6 +158,7 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
     assert_eq!((status, &answer["results"][1]["outcome"]), (200, &json!("accepted")), "{answer}");
     let warnings = answer["warnings"].as_array().unwrap();
     assert_eq!((warnings.len(), &warnings[0]["type"], &warnings[0]["events"]), (1, &json!("sniff"), &json!(2)));
+    await_items(&client, &["truffle"]);
     assert!(shows(&client, "s1", "truffle"), "it hides nothing");
 
     let file = dir.path().join("events.csv");

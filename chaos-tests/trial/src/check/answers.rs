@@ -7,11 +7,9 @@ mod pace;
 pub use figures::{ClassFigures, classes};
 
 use super::{Findings, Span, Verdict, at, spans};
-use crate::fault::Fault;
 use crate::history::{Call, History, Missing, Observed, Operation, Outcome};
 use crate::name::Group;
 use crate::scenario::Expect;
-use crate::target::Target;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks it.
@@ -29,7 +27,7 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
                 form.judge(operation, &mut findings);
                 judge_coverage(history, operation, &unserved, &homes, &mut findings);
             }
-            None if is_failure(operation, &spans) && !lacks_its_item(operation, history) => failed.push(operation),
+            None if is_failure(operation, &spans) => failed.push(operation),
             None => {}
         }
     }
@@ -77,16 +75,6 @@ fn is_failure(operation: &Operation, spans: &[Span]) -> bool {
         is_hit && kills && span.touches(operation.called_us, returned)
     };
     !is_of_gateway && !spans.iter().any(suffers)
-}
-
-/// Whether `similar` was refused between the loss of a majority and the end of its recovery. It has no partial answer without its item's own shard.
-fn lacks_its_item(operation: &Operation, history: &History) -> bool {
-    let (Call::Similar { .. }, Outcome::Rejected(refusal)) = (&operation.call, &operation.outcome) else {
-        return false;
-    };
-    let mut losses =
-        history.faults.iter().filter(|mark| matches!(mark.fault, Fault::LoseForGood(Target::MajorityOf(_))));
-    refusal.kind == "unavailable" && losses.any(|mark| (mark.from_us..=mark.at_us).contains(&operation.called_us))
 }
 
 /// When no replica of a group could serve.
@@ -319,22 +307,6 @@ mod tests {
         let mut story = Story::new();
         failing(&mut story);
         assert!(check(&story.history, &Expect { queries_fail_max: 1, ..Expect::default() }).is_pass());
-    }
-
-    #[test]
-    fn similar_alone_may_be_refused_until_a_lost_majority_is_recovered() {
-        let passes = |call: Call, called: u64, fault: &str| {
-            let verdict = judged(|story| {
-                story.rejected((called, called + 1), call).fault(10, fault, &[Member::node(2), Member::node(3)]);
-                story.history.faults[0].from_us = 4;
-            });
-            verdict.is_pass()
-        };
-        let (similar, lost) = (|| Call::Similar { item: "i1".to_owned(), n: 3 }, "lose-for-good majority-of:users/0");
-        assert!(passes(similar(), 5, lost));
-        assert!(!passes(similar(), 11, lost));
-        assert!(!passes(similar(), 5, "lose-for-good node-2"));
-        assert!(!passes(recommend("u1"), 5, lost));
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec f
     }
 }
 
-/// See [`Bounded`].
+/// The decoder of [`Bounded`]: counts fields before decoding.
 #[derive(Debug)]
 pub struct Counting<U>(ProstDecoder<U>);
 
@@ -59,7 +59,7 @@ impl<U: Message + Default> Decoder for Counting<U> {
     }
 }
 
-/// How many fields a message has, up to where it is malformed; decoding says so then.
+/// Counts a message's fields. Stops at malformed input, which decoding then reports.
 fn fields(mut message: &[u8]) -> usize {
     let mut count = 0;
     while let Ok((_, wire)) = decode_key(&mut message) {

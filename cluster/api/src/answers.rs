@@ -81,7 +81,7 @@ pub struct Answer {
     pub items: Vec<RecommendedItem>,
     /// Model of the answer.
     pub model: ModelVersion,
-    /// How much of the catalogue was seen.
+    /// Part of the catalogue that was searched.
     pub coverage: Coverage,
     /// Token for the next query's `session`.
     pub session: String,
@@ -124,7 +124,7 @@ pub struct ModelVersion {
     pub version: u64,
 }
 
-/// How much of the catalogue an answer saw.
+/// Part of the catalogue that was searched for an answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Coverage {
     /// Number of item shards that were asked.
@@ -133,14 +133,14 @@ pub struct Coverage {
     pub answered: u32,
     /// Number of items that these hold for the query.
     pub items: u64,
-    /// What is missing from the answer or weaker; empty of a full answer.
+    /// Missing or stale inputs; empty for a complete answer.
     pub degraded: Vec<Degraded>,
 }
 
 /// Something that an answer lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Degraded {
-    /// What it lacks.
+    /// Kind of degradation.
     pub what: Lack,
     /// Shard, such as `items/3`.
     pub shard: String,
@@ -149,8 +149,9 @@ pub struct Degraded {
     pub node: Option<u64>,
 }
 
-/// What an answer lacks. `missing_shard`: items of a shard that did not answer in time. `user_state`: the user's history, so it
-/// is not personal. `stale_items`: changes of the last seconds on a shard's items.
+/// Kind of degradation. `missing_shard`: a shard did not answer in time, so its items are missing. `user_state`: the
+/// user's history was unavailable, so the answer is not personalized. `stale_items`: a shard's items may lack the last
+/// few seconds of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Lack {

@@ -95,7 +95,7 @@ impl From<&catalog::Member> for Member {
 pub struct Shard {
     /// Name, such as `users/3` or `items/0`.
     pub id: String,
-    /// First slot.
+    /// First slot that the shard owns.
     pub slot_first: u16,
     /// Slot after the last one.
     pub slot_end: u16,
@@ -209,7 +209,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// The change.
+    /// Converts the request to a [`PlacementChange`].
     ///
     /// # Errors
     /// `Invalid` for an unknown action, or one with other fields than it takes.

@@ -27,7 +27,6 @@ const SEGMENTS: [Segment; 7] = [
     ("/studies/{name}", "name", String::schema, "Name of the study, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
 ];
 
-/// An endpoint.
 pub(crate) struct Endpoint {
     pub(crate) method: HttpMethod,
     pub(crate) path: &'static str,
@@ -41,22 +40,18 @@ impl Endpoint {
         Endpoint::new(HttpMethod::Get, path, id, summary)
     }
 
-    /// As [`Endpoint::get`].
     pub(crate) fn put(path: &'static str, id: &str, summary: &str) -> Endpoint {
         Endpoint::new(HttpMethod::Put, path, id, summary)
     }
 
-    /// As [`Endpoint::get`].
     pub(crate) fn post(path: &'static str, id: &str, summary: &str) -> Endpoint {
         Endpoint::new(HttpMethod::Post, path, id, summary)
     }
 
-    /// As [`Endpoint::get`].
     pub(crate) fn patch(path: &'static str, id: &str, summary: &str) -> Endpoint {
         Endpoint::new(HttpMethod::Patch, path, id, summary)
     }
 
-    /// As [`Endpoint::get`].
     pub(crate) fn delete(path: &'static str, id: &str, summary: &str) -> Endpoint {
         Endpoint::new(HttpMethod::Delete, path, id, summary)
     }
@@ -109,7 +104,7 @@ impl Endpoint {
         self.parameter(ParameterIn::Query, Required::True, name, T::schema(), about)
     }
 
-    /// Takes `If-Match`.
+    /// Adds the `If-Match` header and the 412 response.
     pub(crate) fn guarded(self) -> Endpoint {
         let about = "`ETag` of an answer to `GET`: the request counts only while the object still has it";
         self.parameter(ParameterIn::Header, Required::False, "If-Match", String::schema(), about).response(
@@ -147,7 +142,7 @@ impl Endpoint {
         self.response(status, ResponseBuilder::new().description(about).content("text/plain", content), false)
     }
 
-    /// What an error means here. All others are described once, for all endpoints.
+    /// Documents an error's meaning for this endpoint. All other errors are described once, for all endpoints.
     pub(crate) fn refuses(self, kind: Kind, about: &str) -> Endpoint {
         self.response(status(kind), ResponseBuilder::new().description(about), true)
     }

@@ -13,10 +13,10 @@ pub struct Refusal {
     pub error: Error,
 }
 
-/// An error.
+/// Details of a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Error {
-    /// What the client can do.
+    /// Error category, which tells the client how to react.
     #[serde(serialize_with = "write_kind", deserialize_with = "read_kind")]
     #[schema(value_type = ErrorKind)]
     pub kind: Kind,

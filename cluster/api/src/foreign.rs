@@ -45,12 +45,12 @@ enumerations! {
     Cause: placement::Cause;
     /// Kind of a problem.
     Trouble: health::Trouble;
-    /// What an event says of its item: `positive`, the user likes it; `negative`, the user does not, which takes back what was said
-    /// before; `neutral` and `impression` (it was only shown), nothing.
+    /// Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which
+    /// overrides earlier feedback. `neutral` and `impression` (the item was only shown): no feedback.
     Meaning: schema::Meaning;
 }
 
-/// What a field holds.
+/// The value type of a field.
 #[derive(Clone, Copy)]
 enum Kind {
     Number,

@@ -1,4 +1,4 @@
-//! Training jobs.
+//! Request and response bodies for training jobs.
 
 use crate::endpoint::Endpoint;
 use crate::foreign;
@@ -15,7 +15,7 @@ pub struct Jobs {
     pub jobs: Vec<Job>,
 }
 
-/// Training job.
+/// Training job with its settings and state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     pub id: u64,
@@ -31,7 +31,7 @@ pub struct Job {
     /// Progress of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// Why the last attempt failed.
+    /// Error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Version of the model that it made.

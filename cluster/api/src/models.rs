@@ -16,7 +16,7 @@ pub struct Models {
     pub models: Vec<Model>,
 }
 
-/// Model version.
+/// Model version produced by a training job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Model {
     /// Version; rises by one with each model.
@@ -40,13 +40,13 @@ pub struct Model {
     /// Version that was live when it was registered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<u64>,
-    /// Why it does not become live by itself although it was to, for example because it is worse than the live version.
+    /// Reason that automatic activation was withheld, for example that this version is worse than the live one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_back: Option<String>,
-    /// What it was compared with, and the outcome.
+    /// Summary of the comparison with baselines and the live version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compared: Option<String>,
-    /// Why it failed.
+    /// Reason for the failure, if the version failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -73,10 +73,10 @@ impl From<catalog::Model> for Model {
 /// File of a model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ModelPart {
-    /// What its rows are of.
+    /// Keyspace of the part's rows.
     #[schema(value_type = foreign::Keyspace)]
     pub keyspace: Keyspace,
-    /// First slot.
+    /// First slot that the part covers.
     pub slot_first: u16,
     /// Slot after the last one.
     pub slot_end: u16,

@@ -43,7 +43,7 @@ impl NewSchedule {
     }
 }
 
-/// Schedule.
+/// Schedule that starts training jobs by time or by event count.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Schedule {
     pub name: String,

@@ -19,12 +19,12 @@ pub struct Schema {
     /// Event types by name, at most 200.
     #[schema(value_type = BTreeMap<String, foreign::EventType>)]
     pub types: BTreeMap<String, TypeForm>,
-    /// What attributes of items hold, by name: `text`, `tags`, `number`, `time`, `flag`, `place` or `vector N`. One that is not
-    /// declared holds any text.
+    /// Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place` or `vector N`. An
+    /// undeclared attribute accepts any text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub item_attributes: BTreeMap<String, Holding>,
-    /// What attributes of users hold, by name.
+    /// Types of user attributes, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub user_attributes: BTreeMap<String, Holding>,
@@ -47,7 +47,7 @@ impl From<Schema> for Form {
     }
 }
 
-/// What came of a new schema, or would.
+/// Result of a schema update, or its preview in a dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SchemaChange {
     /// Revision that there is now.

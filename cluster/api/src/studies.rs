@@ -32,10 +32,10 @@ pub struct NewStudy {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Space {
-    /// Lowest value.
+    /// Lower bound of the search range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub low: Option<f64>,
-    /// Highest value.
+    /// Upper bound of the search range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub high: Option<f64>,
     /// Searches by the logarithm; `low` is above 0 then. Default: false.
@@ -77,7 +77,7 @@ impl From<&Values> for Space {
     }
 }
 
-/// Study.
+/// Hyperparameter search and its trials.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Study {
     pub name: String,

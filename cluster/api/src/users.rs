@@ -63,7 +63,7 @@ impl From<docent_types::user::User> for User {
     }
 }
 
-/// What a user allows. A new user allows everything. All three are needed, so that none is set by omission.
+/// A user's consent flags. A new user allows everything. All three are required, so that none is set by omission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Consent {

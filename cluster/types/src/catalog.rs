@@ -1,4 +1,4 @@
-//! What the coordinator replicates and everybody watches: members, the shard map, the model registry, jobs.
+//! Cluster state that the coordinators replicate and all members watch: members, shard map, model registry and jobs.
 //!
 //! This is the data alone; the commands that change it and the rules they obey are `docent-coordinator`'s. A watcher gets whole
 //! catalogs with a rising [`Catalog::index`] and never goes back to a lower one.
@@ -40,20 +40,21 @@ pub struct Catalog {
     pub schedules: BTreeMap<String, Scheduled>,
     /// Searches for settings, by name.
     pub studies: BTreeMap<String, Studied>,
-    /// How far each of the latest jobs was when, oldest first. Each step is the last one told of its phase and epoch, of the current attempt.
+    /// Progress history of each recent job, oldest step first. Keeps the current attempt's last report for each phase
+    /// and epoch.
     pub courses: BTreeMap<u64, Vec<Step>>,
     /// The newest imports, by number.
     pub imports: BTreeMap<u32, Import>,
-    /// What events mean.
+    /// The current schema.
     pub schema: Arc<Schema>,
-    /// What they meant before, by revision, as long as a job is to read them so.
+    /// Previous schemas by revision, kept while a job still needs them.
     pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
 }
 
-/// What is fixed at the birth of a cluster.
+/// Parameters fixed at cluster creation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Who we are; in every frame.
+    /// Sent in every frame.
     pub id: ClusterId,
     /// The key of the slot hash; never changes.
     pub placement_key: [u8; 16],
@@ -80,18 +81,15 @@ pub struct Member {
     pub zone: String,
     /// Whether the coordinator's leader heard of it lately.
     pub is_alive: bool,
-    /// What it may hold; a coordinator is always active.
+    /// Determines whether the member may hold replicas; a coordinator is always active.
     pub state: NodeState,
 }
 
 /// A shard of the map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
-    /// Which.
     pub id: ShardId,
-    /// What it owns.
     pub slots: SlotRange,
-    /// Where it lives.
     pub replicas: Vec<Replica>,
     /// The index, in the shard's own log, of the membership that `replicas` shows; 0 for the first placement.
     pub membership: u64,
@@ -104,7 +102,6 @@ pub struct Shard {
 pub struct Replica {
     /// Its id, never reused.
     pub id: ReplicaId,
-    /// Where.
     pub node: NodeId,
 }
 
@@ -121,7 +118,7 @@ pub struct Activation {
     pub settled: u64,
 }
 
-/// Where a model stands in its life.
+/// The lifecycle state of a model version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelState {
@@ -142,13 +139,11 @@ pub enum ModelState {
 pub struct Model {
     /// Rises by one with each registered model.
     pub version: u64,
-    /// Where it stands.
     pub state: ModelState,
     /// The job that made it.
     pub job: u64,
-    /// How it was trained.
     pub settings: TrainSettings,
-    /// What it was trained on.
+    /// The log positions at which the training data was cut.
     pub cut: Vec<Position>,
     /// The item rows, one part a virtual worker, sorted by slot range.
     pub parts: Vec<ModelPart>,
@@ -158,32 +153,29 @@ pub struct Model {
     pub metrics: BTreeMap<String, f64>,
     /// The version that was live when it was registered.
     pub parent: Option<u64>,
-    /// When it was registered, by the proposer's clock.
+    /// Registration time, by the proposer's clock.
     pub created_ms: i64,
-    /// Which replicas hold, verified and probed it.
+    /// Replicas that have loaded, verified and probed this version.
     pub staged: BTreeSet<(ShardId, NodeId)>,
     /// Activate as soon as it is staged.
     pub activate: bool,
-    /// Why it failed.
+    /// The reason for [`ModelState::Failed`].
     pub error: Option<String>,
 }
 
 /// An immutable file, content-addressed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelPart {
-    /// Which keyspace its rows are of.
     pub keyspace: Keyspace,
-    /// Which slots.
     pub slots: SlotRange,
     /// blake3 of the bytes.
     pub hash: [u8; 32],
-    /// Length.
     pub bytes: u64,
     /// Nodes that had it when it was registered.
     pub holders: Vec<NodeId>,
 }
 
-/// Where a job stands.
+/// The lifecycle state of a training job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
@@ -209,23 +201,20 @@ impl JobState {
 /// A training job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
-    /// Its id.
     pub id: u64,
-    /// Where it stands.
     pub state: JobState,
-    /// What it does.
     pub settings: TrainSettings,
     /// Rises with each attempt; messages of an older epoch are dropped everywhere.
     pub epoch: u64,
     /// The node that drives the current attempt.
     pub driver: Option<NodeId>,
-    /// How far the current attempt is.
+    /// Progress of the current attempt.
     pub progress: Option<JobProgress>,
-    /// Why the last attempt failed.
+    /// The error of the last failed attempt.
     pub error: Option<String>,
     /// The version it made.
     pub version: Option<u64>,
-    /// When it was asked for, by the proposer's clock.
+    /// Submission time, by the proposer's clock.
     pub created_ms: i64,
     /// The revision of the schema when it was queued: all of its attempts read events by that one.
     pub schema: u64,
@@ -238,7 +227,7 @@ pub struct JobProgress {
     pub phase: String,
     /// The epoch, from 1.
     pub epoch: u32,
-    /// Of how many.
+    /// Total number of epochs.
     pub epochs: u32,
     /// The objective's value.
     pub loss: Option<f64>,
@@ -251,11 +240,9 @@ pub struct JobProgress {
 /// A step of a job's course.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// How far it was.
     pub progress: JobProgress,
-    /// What hosts spent since the attempt began between their own answers and the slowest host's, in seconds, summed over hosts.
+    /// Time spent waiting for the slowest host since the attempt began, summed over hosts.
     pub waited_seconds: f64,
-    /// How many hosts there were.
     pub hosts: u32,
 }
 

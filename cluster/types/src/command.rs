@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 pub enum UserCommand {
     /// Append events, each at most once per `(user, event_id)`, where the user's consent allows.
     Append {
-        /// Whose.
         tenant: TenantId,
         /// In the client's order.
         events: Vec<Event>,
@@ -23,75 +22,46 @@ pub enum UserCommand {
     },
     /// Create users or replace their attributes.
     PutProfiles {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000.
         profiles: Vec<Profile>,
     },
     /// Set all three flags; creates the user.
-    SetConsent {
-        /// Whose.
-        tenant: TenantId,
-        /// Who.
-        user_id: UserId,
-        /// The flags.
-        consent: Consent,
-    },
+    SetConsent { tenant: TenantId, user_id: UserId, consent: Consent },
     /// Replace the block list; creates the user.
     SetBlocks {
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// At most 10,000.
         blocks: Vec<ItemId>,
     },
     /// Change parts of a user; creates the user.
-    Change {
-        /// Whose.
-        tenant: TenantId,
-        /// Who.
-        user_id: UserId,
-        /// What.
-        change: UserChange,
-    },
+    Change { tenant: TenantId, user_id: UserId, change: UserChange },
     /// Take events of a user back: they are gone, and so is their part of every count. Sent again, one is a new event.
-    TakeBack {
-        /// Whose.
-        tenant: TenantId,
-        /// Who.
-        user_id: UserId,
-        /// Which.
-        events: Which,
-    },
+    TakeBack { tenant: TenantId, user_id: UserId, events: Which },
     /// Erase everything of the user, the dedupe of events included. What stays is a mark without the id: events up to the erasure are refused
     /// from then on, and an opt-out holds if the user comes back.
     DeleteUser {
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// The proposer's clock, milliseconds since 1970.
         erased_ms: i64,
     },
     /// A visitor turned out to be a user: events of the visitor are refused from here on and belong there.
     MergeInto {
-        /// Whose.
         tenant: TenantId,
-        /// The visitor.
+        /// The visitor being merged.
         user_id: UserId,
-        /// The user.
+        /// The user who absorbs the visitor.
         into: UserId,
         /// The user that it was merged into before, where that one was merged into `into`.
         instead_of: Option<UserId>,
     },
     /// A user takes in what a visitor blocked and refused, and attributes that are lacking. Events follow as others do.
     TakeIn {
-        /// Whose.
         tenant: TenantId,
-        /// The user.
+        /// The user who absorbs the visitor.
         user_id: UserId,
-        /// The visitor.
         visitor: User,
     },
     /// Changes nothing: every replica takes a digest of its state as of this entry, for the replicas to be compared.
@@ -102,7 +72,6 @@ pub enum UserCommand {
     RestoreDone(RestoreEnd),
     /// Users as an export has them. Attributes are replaced; what a user refuses there or here is refused from now on, and nothing is lifted.
     ImportUsers {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000; their counts of events are left out.
         users: Vec<User>,
@@ -112,7 +81,6 @@ pub enum UserCommand {
     /// Events as an export has them, kept although the user's consent to collect may be off by now: it was on when they came in. Those of unknown
     /// users are `NotCollected`: an export that lacks the user was overtaken by an erasure.
     ImportEvents {
-        /// Whose.
         tenant: TenantId,
         /// Each at most once per `(user, event_id)`.
         events: Vec<Event>,
@@ -120,27 +88,22 @@ pub enum UserCommand {
     /// As [`UserCommand::Append`], but an event that is there with another value is replaced: a rating that was corrected. To be sent within
     /// [`UserCommand::Once`]: a late copy would bring the old value back.
     Correct {
-        /// Whose.
         tenant: TenantId,
         /// In the client's order.
         events: Vec<Event>,
     },
     /// Another command of a user, if the user's record still has this revision.
     If {
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// A hash of the record as the client saw it.
         revision: u64,
-        /// What to do.
         command: Box<UserCommand>,
     },
     /// Another command, once: a copy that comes later changes nothing and has the outcome of the first.
     Once {
         /// Drawn by the gateway, the same in every copy.
         write: u64,
-        /// What to do.
         command: Box<UserCommand>,
     },
 }
@@ -154,12 +117,11 @@ pub enum Which {
     Item(ItemId),
 }
 
-/// What `apply` answers to a [`UserCommand`].
+/// The result of applying a [`UserCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserOutcome {
     /// One outcome an event, in order.
     Events(Vec<EventOutcome>),
-    /// Done.
     Done,
     /// Nothing is kept about such a user.
     NotFound,
@@ -180,37 +142,27 @@ pub enum UserOutcome {
 pub enum ItemCommand {
     /// Create stubs for items that are not there and were not deleted; leaves others alone.
     Ensure {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
     },
     /// Create items or replace their metadata; leaves take-down and counts alone. A deleted item comes back with both.
     Put {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000.
         items: Vec<Item>,
     },
     /// Take an item down, or show it again.
     SetTakenDown {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         item_id: ItemId,
         /// Down or up.
         is_taken_down: bool,
     },
     /// Remove the item's metadata; only `Put` brings it back. Users' events with it stay and count again if it comes back.
-    Delete {
-        /// Whose.
-        tenant: TenantId,
-        /// Which.
-        item_id: ItemId,
-    },
+    Delete { tenant: TenantId, item_id: ItemId },
     /// Change parts of items' metadata: of several at once none is lost. All or nothing, but for items that are not there.
     Change {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000.
         changes: Vec<(ItemId, ItemChange)>,
@@ -223,7 +175,6 @@ pub enum ItemCommand {
     RestoreDone(RestoreEnd),
     /// Items as an export has them: `Put`, and what was taken down there is taken down here. Nothing is shown again by it.
     Import {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000; their counts are left out.
         items: Vec<ItemState>,
@@ -232,35 +183,29 @@ pub enum ItemCommand {
     },
     /// Remember items as deleted that are not there; leaves others alone.
     EnsureDeleted {
-        /// Whose.
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
     },
     /// Another command of an item, if the item's record still has this revision.
     If {
-        /// Whose.
         tenant: TenantId,
-        /// Which.
         item_id: ItemId,
         /// A hash of the record as the client saw it.
         revision: u64,
-        /// What to do.
         command: Box<ItemCommand>,
     },
     /// As [`UserCommand::Once`].
     Once {
         /// Drawn by the gateway, the same in every copy.
         write: u64,
-        /// What to do.
         command: Box<ItemCommand>,
     },
 }
 
-/// What `apply` answers to an [`ItemCommand`].
+/// The result of applying an [`ItemCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemOutcome {
-    /// Done.
     Done,
     /// There is no such item; nothing was done.
     NotFound,
@@ -289,7 +234,6 @@ pub type BackupId = [u8; 16];
 /// Records of a shard's backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePart {
-    /// Of which backup.
     pub backup: BackupId,
     /// From 0, each once and in order; a part that was applied before does nothing.
     pub seq: u64,
@@ -298,22 +242,21 @@ pub struct RestorePart {
     pub records: Vec<u8>,
 }
 
-/// What a shard has to be when all parts are in.
+/// The expected state of a shard after all parts are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEnd {
-    /// Of which backup.
     pub backup: BackupId,
     /// The number of parts.
     pub seq: u64,
     /// The newest stamp that a restored record may have; what is written from now on is stamped above it.
     pub stamp: u64,
-    /// How many records of content there have to be.
+    /// Expected number of content records.
     pub records: u64,
     /// The digest of the content.
     pub content: [u8; 32],
 }
 
-/// What became of a step of a restore.
+/// The result of one restore step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreOutcome {
     /// Applied, now or before: this part is next.

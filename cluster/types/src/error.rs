@@ -5,7 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a caller can do about an error. The wire carries the name; unknown names decode as [`Kind::Internal`].
+/// The error category, which tells a caller how to react. The wire carries the name; unknown names decode as
+/// [`Kind::Internal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Kind {
@@ -89,13 +90,12 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// What the caller can do.
     pub kind: Kind,
-    /// What failed and what to do, for a person; lower case, no full stop.
+    /// The failure and its remedy, for a human reader; lower case, no full stop.
     pub message: String,
     /// The user-supplied field at fault, as a path (`events[3].user_id`).
     pub field: Option<String>,
-    /// How long to wait before the same request, with [`Kind::Overloaded`], and with [`Kind::Unavailable`] where asking another node
+    /// Delay before retrying. Set with [`Kind::Overloaded`], and with [`Kind::Unavailable`] if trying another node
     /// would not help.
     pub retry_after_ms: Option<u32>,
     /// The node that leads or hosts the shard, with [`Kind::NotLeader`] and [`Kind::WrongShard`].

@@ -12,22 +12,20 @@ use std::sync::Arc;
 pub struct Event {
     /// The client's id; the gateway makes one where the client gave none.
     pub event_id: EventId,
-    /// Who.
     pub user_id: UserId,
-    /// With what.
     pub item_id: ItemId,
     /// The type, 1 to 64 bytes: `view`, `click`, `purchase`, `rating`, or the client's own.
     #[serde(rename = "type")]
     pub event_type: Arc<str>,
     /// Stars of a rating, price of a purchase, seconds of a view; finite.
     pub value: Option<f32>,
-    /// When it happened, milliseconds since 1970 (not before; at most a day ahead of the receiving node).
+    /// Event time in milliseconds since 1970; not negative, and at most a day ahead of the receiving node's clock.
     pub timestamp_ms: i64,
     /// The client's session.
     pub session_id: Option<Arc<str>>,
     /// The answer that showed the item.
     pub recommendation_id: Option<Arc<str>>,
-    /// Where in that answer it stood, from 0.
+    /// The item's zero-based position in that answer.
     pub position: Option<u32>,
     /// Free context (device, weekday, ...).
     pub context: BTreeMap<String, String>,
@@ -59,7 +57,7 @@ impl Event {
     }
 }
 
-/// What became of one event of a batch.
+/// The result of ingesting one event of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventOutcome {
     /// Durable on a quorum, counted once.

@@ -1,10 +1,10 @@
-//! What a person should look after: told by `docent status`, worked out by the coordinators' leader.
+//! Problems that need an operator's attention. The lead coordinator detects them and `docent status` shows them.
 
 use crate::id::NodeId;
 use crate::shard::ShardId;
 use serde::{Deserialize, Serialize};
 
-/// What is wrong, the worst first.
+/// Kinds of problem, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
@@ -45,10 +45,9 @@ impl Trouble {
     }
 }
 
-/// One problem.
+/// A condition that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
-    /// What is wrong.
     pub trouble: Trouble,
     /// The shard, where it is one's.
     pub shard: Option<ShardId>,

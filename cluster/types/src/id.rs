@@ -22,7 +22,6 @@ macro_rules! text_id {
                 Ok(Self(Arc::from(text)))
             }
 
-            /// The text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }

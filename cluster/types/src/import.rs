@@ -25,7 +25,7 @@ pub struct Import {
     pub duplicate: u64,
     /// Events that were refused.
     pub rejected: u64,
-    /// When its events were taken back.
+    /// The time at which the import's events were retracted.
     pub undone_ms: Option<i64>,
 }
 

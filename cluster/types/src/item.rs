@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 /// An item's metadata. An item first seen in an event is a stub: an id and nothing else.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Item {
-    /// The id.
     pub item_id: ItemId,
     /// A title for people, at most 2,048 bytes.
     pub title: Option<String>,
@@ -18,13 +17,13 @@ pub struct Item {
     pub categories: Vec<String>,
     /// A description, at most 16,384 bytes.
     pub description: Option<String>,
-    /// When it came out, milliseconds since 1970; may lie before it.
+    /// Publication time in milliseconds since 1970; may be negative.
     pub published_ms: Option<i64>,
-    /// From when on it is shown, milliseconds since 1970. Without it, from when it came out.
+    /// Start of availability in milliseconds since 1970. Defaults to the publication time.
     pub available_from_ms: Option<i64>,
-    /// From when on it is shown no more, milliseconds since 1970; never where there is none.
+    /// End of availability in milliseconds since 1970; `None` never expires.
     pub expires_ms: Option<i64>,
-    /// Free attributes.
+    /// Application-defined attributes, by name.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -48,7 +47,7 @@ impl Item {
         self.shown_from_ms().is_none_or(|from| from <= now_ms) && self.expires_ms.is_none_or(|until| now_ms < until)
     }
 
-    /// From when on it is shown, milliseconds since 1970.
+    /// The effective start of availability, in milliseconds since 1970.
     pub fn shown_from_ms(&self) -> Option<i64> {
         self.available_from_ms.or(self.published_ms)
     }
@@ -81,20 +80,15 @@ impl Item {
     }
 }
 
-/// What changes of an item; all else stays as it is. Inner `None`s remove what there is.
+/// A partial update of an [`Item`]. An outer `None` keeps the current value; an inner `None` clears it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ItemChange {
-    /// See [`Item::title`].
     pub title: Option<Option<String>>,
     /// See [`Item::categories`]; all of them.
     pub categories: Option<Vec<String>>,
-    /// See [`Item::description`].
     pub description: Option<Option<String>>,
-    /// See [`Item::published_ms`].
     pub published_ms: Option<Option<i64>>,
-    /// See [`Item::available_from_ms`].
     pub available_from_ms: Option<Option<i64>>,
-    /// See [`Item::expires_ms`].
     pub expires_ms: Option<Option<i64>>,
     /// New values of attributes; `None` removes one.
     pub attributes: BTreeMap<String, Option<String>>,
@@ -126,7 +120,6 @@ impl ItemChange {
 /// An item as its shard keeps it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemState {
-    /// The metadata.
     pub item: Item,
     /// Never shown while set; counters and history stay.
     pub is_taken_down: bool,

@@ -26,7 +26,7 @@ pub const BLOCKS_MAX: usize = 10_000;
 pub const ANSWER_ITEMS_MAX: u32 = 1_000;
 /// Excluded ids of one query.
 pub const EXCLUDE_MAX: usize = 10_000;
-/// How far a timestamp may lie in the future: clocks of clients are wrong, but not by more than a day.
+/// Limit on future timestamps: client clocks are wrong, but not by more than a day.
 pub const FUTURE_MS_MAX: i64 = 86_400_000;
 /// Bytes of one internal message; larger results are paged.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;

@@ -1,4 +1,4 @@
-//! How replicas come and go: what the catalog keeps of it, what an operator asks for, what a plan says.
+//! Replica placement: changes recorded in the catalog, operator requests and planned moves.
 
 use crate::catalog::Replica;
 use crate::id::{NodeId, ReplicaId};
@@ -26,14 +26,13 @@ pub struct Change {
     pub new: Replica,
     /// The one that goes.
     pub old: Option<ReplicaId>,
-    /// Why.
     pub cause: Cause,
     /// Given up: the new one goes instead, unless the group took it in meanwhile. Stands only as long as the new one's node lives and can
     /// say what became of it.
     pub is_cancelled: bool,
 }
 
-/// Why replicas move.
+/// The reason for a replica move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -62,9 +61,7 @@ impl Cause {
 /// A replica to be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grave {
-    /// Of which shard.
     pub shard: ShardId,
-    /// Where.
     pub node: NodeId,
     /// Whether its group may have given it a vote after its move was given up: its node looks before it destroys it.
     pub may_vote: bool,
@@ -81,7 +78,7 @@ impl NodeState {
     }
 }
 
-/// What an operator asks of the placement.
+/// An operator's request to change replica placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlacementChange {
     /// Give a node's leaderships and replicas away.
@@ -91,14 +88,7 @@ pub enum PlacementChange {
     /// A drained or dead node will not come back.
     Remove(NodeId),
     /// Move one replica.
-    Move {
-        /// Of which shard.
-        shard: ShardId,
-        /// From where.
-        from: NodeId,
-        /// To where.
-        to: NodeId,
-    },
+    Move { shard: ShardId, from: NodeId, to: NodeId },
     /// Give up the change of a shard that is under way.
     Cancel(ShardId),
 }
@@ -106,12 +96,9 @@ pub enum PlacementChange {
 /// One replica's way in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMove {
-    /// Of which shard.
     pub shard: ShardId,
-    /// From where; none where the shard only grows.
+    /// `None` if the move only adds a replica.
     pub from: Option<NodeId>,
-    /// To where.
     pub to: NodeId,
-    /// Why.
     pub cause: Cause,
 }

@@ -1,4 +1,4 @@
-//! How a new model version compares with the live one, and whether it may replace it.
+//! Compares a new model version with the live one and decides whether it may replace it.
 //!
 //! Figures of two jobs are of two states of the data: of a catalogue that has grown every figure is lower, however good the model. So each job measures the
 //! version that is live beside its own model, on what users did since that was trained (`docent_train::Comparison`); only where next to nothing has
@@ -41,7 +41,7 @@ pub struct Comparison {
     pub error: f64,
 }
 
-/// What is found of a new version beside the live one.
+/// The result of comparing a new version with the live one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It is worse, and is held back.
@@ -53,7 +53,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// What was found, for people.
+    /// The human-readable explanation.
     pub fn into_text(self) -> String {
         match self {
             Verdict::Worse(why) | Verdict::Fit(why) | Verdict::Unknown(why) => why,
@@ -81,7 +81,8 @@ impl Model {
         Some(Comparison { version: version as u64, users, ours, theirs, error }).filter(|of| of.users >= USERS_MIN)
     }
 
-    /// What the version is and how it was measured beside popularity, and beside each of its models, in one line; `None` where nothing was held out.
+    /// Describes the version in one line, with its score against popularity and each component model; `None` if nothing
+    /// was held out.
     pub fn told(&self) -> Option<String> {
         let figure = |name: &str| self.metrics.get(name).copied();
         let (ours, popularity) = (self.compared()?.0, figure(RIVALS[1])?);
@@ -94,7 +95,8 @@ impl Model {
         Some(format!("{title}{chosen}: {COMPARED_BY} {ours:.4}; popularity {popularity:.4}{alone}"))
     }
 
-    /// Why the version is of no use: popular items are as good, and are recommended without any model. `None` where too few users were measured.
+    /// A reason to reject the version if it does not beat popularity, which needs no model. `None` if it does, or if
+    /// too few users were evaluated.
     fn behind_popularity(&self) -> Option<String> {
         let [users, popularity, ..] = RIVALS.map(|name| self.metrics.get(name).copied());
         let (users, popularity, (ours, _)) = (users?, popularity?, self.compared()?);
@@ -111,8 +113,8 @@ impl Model {
 }
 
 impl Catalog {
-    /// Why a version that was to become live as soon as it is staged does not: a newer one is live, somebody chose another one since it was trained,
-    /// or it is no better than popular items or worse than the live one.
+    /// The reason that automatic activation is withheld, if any. A newer version is live, another was activated
+    /// manually since training, or this one fails against popularity or the live version.
     pub fn held_back(&self, model: &Model) -> Option<String> {
         if !model.activate || !is_new(model) {
             return None;
@@ -127,8 +129,8 @@ impl Catalog {
         model.behind_popularity().or_else(|| self.worse_than_live(model))
     }
 
-    /// Why a version should not become live by itself; `None` where it is no worse, or where the two cannot be compared. One that was live before is
-    /// not judged: a rollback goes anywhere.
+    /// The explanation if the version is worse than the live one; `None` if it is not, or if they cannot be compared.
+    /// Previously live versions are exempt, so a rollback is always possible.
     pub fn worse_than_live(&self, model: &Model) -> Option<String> {
         match self.judge(model).filter(|_| is_new(model))? {
             Verdict::Worse(why) => Some(why),
@@ -136,13 +138,14 @@ impl Catalog {
         }
     }
 
-    /// What a version was compared with, for people: popularity, each of its models, and the version that was live.
+    /// A human-readable comparison with popularity, each component model and the version that was live.
     pub fn compared(&self, model: &Model) -> Option<String> {
         let both = [model.told(), self.judge(model).map(Verdict::into_text)];
         both.into_iter().flatten().reduce(|told, found| format!("{told}; {found}"))
     }
 
-    /// What is found of a version beside the live one, or of one that was live beside the one before it; `None` where there is none.
+    /// Compares a new version with the live one, or a once-live version with its parent; `None` if there is no such
+    /// version.
     pub fn judge(&self, model: &Model) -> Option<Verdict> {
         let before = model.parent.and_then(|parent| self.models.get(&parent));
         let rival = if is_new(model) { self.live_model() } else { before };

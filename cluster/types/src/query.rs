@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// A request for recommendations.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recommend {
-    /// For whom. Unknown users get what is popular.
+    /// Unknown users get popular items.
     pub user_id: UserId,
-    /// How many, 1 to 1,000. Exactly as many come back unless fewer items are allowed.
+    /// Number of items, 1 to 1,000. Fewer are returned only if fewer are eligible.
     pub n: u32,
     /// Items not to return, at most 10,000.
     pub exclude_ids: Vec<ItemId>,
@@ -31,7 +31,7 @@ pub struct Among {
     pub category: Option<String>,
 }
 
-/// Where a recommended item comes from.
+/// The retrieval source of a recommended item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
@@ -57,7 +57,6 @@ pub struct Reason {
 /// A scored item before hydration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScoredItem {
-    /// The item.
     pub item_id: ItemId,
     /// The score; f32 sum in the index's documented lane order.
     pub score: f32,
@@ -71,42 +70,32 @@ pub fn rank(a: &ScoredItem, b: &ScoredItem) -> std::cmp::Ordering {
 /// One item of an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendedItem {
-    /// The item.
     pub item_id: ItemId,
-    /// The score.
     pub score: f32,
-    /// Where it comes from.
     pub source: Source,
     /// Its metadata, where the shard answered.
     pub item: Option<Item>,
-    /// Why, strongest first, when asked for.
+    /// Explanations, strongest first; empty unless requested.
     pub reasons: Vec<Reason>,
 }
 
-/// Why an answer is less than it could be.
+/// A reason that an answer is incomplete or stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum Degraded {
     /// An item shard gave no answer in time.
-    MissingShard {
-        /// Which.
-        shard: ShardId,
-    },
+    MissingShard { shard: ShardId },
     /// The user's shard had no leader in time, or could not solve the user's vector: the answer is not personal.
-    UserState {
-        /// Which.
-        shard: ShardId,
-    },
+    UserState { shard: ShardId },
     /// A part was answered by a replica more than a second behind.
     StaleItems {
-        /// Which.
         shard: ShardId,
-        /// Who answered.
+        /// The node that answered.
         node: NodeId,
     },
 }
 
-/// How much of the catalogue an answer saw.
+/// The part of the catalogue that was searched for an answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
     /// Item shards asked.
@@ -115,7 +104,7 @@ pub struct Coverage {
     pub answered: u32,
     /// Items that the answering shards hold for this query (before exclusions).
     pub items: u64,
-    /// What is missing or weaker.
+    /// Missing or stale inputs; empty for a complete answer.
     pub degraded: Vec<Degraded>,
 }
 
@@ -126,16 +115,14 @@ pub struct ModelRef {
     pub version: u64,
 }
 
-/// An answer.
+/// A ranked list of items, with the model and coverage behind it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// Names this answer in later events.
     pub recommendation_id: String,
     /// Best first.
     pub items: Vec<RecommendedItem>,
-    /// Which model.
     pub model: ModelRef,
-    /// How much was seen.
     pub coverage: Coverage,
     /// The session token to send with the next request.
     pub session: String,

@@ -24,12 +24,12 @@ macro_rules! bugs {
             /// All of them.
             pub const ALL: &[Bug] = &[$(Bug::$bug,)*];
 
-            /// How it is chosen.
+            /// The name that selects this bug.
             pub const fn name(self) -> &'static str {
                 match self { $(Bug::$bug => $name,)* }
             }
 
-            /// What it does.
+            /// A description of the faulty behaviour.
             pub const fn what(self) -> &'static str {
                 match self { $(Bug::$bug => $what,)* }
             }
@@ -87,7 +87,7 @@ pub fn named(name: &str) -> Result<Bug, String> {
 
 #[cfg(feature = "sabotage")]
 mod planted {
-    //! What there is in a build with the feature.
+    //! The implementation for builds with the `sabotage` feature.
 
     use super::{Bug, named};
     use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ mod planted {
         CHOSEN.get() == Some(&bug)
     }
 
-    /// What a bug remembers where it must not.
+    /// State that an injected bug wrongly retains.
     #[derive(Debug)]
     pub struct Memory<K, V>(Mutex<BTreeMap<K, V>>);
 
@@ -124,12 +124,10 @@ mod planted {
     }
 
     impl<K: Ord, V: Clone> Memory<K, V> {
-        /// Remembers.
         pub fn put(&self, key: K, value: V) {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
         }
 
-        /// What is remembered.
         pub fn get(&self, key: &K) -> Option<V> {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
         }
@@ -138,7 +136,7 @@ mod planted {
 
 #[cfg(not(feature = "sabotage"))]
 mod planted {
-    //! What there is in every other build: nothing.
+    //! The no-op implementation for all other builds.
 
     use super::Bug;
     use std::marker::PhantomData;
@@ -160,7 +158,7 @@ mod planted {
         false
     }
 
-    /// What a bug remembers where it must not.
+    /// A stand-in for an injected bug's state; stores nothing.
     #[derive(Debug)]
     pub struct Memory<K, V>(PhantomData<fn(K) -> V>);
 
@@ -171,10 +169,8 @@ mod planted {
     }
 
     impl<K, V> Memory<K, V> {
-        /// Remembers.
         pub fn put(&self, _: K, _: V) {}
 
-        /// What is remembered.
         pub fn get(&self, _: &K) -> Option<V> {
             None
         }

@@ -18,7 +18,7 @@ const EVERY_MS_MAX: u64 = 366 * 24 * 3_600_000;
 pub struct Schedule {
     /// Names it: 1 to 64 bytes of `a-z`, `0-9`, `-` and `_`.
     pub name: String,
-    /// What each job does.
+    /// Settings for each scheduled job.
     pub settings: TrainSettings,
     /// Time from one job's queueing to the next, in milliseconds: a second to a year.
     pub every_ms: Option<u64>,
@@ -29,11 +29,11 @@ pub struct Schedule {
 /// A schedule as the catalog has it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scheduled {
-    /// What it does, and when.
     pub schedule: Schedule,
     /// Jobs that it has queued. The next one's number is the fence against queueing it twice.
     pub runs: u64,
-    /// When the last job was queued, or before the first one the schedule was set; by the proposer's clock.
+    /// The time at which the last job was queued or, before the first job, the schedule was set; by the proposer's
+    /// clock.
     pub since_ms: i64,
     /// The items' events then, 0 before the first job.
     pub since_events: u64,

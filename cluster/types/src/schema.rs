@@ -37,25 +37,22 @@ pub struct Schema {
     pub revision: u64,
     /// By event type. An event of any other type says nothing and hides nothing.
     pub types: BTreeMap<String, EventType>,
-    /// What attributes hold. One that is not declared holds any text.
+    /// Declared attribute types. An undeclared attribute accepts any text.
     pub attributes: Attributes,
 }
 
 /// Declared attributes, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// Of items.
     pub items: BTreeMap<String, AttributeType>,
-    /// Of users.
     pub users: BTreeMap<String, AttributeType>,
 }
 
-/// What the events of one type mean.
+/// The declared semantics of one event type.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventType {
-    /// What an event says about its item.
     pub meaning: Meaning,
-    /// How much an event counts in training, finite and above 0. Of several events with one item the heaviest counts.
+    /// Training weight, finite and above 0. Among several events for one item, the largest weight counts.
     pub weight: f32,
     /// The range of values.
     pub scale: Option<Scale>,
@@ -63,13 +60,13 @@ pub struct EventType {
     pub likes_from: Option<f32>,
     /// Values below this are dislikes. A value that is neither says nothing.
     pub dislikes_below: Option<f32>,
-    /// How long an event hides its item from the user. An event that says nothing because of its value hides nothing.
+    /// The period for which an event hides its item from the user. An event made neutral by its value hides nothing.
     pub hides: Hides,
     /// Whether the events that are no dislikes make their item popular.
     pub counts_as_popular: bool,
 }
 
-/// What an event says about its item.
+/// The feedback that an event gives on its item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Meaning {
@@ -77,18 +74,17 @@ pub enum Meaning {
     Positive,
     /// The user does not like it: takes back the likes before it.
     Negative,
-    /// Nothing.
+    /// Neither a like nor a dislike.
     Neutral,
     /// It was shown; the user did nothing.
     Impression,
 }
 
-/// How long an event hides its item from the user.
+/// The period for which an event hides its item from the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hides {
     /// Not at all.
     Never,
-    /// For good.
     Always,
     /// So many days from the event's time on, 1 to [`HIDES_DAYS_MAX`].
     Days(u32),
@@ -135,7 +131,7 @@ impl Schema {
         Ok(())
     }
 
-    /// What an event says: the weight of a like, minus the weight of a dislike, or 0 where it says nothing.
+    /// An event's signed weight: positive for a like, negative for a dislike, otherwise 0.
     pub fn word(&self, event_type: &str, value: Option<f32>) -> f32 {
         self.types.get(event_type).map_or(0.0, |declared| declared.word(value))
     }
@@ -145,7 +141,7 @@ impl Schema {
         self.types.get(event_type).is_some_and(|declared| declared.makes_popular(value))
     }
 
-    /// What changes from this schema to `new`, a line for each type.
+    /// Describes the differences between this schema and `new`, one line each.
     pub fn changes(&self, new: &Schema) -> Vec<String> {
         let names: std::collections::BTreeSet<&String> = self.types.keys().chain(new.types.keys()).collect();
         let change = |name: &String| match (self.types.get(name), new.types.get(name)) {
@@ -235,7 +231,7 @@ impl EventType {
         }
     }
 
-    /// How long an event hides its item: one that says nothing because of its value does not.
+    /// The period for which an event hides its item. An event made neutral by its value hides nothing.
     pub fn hides(&self, value: Option<f32>) -> Hides {
         if self.is_conditional() && self.word(value) == 0.0 { Hides::Never } else { self.hides }
     }
@@ -307,12 +303,12 @@ impl Scale {
         (min + share * (max - min)) as f32
     }
 
-    /// Where likes begin unless it is declared: the upper 30 % of the scale; of five stars 3.5.
+    /// The default like threshold: the upper 30 % of the scale, or 3.5 for five stars.
     pub fn likes_from(&self) -> f32 {
         if self.is_five_stars() { 3.5 } else { self.at(0.7) }
     }
 
-    /// Where dislikes end unless it is declared: the lower 40 % of the scale; of five stars 3.5.
+    /// The default dislike threshold: the lower 40 % of the scale, or 3.5 for five stars.
     pub fn dislikes_below(&self) -> f32 {
         if self.is_five_stars() { 3.5 } else { self.at(0.4) }
     }

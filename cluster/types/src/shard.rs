@@ -47,7 +47,6 @@ impl SlotRange {
 /// A shard: one raft group that owns a slot range of one keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardId {
-    /// Which keyspace.
     pub keyspace: Keyspace,
     /// Its number, from 0, never reused.
     pub index: u16,
@@ -105,7 +104,6 @@ impl FromStr for ShardId {
 /// A place in a shard's log. The spine of the system: whatever is derived says from which positions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Position {
-    /// Whose log.
     pub shard: ShardId,
     /// The log index.
     pub index: u64,

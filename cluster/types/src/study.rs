@@ -13,24 +13,25 @@ pub const TRIALS_MAX: u32 = 100;
 const DIMENSIONS_MAX: usize = 16;
 /// Values of a choice.
 const CHOICES_MAX: usize = 32;
-/// What a study may go by, each the larger the better.
+/// Metrics that a study can maximize.
 pub const METRICS: [&str; 10] =
     ["ndcg@20", "ndcg@10", "recall@20", "recall@10", "hr@20", "hr@10", "mrr@20", "mrr@10", "map@20", "map@10"];
 /// Trials with a score from which on every second one stays near the best.
 const KNOWN_MIN: usize = 4;
-/// How near: the share of a dimension's width to either side.
+/// The radius of a local search step, as a fraction of the dimension's width.
 const NEAR: f64 = 0.15;
 
-/// A search.
+/// A hyperparameter search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Study {
     /// Names it, as a schedule.
     pub name: String,
-    /// What is not searched, and the first trial. `refit` and `activate` say what becomes of the best settings in the end.
+    /// Base settings, also used as the first trial. `refit` and `activate` apply to the best settings once the search
+    /// ends.
     pub settings: TrainSettings,
-    /// What is searched.
+    /// The search space, one dimension per setting.
     pub space: Vec<Dimension>,
-    /// How many are tried, 1 to [`TRIALS_MAX`].
+    /// Number of trials, 1 to [`TRIALS_MAX`].
     pub trials: u32,
     /// One of [`METRICS`], on what `settings.holdout` holds out.
     pub metric: String,
@@ -41,43 +42,39 @@ pub struct Study {
 pub struct Dimension {
     /// The key of a numeric setting.
     pub setting: String,
-    /// Where.
     pub values: Values,
 }
 
-/// Where a setting is searched.
+/// The candidate values of one setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Values {
     /// Uniformly from `low` to `high`; by the logarithm where `is_log`. Whole numbers are rounded.
     Between {
-        /// The lowest.
         low: f64,
-        /// The highest, above `low`.
+        /// Must be above `low`.
         high: f64,
         /// Whether the logarithm is uniform; `low` must be above 0.
         is_log: bool,
     },
-    /// Among these.
+    /// A discrete set of values.
     OneOf(Vec<f64>),
 }
 
 /// A study as the catalog has it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Studied {
-    /// What is searched.
     pub study: Study,
-    /// What was tried, in order.
+    /// Trials so far, oldest first.
     pub trials: Vec<Trial>,
     /// The job with the best settings, which does what `settings` says beside them.
     pub best_job: Option<u64>,
-    /// When it was asked for, by the proposer's clock.
+    /// Submission time, by the proposer's clock.
     pub created_ms: i64,
 }
 
 /// A job of a study.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
-    /// Its job.
     pub job: u64,
     /// The values of the space's dimensions, in their order; empty for the settings as they were given.
     pub values: Vec<f64>,
@@ -172,7 +169,7 @@ impl Dimension {
         }
     }
 
-    /// Where in the dimension a value is.
+    /// Maps a value to its relative position in the dimension: 0 is the low end, 1 the high end.
     fn share(&self, value: f64) -> f64 {
         match &self.values {
             Values::Between { low, high, is_log: false } => (value - low) / (high - low),

@@ -30,9 +30,9 @@ pub struct TrainSettings {
     pub seed: u64,
     /// Share of each user's positives held out for the evaluation, 0 (none) to 0.5.
     pub holdout: f64,
-    /// Which positives are held out.
+    /// The strategy for holding out positives.
     pub split: Split,
-    /// Which items are in the model.
+    /// Limits on the items and history used in training.
     pub admission: Admission,
     /// After the evaluation, train again on everything.
     pub refit: bool,
@@ -40,8 +40,8 @@ pub struct TrainSettings {
     pub activate: bool,
 }
 
-/// Which items are in a model, and how much of a history counts. What is left out is as what nobody liked: users are trained on the rest of their history, and the item is served as a new
-/// one until a later version takes it in.
+/// Limits on a model's items and on the history length per user. An excluded item is treated as if nobody liked it:
+/// users are trained on their remaining history. It is served as a new item until a later version admits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     /// Least positives of an item, 1 (all items) to 1,000,000.
@@ -66,7 +66,7 @@ pub struct Algorithm {
     pub fitted: Vec<String>,
 }
 
-/// Which of a user's positives are held out.
+/// The strategy for choosing a user's held-out positives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Split {

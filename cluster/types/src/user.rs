@@ -7,7 +7,8 @@ use crate::limits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a user allows. Everything is allowed until the user says otherwise; each flag holds from its acknowledgement on.
+/// A user's consent flags. Everything is allowed until the user opts out; a change takes effect once it is
+/// acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Consent {
@@ -26,7 +27,7 @@ impl Default for Consent {
 }
 
 impl Consent {
-    /// What both allow.
+    /// Allows only what both allow.
     pub fn and(self, other: Consent) -> Consent {
         Consent {
             collect: self.collect && other.collect,
@@ -39,17 +40,15 @@ impl Consent {
 /// A user as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The id.
     pub user_id: UserId,
     /// Free attributes (country, age band, ...).
     pub attributes: BTreeMap<String, String>,
-    /// What the user allows.
     pub consent: Consent,
     /// Items never to be shown to this user, sorted.
     pub blocks: Vec<ItemId>,
-    /// Kept events.
+    /// Number of stored events.
     pub events: u64,
-    /// Who this visitor turned out to be: events go there, and answers come from there.
+    /// The user this visitor was merged into. Events and queries are redirected to that user.
     pub merged_into: Option<UserId>,
     /// Visitors who turned out to be this user.
     pub merged: Vec<UserId>,
@@ -66,9 +65,8 @@ impl User {
 /// A profile to put: replaces the attributes, leaves consent, blocks and events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// The id.
     pub user_id: UserId,
-    /// Free attributes.
+    /// Application-defined attributes, by name.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -79,16 +77,13 @@ impl Profile {
     }
 }
 
-/// What changes of a user; all else stays as it is. It is one entry of the log, so that of several at once none is lost.
+/// A partial update of a user and their [`Consent`]. It is a single log entry, so no concurrent update is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserChange {
     /// New values of attributes; `None` removes one.
     pub attributes: BTreeMap<String, Option<String>>,
-    /// See [`Consent::collect`].
     pub collect: Option<bool>,
-    /// See [`Consent::recommend`].
     pub recommend: Option<bool>,
-    /// See [`Consent::train`].
     pub train: Option<bool>,
     /// Items to be blocked.
     pub block: Vec<ItemId>,

@@ -52,7 +52,7 @@ impl From<PlannedMove> for v1::ReplicaMove {
     }
 }
 
-/// What a client asks of the placement.
+/// Converts a client's request to a [`PlacementChange`].
 ///
 /// # Errors
 /// `Invalid` naming the field.

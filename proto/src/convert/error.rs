@@ -78,7 +78,7 @@ pub fn from_status(status: &Status) -> Error {
     }
 }
 
-/// What a status without our metadata means.
+/// The error kind for a gRPC status that lacks our metadata.
 fn kind_of(code: Code) -> Kind {
     match code {
         Code::InvalidArgument | Code::OutOfRange => Kind::Invalid,

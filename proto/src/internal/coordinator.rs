@@ -1,4 +1,5 @@
-//! What members ask of the coordinator. Any coordinator takes a request; one that does not lead answers `NotLeader` with a hint.
+//! Requests from members to the coordinator. Any coordinator accepts a request; a follower answers `NotLeader` with a
+//! hint.
 
 use docent_types::catalog::{Activation, Job, ModelPart, Replica, Step};
 use docent_types::health::Problem;
@@ -19,7 +20,7 @@ pub enum Request {
     Join(Join),
     /// A node is alive, and what it has staged.
     Heartbeat(Heartbeat),
-    /// What a job's driver reports.
+    /// A status report from a job's driver.
     ReportJob(JobReport),
     /// Queue a training job.
     StartTraining(TrainSettings),
@@ -31,7 +32,6 @@ pub enum Request {
     Rollback,
     /// Change where replicas live.
     Place {
-        /// What to change.
         change: PlacementChange,
         /// Only tell what it would lead to.
         is_dry_run: bool,
@@ -42,7 +42,6 @@ pub enum Request {
     RemoveSchedule(String),
     /// The kept events of the user shards that a node leads, told while a schedule waits for events.
     TellEvents {
-        /// Who.
         node: NodeId,
         /// By user shard.
         events: Vec<(ShardId, u64)>,
@@ -53,16 +52,15 @@ pub enum Request {
     RemoveStudy(String),
     /// A node whose process has just started asks, before it opens a replica, whether its disk has what it had.
     Return {
-        /// Who.
         node: NodeId,
-        /// Where the log of each shard on its disk ends.
+        /// The last log index of each shard on the node's disk.
         logs: Vec<(ShardId, u64)>,
     },
     /// A coordinator asks another one how it stands. Every coordinator answers.
     Greet(Greeting),
-    /// What a person should look after; see `docent_types::health`.
+    /// Lists problems that need an operator's attention; see `docent_types::health`.
     Problems,
-    /// What events mean from now on, in place of the schema whose revision this one has.
+    /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// An import begins, or what became of it.
     RecordImport(Import),
@@ -75,7 +73,7 @@ pub struct Join {
     pub token: String,
     /// A random number that a node draws once and keeps: a repeated join (its first answer was lost) gets the same id.
     pub nonce: u128,
-    /// Who it was, from its data directory.
+    /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
     /// Its internal address.
     pub internal_addr: String,
@@ -88,7 +86,6 @@ pub struct Join {
 /// See [`Request::Heartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who.
     pub node: NodeId,
     /// Versions that this node's replicas hold, verified and probed.
     pub staged: Vec<(u64, Vec<ShardId>)>,
@@ -107,18 +104,15 @@ pub struct Heartbeat {
 /// A replica as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Of which shard.
     pub shard: ShardId,
-    /// Which.
     pub replica: ReplicaId,
-    /// How it is.
     pub condition: Condition,
 }
 
-/// How a replica is.
+/// A replica's role or failure, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// Takes part.
+    /// Running, but not the leader.
     Follows,
     /// Leads its group.
     Leads(Membership),
@@ -135,37 +129,32 @@ pub struct Membership {
     pub index: u64,
     /// Whether that entry is committed, and no change of voters is half done: only then the rest is a fact.
     pub is_settled: bool,
-    /// Who votes.
     pub voters: Vec<Replica>,
     /// The log index up to which each replica is known to have what is committed.
     pub acknowledged: Vec<(ReplicaId, u64)>,
-    /// Where the log is committed to.
+    /// The commit index.
     pub committed: u64,
 }
 
 /// See [`Request::ReportJob`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobReport {
-    /// The job.
     pub job: u64,
     /// The attempt; a report of an older one is dropped.
     pub epoch: u64,
-    /// Who drives it.
     pub driver: NodeId,
-    /// What happened.
     pub update: JobUpdate,
 }
 
-/// What happened to a job.
+/// A job's progress or outcome, as reported by its driver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobUpdate {
     /// It goes on.
     Step(Step),
-    /// What was left to the data is decided, for this attempt and all later ones.
+    /// Fixes the data-dependent settings for this attempt and all later ones.
     Decided(Algorithm),
     /// This attempt failed.
     Failed {
-        /// Why.
         error: String,
         /// Whether another attempt may succeed.
         is_retryable: bool,
@@ -174,12 +163,12 @@ pub enum JobUpdate {
     Finished(TrainedModel),
 }
 
-/// What a job made.
+/// The output of a successful training job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainedModel {
-    /// What it was trained on.
+    /// The log positions at which the training data was cut.
     pub cut: Vec<Position>,
-    /// Item rows.
+    /// The model's rows, partitioned by slot range.
     pub parts: Vec<ModelPart>,
     /// Gramian and the rest.
     pub global: ModelPart,
@@ -190,7 +179,7 @@ pub struct TrainedModel {
 /// See [`Request::Greet`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Who asks.
+    /// The sender of the greeting.
     pub coordinator: NodeId,
     /// The replica of the catalog that lies in its directory.
     pub replica: u64,
@@ -198,14 +187,14 @@ pub struct Greeting {
     pub is_new: bool,
 }
 
-/// What a coordinator says of itself when it is greeted.
+/// A coordinator's state, sent in reply to a [`Greeting`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GreetReply {
     /// The replica in its directory.
     pub replica: u64,
     /// Whether that has a log. A cluster is born where none has.
     pub has_log: bool,
-    /// What it knows of the one who asks, if it leads.
+    /// The leader's record of the sender; only a leader sets it.
     pub of_you: Option<Known>,
 }
 
@@ -221,9 +210,8 @@ pub struct Known {
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
-    /// To `Join`.
+    /// Reply to `Join`.
     Joined {
-        /// The cluster.
         cluster: ClusterId,
         /// The node's id.
         node: NodeId,
@@ -236,14 +224,14 @@ pub enum Response {
     Activated(Activation),
     /// To `Place`: the moves that it leads to.
     Moves(Vec<PlannedMove>),
-    /// To `Return`.
+    /// Reply to `Return`.
     Outdated {
         /// Replicas whose logs were longer once, and how long. They must not take part again.
         replicas: Vec<(ShardId, ReplicaId, u64)>,
         /// Whether there may be more in a moment: a shard has to have another leader before one of its replicas can be spared.
         is_open: bool,
     },
-    /// To `Greet`.
+    /// Reply to `Greet`.
     Greeted(GreetReply),
     /// To `Problems`, the worst first.
     Problems(Vec<Problem>),

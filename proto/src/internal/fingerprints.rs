@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::sync::Arc;
 
-/// Fingerprints, ascending.
+/// A set of fingerprints in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprints(Arc<[u64]>);
 
@@ -17,7 +17,6 @@ impl Fingerprints {
         Fingerprints(prints.into())
     }
 
-    /// Them, ascending.
     pub fn as_slice(&self) -> &[u64] {
         &self.0
     }

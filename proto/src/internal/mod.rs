@@ -14,15 +14,15 @@ pub mod parts;
 pub mod query;
 pub mod shard;
 
-/// Which handler an envelope is for. Numbers are on the wire: never reuse one.
+/// The handler that an envelope is addressed to. The numbers are on the wire: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Service {
-    /// [`coordinator::Request`].
+    /// Handles [`coordinator::Request`].
     Coordinator = 1,
-    /// [`shard::Request`].
+    /// Handles [`shard::Request`].
     Shard = 2,
-    /// `docent_train`'s requests.
+    /// Handles `docent_train`'s requests.
     Train = 3,
     /// [`parts::Request`], as a fetch.
     Parts = 4,

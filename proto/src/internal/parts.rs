@@ -1,4 +1,4 @@
-//! What holders of model parts give each other.
+//! Transfer of model parts between their holders.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +7,6 @@ use serde::{Deserialize, Serialize};
 pub struct Request {
     /// blake3 of the whole part.
     pub hash: [u8; 32],
-    /// Where to go on after an interruption.
+    /// The byte offset at which to resume after an interruption.
     pub offset: u64,
 }

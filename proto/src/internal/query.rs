@@ -1,4 +1,4 @@
-//! What is looked for in a model version, in the terms of its family.
+//! A query against a model version, encoded by its model family.
 
 use docent_types::{Result, codec};
 use serde::de::DeserializeOwned;
@@ -25,7 +25,7 @@ impl Query {
         codec::decode("a query", &self.0)
     }
 
-    /// Its length.
+    /// The encoded length.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }

@@ -1,4 +1,5 @@
-//! What gateways ask of shards. Requests to a leader are fenced by the shard id; item requests cover all shards that one node serves.
+//! Requests from gateways to shards. Requests to a leader are fenced by the shard id; item requests cover all shards
+//! that one node serves.
 
 use super::fingerprints::Fingerprints;
 use super::query::Query;
@@ -19,61 +20,35 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// Propose to the user shard's log; leader only.
-    WriteUsers {
-        /// Which shard.
-        shard: ShardId,
-        /// What.
-        command: UserCommand,
-    },
+    WriteUsers { shard: ShardId, command: UserCommand },
     /// Propose to the item shard's log; leader only.
-    WriteItems {
-        /// Which shard.
-        shard: ShardId,
-        /// What.
-        command: ItemCommand,
-    },
+    WriteItems { shard: ShardId, command: ItemCommand },
     /// A user as clients see it; leader only, linearizable.
-    GetUser {
-        /// Which shard.
-        shard: ShardId,
-        /// Whose.
-        tenant: TenantId,
-        /// Who.
-        user_id: UserId,
-    },
+    GetUser { shard: ShardId, tenant: TenantId, user_id: UserId },
     /// A page of a user's events by their ids; leader only, linearizable.
     UserEvents {
-        /// Which shard.
         shard: ShardId,
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// The last one of the page before.
         after: Option<EventId>,
         /// At most so many.
         n: u32,
     },
-    /// What a query needs of its user; leader only, linearizable.
+    /// Reads the user state that a query needs; leader only, linearizable.
     UserState {
-        /// Which shard.
         shard: ShardId,
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// The model version to make a query for; 0 asks for none.
         version: u64,
         /// The revision of the newest schema that the asker has seen.
         schema: u64,
     },
-    /// Which history items made each candidate's score; leader only.
+    /// Finds the history items that contributed to each candidate's score; leader only.
     Explain {
-        /// Which shard.
         shard: ShardId,
-        /// Whose.
         tenant: TenantId,
-        /// Who.
         user_id: UserId,
         /// The version that scored.
         version: u64,
@@ -84,71 +59,54 @@ pub enum Request {
     },
     /// The best items of each shard for what is looked for; any replica.
     Search(Search),
-    /// What is known of items; any replica.
+    /// Looks up items by id; any replica.
     Read(Read),
-    /// How many people like each item, by the events of a user shard; leader only.
+    /// Counts the users of one shard who like each item; leader only.
     Tallies {
-        /// Which user shard.
         shard: ShardId,
         /// Virtual workers of items, each with the digest of what the asker has; 0 for nothing. What is the same is left out of the answer.
         known: Vec<(u16, u64)>,
     },
-    /// Which applied index each hosted replica of these shards has reached: a take-down waits for it.
-    Applied {
-        /// Which shards.
-        shards: Vec<ShardId>,
-    },
+    /// Reads the applied index of each hosted replica of these shards; a take-down waits on it.
+    Applied { shards: Vec<ShardId> },
     /// Marks the state of every shard that this node leads in its log and pins it, as the input of a training job's attempt.
     Cut {
-        /// The job.
         job: u64,
         /// The attempt; an older one's pins are dropped.
         epoch: u64,
-        /// What events mean to the job.
+        /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
     /// The digest that this replica took at a `Digest` command; any replica. Waits until it has applied it.
     Digest {
-        /// Which shard.
         shard: ShardId,
         /// The command's log index.
         index: u64,
     },
-    /// What the shard is to a restore; leader only, linearizable.
-    Standing {
-        /// Which shard.
-        shard: ShardId,
-    },
-    /// How far this replica's log goes, and whom it follows; any replica.
-    ReplicaLog {
-        /// Which shard.
-        shard: ShardId,
-    },
+    /// Reads the shard's restore status; leader only, linearizable.
+    Standing { shard: ShardId },
+    /// Reads this replica's log position and leader; any replica.
+    ReplicaLog { shard: ShardId },
     /// Makes this replica the shard's only one, because the majority is lost for good.
     Recover {
-        /// Which shard.
         shard: ShardId,
         /// The replica that an operator chose.
         replica: ReplicaId,
-        /// Where its log ended when the operator looked.
+        /// The replica's last log index, as seen by the operator.
         last: u64,
     },
     /// Pins replicas at the marks of a cut, or goes on holding them for a newer attempt; any replica.
     Pin {
-        /// The job.
         job: u64,
         /// The attempt that reads them.
         epoch: u64,
         /// The marks, one a shard; what the job held elsewhere is dropped.
         positions: Vec<Position>,
-        /// What events mean to the job.
+        /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
-    /// What is pinned for a job, whichever attempt pinned it.
-    Pinned {
-        /// The job.
-        job: u64,
-    },
+    /// Lists a job's pins, whichever attempt made them.
+    Pinned { job: u64 },
 }
 
 impl Request {
@@ -165,66 +123,57 @@ impl Request {
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Search {
-    /// Whose.
     pub tenant: TenantId,
-    /// What is looked for.
     pub wanted: Wanted,
-    /// How many of each shard.
+    /// Number of results per shard.
     pub n: u32,
     /// The shards and what each must not return.
     pub shards: Vec<ShardFilter>,
 }
 
-/// What a search looks for.
+/// The retrieval source of a search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Wanted {
-    /// What a model version finds.
+    /// A model version's best matches for a query.
     Model {
         /// Shards answer with this version or not at all.
         version: u64,
         /// Made by the same version.
         query: Query,
     },
-    /// What is popular.
+    /// The most popular items.
     Popular(Among),
 }
 
 /// A question about some items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Read {
-    /// Whose.
     pub tenant: TenantId,
-    /// What is asked.
     pub what: What,
-    /// By shard.
+    /// Item ids, grouped by shard.
     pub shards: Vec<(ShardId, Vec<ItemId>)>,
 }
 
-/// What is asked of items.
+/// The data to read for each item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum What {
-    /// Their metadata.
     Metadata,
-    /// What a model version keeps of them.
+    /// The data that a model version stores for them.
     Kept {
-        /// Which version.
         version: u64,
-        /// What of it, in the terms of its family.
+        /// Selects the data; encoded by the model family.
         question: Query,
     },
     /// Queries that find what is like each of them.
     Alike {
-        /// In which version.
         version: u64,
     },
 }
 
-/// How far a replica's log goes.
+/// A replica's Raft log position and its view of the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLog {
-    /// Which replica.
     pub replica: ReplicaId,
-    /// Its term.
     pub term: u64,
     /// The last entry of its log.
     pub last: u64,
@@ -232,20 +181,19 @@ pub struct ReplicaLog {
     pub last_term: u64,
     /// The last entry that it knows to be committed.
     pub committed: u64,
-    /// Whom it follows.
+    /// The leader known to this replica.
     pub leader: Option<NodeId>,
-    /// Who votes, by its log.
+    /// The voters according to this replica's log.
     pub voters: Vec<Replica>,
 }
 
 /// A shard and the ids (all of that shard) that it must not return.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFilter {
-    /// Which shard.
     pub shard: ShardId,
-    /// What not to return, sorted by id.
+    /// Items to exclude, sorted by id.
     pub exclude: Vec<ItemId>,
-    /// What the user has seen and is not to get again.
+    /// Items that the user has seen and must not get again.
     pub seen: Fingerprints,
 }
 
@@ -255,31 +203,28 @@ pub type PerShard<T> = Vec<(ShardId, Result<T, Error>)>;
 /// The answer to a [`Request`], of the same name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
-    /// To `WriteUsers`.
+    /// Reply to `WriteUsers`.
     WroteUsers {
-        /// Where it was committed.
+        /// The log position of the committed write.
         position: Position,
-        /// What became of it.
         outcome: UserOutcome,
     },
-    /// To `WriteItems`.
+    /// Reply to `WriteItems`.
     WroteItems {
-        /// Where it was committed.
+        /// The log position of the committed write.
         position: Position,
-        /// What became of it.
         outcome: ItemOutcome,
         /// Nodes that may show the shard's items: a take-down waits for them, whatever its gateway's catalog says.
         holders: Vec<NodeId>,
     },
-    /// To `GetUser`.
+    /// Reply to `GetUser`.
     User(Option<User>),
     /// To `UserEvents`, with the last id where more follow.
     UserEvents(Vec<Event>, Option<EventId>),
-    /// To `UserState`.
     UserState(UserState),
     /// To `Explain`: for each candidate its strongest history items and their contributions.
     Explained(Vec<Vec<(ItemId, f32)>>),
-    /// To `Search`.
+    /// Reply to `Search`.
     Hits(PerShard<ShardHits>),
     /// To `Tallies`: what differs, or some of it; the asker asks again until nothing does.
     Tallies(Vec<TallyPart>),
@@ -289,21 +234,17 @@ pub enum Response {
     Kept(PerShard<Vec<Option<Vec<f32>>>>),
     /// To `Read` of what is alike: `None` where the version has nothing to look for.
     Alike(PerShard<Vec<Option<Query>>>),
-    /// To `Applied`.
     Applied(PerShard<u64>),
     /// To `Cut`, `Pin` and `Pinned`: the pinned positions. To `Cut` those of the shards that this node leads alone.
     Cut(Vec<Position>),
-    /// To `Digest`.
     Digest(StateDigest),
-    /// To `Standing`.
     Standing(Standing),
-    /// To `ReplicaLog`.
     ReplicaLog(ReplicaLog),
     /// To `Recover`: the log index from which on the replica is alone.
     Recovered(u64),
 }
 
-/// How many people like the items of one virtual worker, by the events of one user shard.
+/// Like counts from one user shard for the items of one virtual worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TallyPart {
     /// The virtual worker of the items.
@@ -325,7 +266,7 @@ pub struct StateDigest {
     pub state: [u8; 32],
 }
 
-/// What a shard is to a restore.
+/// A shard's restore status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// Nothing was ever written.
@@ -349,14 +290,14 @@ pub struct StateEnd {
     pub digest: StateDigest,
 }
 
-/// What a query needs of its user.
+/// The user data needed to answer a query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserState {
     /// Whether anything is kept about the user.
     pub is_known: bool,
-    /// What the user allows; `query` and `hidden` are withheld where `recommend` is off.
+    /// If `recommend` is off, `query` and `hidden` are withheld.
     pub consent: Consent,
-    /// What to look for in the asked version, where that can say anything of the history.
+    /// The query for the requested model version, if it can derive one from the history.
     pub query: Option<Query>,
     /// Items that the user's events hide now, by item shard. None where `recommend` is off.
     pub hidden: Vec<(ShardId, Fingerprints)>,
@@ -364,7 +305,7 @@ pub struct UserState {
     pub blocks: Vec<ItemId>,
     /// The applied position that this reflects.
     pub position: Position,
-    /// Whom to ask about instead; all else is as of somebody unknown.
+    /// The user to query instead. If set, all other fields are those of an unknown user.
     pub merged_into: Option<UserId>,
     /// The query could not be made in time although the user has a history: consent, hidden items and blocks hold all the same.
     pub is_unsolved: bool,
@@ -386,15 +327,12 @@ pub struct ShardHits {
 /// An export of one shard, as a stream of [`ExportPage`]s; leader only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Export {
-    /// Which shard.
     pub shard: ShardId,
-    /// Whose.
     pub tenant: TenantId,
-    /// What.
     pub what: ExportWhat,
 }
 
-/// What to export.
+/// The data to export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportWhat {
     /// Events of a user shard.
@@ -405,10 +343,7 @@ pub enum ExportWhat {
     /// Items of an item shard.
     Items,
     /// Rows of an item shard, or solved vectors of a user shard, in this version.
-    Vectors {
-        /// Which version.
-        version: u64,
-    },
+    Vectors { version: u64 },
     /// Ids of the users of a user shard.
     UserIds,
     /// Users of a user shard, with all but their events.

@@ -1,10 +1,11 @@
-//! What the attributes of items and users hold. They are kept as text; the schema may declare which texts an attribute has, and every other one is refused.
+//! Types of item and user attributes. Values are stored as text; if the schema declares a type, values that do not
+//! match it are rejected.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Between tags.
+/// The separator in a list of tags.
 const BETWEEN_TAGS: char = '|';
 /// Between the numbers of a place or a vector.
 const BETWEEN_NUMBERS: char = ',';
@@ -14,7 +15,6 @@ pub const VECTOR_MAX: u16 = 128;
 /// The type of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeType {
-    /// Any text.
     Text,
     /// Several words: `red|blue`.
     Tags,

@@ -49,7 +49,7 @@ const LIKED: [&str; 21] = [
 ];
 /// Somebody paid. Coffee is bought again.
 const BOUGHT: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
-/// How long what was bought is hidden.
+/// Days for which a purchased item stays hidden.
 const BOUGHT_DAYS: u32 = 90;
 /// Somebody said no.
 const REFUSED: [&str; 19] = [
@@ -77,7 +77,7 @@ const REFUSED: [&str; 19] = [
 const SHOWN: [&str; 2] = ["exposure", "impression"];
 /// Their values are opinions.
 const RATED: [&str; 2] = [RATING, "review"];
-/// Where likes begin while no scale is declared: the middle of the upper half of five stars.
+/// The like threshold if no scale is declared: the middle of the upper half of five stars.
 const LIKES_FROM: f32 = 3.5;
 
 /// A rating whose scale nobody declared.

@@ -17,10 +17,10 @@ pub struct Form {
     pub revision: Option<u64>,
     /// By event type.
     pub types: BTreeMap<String, TypeForm>,
-    /// What attributes of items hold: text, tags, number, time, flag, place or vector N.
+    /// Types of item attributes: text, tags, number, time, flag, place or vector N.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub item_attributes: BTreeMap<String, Holding>,
-    /// What attributes of users hold.
+    /// Types of user attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub user_attributes: BTreeMap<String, Holding>,
 }
@@ -50,7 +50,7 @@ fn held(form: BTreeMap<String, Holding>) -> Declared {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TypeForm {
-    /// Needed.
+    /// The only required field.
     pub meaning: Meaning,
     /// 1 when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,7 @@ pub struct TypeForm {
     /// `never` when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hides: Option<Hiding>,
-    /// When left out, true for positive types alone.
+    /// Defaults to true for positive types and to false for all others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts_as_popular: Option<bool>,
 }

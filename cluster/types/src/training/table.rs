@@ -14,7 +14,7 @@ pub struct Setting {
     pub key: &'static str,
     /// Type and allowed values.
     pub range: Range,
-    /// The default.
+    /// The default, used if no value is given.
     pub unset: Unset,
     /// One or two sentences for users.
     pub help: &'static str,

@@ -1,4 +1,4 @@
-//! How a coordinator's replica of the catalog comes into the group, and what makes it leave.
+//! Admission of a coordinator's catalog replica to the Raft group, and its removal.
 //!
 //! A replica's id lies beside its log and is drawn with it, so that an empty directory is never taken for the member that was there before:
 //! that one had voted and acknowledged, and nobody else knows what.
@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one coordinator may take to answer a greeting.
+/// The timeout for one coordinator's reply to a greeting.
 const GREET_WITHIN: Duration = Duration::from_secs(1);
 /// Pause between greetings.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ pub(crate) struct Council {
 }
 
 impl Council {
-    /// How every other coordinator stands; `None` where one does not answer.
+    /// Greets every other coordinator and collects the replies; `None` for one that does not answer.
     async fn greet(&self, replica: u64, is_new: bool) -> Vec<(NodeId, Option<GreetReply>)> {
         let greeting = Request::Greet(Greeting { coordinator: self.me, replica, is_new });
         let body = codec::encode(&greeting);
@@ -61,7 +61,7 @@ impl Council {
         join_all(answers).await
     }
 
-    /// Why a replica with a log must not take part any more, if the leader among the others says so.
+    /// Asks the leader whether a replica with a log must stop participating, and returns the reason if so.
     pub(crate) async fn outdated(&self, replica: u64, last: u64) -> Option<String> {
         let replies = self.greet(replica, false).await;
         replies.into_iter().find_map(|(_, reply)| outdated(reply?.of_you?, last))
@@ -155,7 +155,7 @@ fn outdated(known: Known, last: u64) -> Option<String> {
     }
 }
 
-/// What a coordinator without a group, or without a leader, waits for.
+/// Describes what a coordinator without a group or leader is waiting for.
 fn waiting(is_in: bool, replies: &[(NodeId, Option<GreetReply>)]) -> String {
     let names = |is: &dyn Fn(&Option<GreetReply>) -> bool| {
         let names = replies.iter().filter(|(_, reply)| is(reply)).map(|(node, _)| node.to_string());
@@ -183,7 +183,8 @@ fn votes(status: &Status) -> bool {
     status.members.iter().any(|member| member.is_voter && member.member.replica == status.replica)
 }
 
-/// What this coordinator knows of another one's replica, if it leads for certain: one that was deposed may not know who belongs to the group.
+/// This coordinator's record of another's replica. Requires confirmed leadership, because a deposed leader's membership
+/// may be stale.
 pub(crate) async fn known_by(group: &Group, replica: u64, within: Duration) -> Option<Known> {
     if !group.status().is_leader() || group.read_barrier(within).await.is_err() {
         return None;
@@ -200,7 +201,7 @@ fn known(status: &Status, replica: u64) -> Option<Known> {
     })
 }
 
-/// What a leader does next to take a newcomer in.
+/// The leader's next step in admitting a new replica.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Wait,

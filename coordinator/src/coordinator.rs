@@ -26,7 +26,7 @@ use tokio::sync::watch;
 pub const GROUP: u64 = 0;
 /// Beats a time-out, so that two lost ones do no harm.
 const BEATS_PER_TIMEOUT: u32 = 4;
-/// What a leader that ends gives to handing over.
+/// The time allowed for leadership transfer at shutdown.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
 
 /// A running coordinator.
@@ -240,7 +240,7 @@ impl Coordinator {
     }
 }
 
-/// What lies in the data directory.
+/// The opened contents of the data directory.
 struct Storage {
     dir: DataDir,
     journal: Journal,

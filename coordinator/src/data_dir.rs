@@ -14,7 +14,7 @@ pub(crate) struct DataDir {
     _lock: Box<dyn DiskLock>,
 }
 
-/// Whose directory it is, written at the first start.
+/// The directory's owner, written at the first start.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Owner {
     cluster: ClusterId,

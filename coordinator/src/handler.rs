@@ -1,4 +1,4 @@
-//! What members ask of the coordinator: decode, check, propose, encode. The rules are the catalog's.
+//! Handles members' requests: decode, check, propose, encode. The rules live in the catalog.
 
 use crate::admission;
 use crate::catalog::{Answer, Attempt, Command, Join as Joining};
@@ -313,7 +313,7 @@ fn placement_command(catalog: &Catalog, change: PlacementChange) -> Result<Comma
     })
 }
 
-/// What a heartbeat says that the state does not know yet. Versions that the catalog has forgotten are none.
+/// Commands for the facts in a heartbeat that the state lacks. Versions that the catalog has forgotten are ignored.
 fn news(state: &crate::catalog::State, beat: &Heartbeat) -> Result<Vec<Command>> {
     if beat.staged.len() + beat.refused.len() > VERSIONS_MAX {
         return Err(Error::invalid("staged", format!("a heartbeat may name at most {VERSIONS_MAX} versions")));

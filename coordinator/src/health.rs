@@ -1,4 +1,4 @@
-//! What the leader has seen since it leads: who spoke when, and since when things wait. Pure: every moment is given.
+//! The leader's observations since its election: last contacts and waiting times. Pure: the time is always passed in.
 //!
 //! Never replicated: a new leader starts with nobody heard and gives everybody a whole time-out.
 
@@ -9,7 +9,7 @@ use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Since when the leader knows what. Moments are of its monotonic clock.
+/// The leader's observations, timestamped with its monotonic clock.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     leading_since: Duration,
@@ -32,7 +32,7 @@ pub struct Health {
     undeclared: BTreeMap<NodeId, Vec<String>>,
 }
 
-/// What changes while a job is not stuck.
+/// The job fields watched for progress; a job is stuck if none of them changes.
 #[derive(Clone, Debug, PartialEq)]
 struct Stage {
     state: JobState,
@@ -62,7 +62,7 @@ impl Health {
         self.voteless.get(&coordinator).is_some_and(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
-    /// What a node said of all its replicas.
+    /// Records a node's report on all its replicas.
     pub fn report(&mut self, node: NodeId, replicas: Vec<ReplicaReport>) {
         for (replica, index) in replicas.iter().filter_map(led).flat_map(|membership| &membership.acknowledged) {
             let known = self.acknowledged.entry(*replica).or_default();
@@ -71,7 +71,7 @@ impl Health {
         self.replicas.insert(node, replicas);
     }
 
-    /// Which limits a node has reached lately, by their settings.
+    /// Records the limits that a node reached recently, by setting name.
     pub fn reach(&mut self, node: NodeId, limits: Vec<String>) {
         self.limits.insert(node, limits);
     }
@@ -81,7 +81,7 @@ impl Health {
         self.limits.iter().map(|(node, limits)| (*node, limits.as_slice()))
     }
 
-    /// Which types of events came to a node that the schema does not declare.
+    /// Records the undeclared event types that a node received.
     pub fn miss_types(&mut self, node: NodeId, types: Vec<String>) {
         self.undeclared.insert(node, types);
     }
@@ -91,7 +91,7 @@ impl Health {
         self.undeclared.values().flatten().map(String::as_str).collect()
     }
 
-    /// How many events a user shard keeps, as its leader said.
+    /// Records a user shard's event count, as reported by its leader.
     pub fn count(&mut self, shard: ShardId, events: u64) {
         self.events.insert(shard, events);
     }
@@ -148,7 +148,7 @@ impl Health {
         }
     }
 
-    /// How long a replica has lacked something that its leader has committed; `None` where it has everything, or nobody knows.
+    /// The time for which a replica has lacked a committed entry; `None` if it is caught up or its progress is unknown.
     pub(crate) fn behind_for(&self, replica: ReplicaId, now: Duration) -> Option<Duration> {
         self.behind.get(&replica).map(|(_, since)| now.saturating_sub(*since))
     }
@@ -184,12 +184,12 @@ impl Health {
         (found, is_open)
     }
 
-    /// How long this coordinator has led.
+    /// The time since this coordinator became leader.
     pub(crate) fn led_for(&self, now: Duration) -> Duration {
         now.saturating_sub(self.leading_since)
     }
 
-    /// How long nothing was heard of a member; a member never heard counts from when the leader began to lead.
+    /// The time since a member was last heard from or, if it never was, since this leader's election.
     pub(crate) fn silent_for(&self, member: NodeId, now: Duration) -> Duration {
         now.saturating_sub(self.heard.get(&member).copied().unwrap_or(self.leading_since))
     }
@@ -199,12 +199,12 @@ impl Health {
         self.heard.contains_key(&member)
     }
 
-    /// How long a node counts as dead, as far as this leader has seen.
+    /// The time since this leader first saw the node as dead.
     pub(crate) fn dead_for(&self, node: NodeId, now: Duration) -> Duration {
         self.dead.get(&node).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
-    /// How long a replica has been on its way, as far as this leader has seen.
+    /// The time since this leader first saw the replica's move.
     pub(crate) fn moving_for(&self, replica: ReplicaId, now: Duration) -> Duration {
         self.moving.get(&replica).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
@@ -227,12 +227,12 @@ impl Health {
         self.outdated.contains(&replica) || self.replicas.values().flatten().any(is_lost)
     }
 
-    /// How long a job stands where it is.
+    /// The time since a job last made progress.
     pub(crate) fn unchanged_for(&self, job: &Job, now: Duration) -> Duration {
         self.jobs.get(&job.id).map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since))
     }
 
-    /// How long a version waits to be staged.
+    /// The time that a version has waited to be staged.
     pub(crate) fn validated_for(&self, version: u64, now: Duration) -> Duration {
         self.validated.get(&version).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }

@@ -1,4 +1,4 @@
-//! What a leader decides on: the catalog, which all coordinators share, and what it alone has heard.
+//! The inputs to a leader's decisions: the replicated catalog and its own observations.
 //!
 //! Each has a lock. Whoever needs both takes them here and so always in one order: two callers that took them in different orders would
 //! wait for each other for ever, and hold up everything that the coordinator does.
@@ -26,7 +26,7 @@ impl Insight {
         self.machine.read(read)
     }
 
-    /// What was heard. `see` must not come back here.
+    /// Runs `see` on the locked health state. `see` must not call this again, or it deadlocks.
     pub(crate) fn hear<T>(&self, see: impl FnOnce(&mut Health) -> T) -> T {
         see(&mut self.health.lock().unwrap_or_else(PoisonError::into_inner))
     }

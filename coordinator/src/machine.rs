@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// A larger snapshot is not one of a catalog.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
-/// What the file holds.
+/// The contents of the state file.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     last: Option<LogMark>,

@@ -1,5 +1,5 @@
-//! What the leader does about where replicas live. Pure, as [`crate::plan`]: the catalog says what is, the members' reports say how the
-//! groups are, `docent_placement` says what would be right, and this module says which steps are due.
+//! The leader's placement decisions. Pure, like [`crate::plan`]: derives the next steps from the catalog, the members'
+//! reports and the target computed by `docent_placement`.
 
 use crate::catalog::{Command, holds};
 use crate::health::Health;
@@ -40,7 +40,7 @@ pub(crate) fn due(policy: &Policy, catalog: &Catalog, health: &Health, now: Dura
     begin(policy, catalog, health, now)
 }
 
-/// What a leader reported and the catalog does not say yet.
+/// A command to record a membership that the shard's leader reported and the catalog lacks.
 fn observe(catalog: &Catalog, shard: &Shard, health: &Health) -> Option<Command> {
     let membership = health.membership(shard.id).filter(|membership| membership.is_settled)?;
     // The same replicas again are news for one whose move was given up: its node learns that the group is past it.

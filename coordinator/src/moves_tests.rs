@@ -364,7 +364,7 @@ fn a_newcomer_that_was_let_in_although_its_move_was_given_up_replaces_the_next_o
     assert!(catalog.graves[&second.id].may_vote && !catalog.graves.contains_key(&first.change.unwrap().new.id));
 }
 
-/// What may happen to a cluster, as far as its moves are concerned.
+/// A cluster event that affects replica moves.
 #[derive(Clone, Copy, Debug)]
 enum Happening {
     Dies(usize),

@@ -1,5 +1,5 @@
-//! What the leader does next. Pure: catalog + health + moment -> commands, each of which is done when applied, so that planning
-//! again from the result asks for nothing twice.
+//! Plans the leader's next actions. Pure: catalog + health + moment -> commands. Applying a command completes it, so
+//! replanning from the result never repeats one.
 
 use crate::catalog::{Attempt, Command, State, has_room, is_job_over, may_queue, old};
 use crate::health::Health;
@@ -13,14 +13,14 @@ use std::time::Duration;
 /// After this many stage time-outs a version that is still not on enough replicas is given up.
 const STAGE_TIMEOUTS_MAX: u32 = 10;
 
-/// What the settings say about planning.
+/// The settings that planning depends on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     /// This coordinator.
     pub me: NodeId,
     /// The identity that a new cluster gets; the id and the key were drawn by this process.
     pub birth: Cluster,
-    /// Where the coordinators are.
+    /// The coordinators' ids and addresses.
     pub coordinators: Vec<(NodeId, String)>,
     /// Silence after which a member counts as dead.
     pub node_timeout: Duration,
@@ -45,7 +45,7 @@ pub struct Policy {
 /// A moment: by the monotonic clock of this process, and by its wall clock, on which only schedules go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// What health is measured against.
+    /// The clock reading that health timestamps are compared with.
     pub monotonic: Duration,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
@@ -117,7 +117,8 @@ fn schedules(catalog: &Catalog, health: &Health, now_ms: i64) -> impl Iterator<I
     })
 }
 
-/// What each study does next: ends the trial whose job is over, begins another one, or queues the job with the best settings.
+/// The next command for each study: end the trial whose job is over, start another, or queue the job with the best
+/// settings.
 fn studies(catalog: &Catalog, now_ms: i64) -> impl Iterator<Item = Command> {
     let next = move |studied: &Studied| {
         let (name, trial) = (studied.study.name.clone(), studied.trials.len() as u32);

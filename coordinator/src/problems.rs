@@ -1,4 +1,4 @@
-//! What a person should look after, by what the leader knows. Pure: catalog + health + moment -> problems.
+//! Detects problems that need an operator's attention. Pure: catalog + health + moment -> problems.
 
 use crate::catalog::State;
 use crate::health::Health;
@@ -31,7 +31,7 @@ pub(crate) fn of(policy: &Policy, state: &State, health: &Health, now: Duration)
     problems
 }
 
-/// Why a replica does not count now.
+/// The reason that a replica is currently unhealthy, if any.
 fn defect(
     policy: &Policy,
     catalog: &Catalog,

@@ -1,4 +1,4 @@
-//! What an operator reads, case by case.
+//! Tests of the problem messages that an operator sees.
 
 use super::*;
 use crate::catalog::Command;

@@ -36,7 +36,6 @@ impl Proposer {
         if status.is_leader() { Ok(()) } else { Err(not_leader(status.leader)) }
     }
 
-    /// The group.
     pub fn group(&self) -> &Group {
         &self.group
     }

@@ -19,7 +19,7 @@ use tokio::time::MissedTickBehavior;
 
 /// A plan's command is proposed again by the next plan; this only bounds one try.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
-/// What the loops work on.
+/// The state shared by the reconciliation loops.
 pub(crate) struct Reconcile {
     pub(crate) policy: Arc<Policy>,
     pub(crate) proposer: Proposer,

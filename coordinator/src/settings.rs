@@ -22,7 +22,7 @@ const COORDINATORS_MAX: usize = 9;
 pub struct Settings {
     /// Journal, catalog and identity; created with mode 0700. Never shared, never given to another coordinator.
     pub data_dir: PathBuf,
-    /// Where this coordinator listens for members, `host:port`.
+    /// The address on which this coordinator listens for members, `host:port`.
     pub listen: String,
     /// Allows `listen` to be reachable from other machines: there is no access control yet.
     pub insecure: bool,
@@ -50,7 +50,7 @@ pub struct Settings {
     pub job_retry_ms: u64,
     /// An attempt without progress for this long has failed.
     pub job_stall_ms: u64,
-    /// How often the leader looks whether something is due.
+    /// The interval between the leader's checks for pending work.
     pub reconcile_interval_ms: u64,
     /// Staged versions that stay beside the live one; older ones are retired.
     pub staged_models_max: u32,

@@ -12,7 +12,7 @@ use clap::{Args, Parser, Subcommand};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What `--version` says: nobody must take a build with planted bugs for a real one.
+/// The `--version` text. It flags builds with injected bugs, so that nobody mistakes one for a release.
 const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
     false => env!("CARGO_PKG_VERSION"),
     true => {

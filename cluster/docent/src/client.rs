@@ -89,7 +89,7 @@ impl Cluster {
         self.nodes.len()
     }
 
-    /// How long one call may take.
+    /// The timeout of a single call.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }

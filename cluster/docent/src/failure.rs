@@ -1,4 +1,4 @@
-//! What a command that fails says: a message that names the thing, what to do about it, and the exit code.
+//! Command failures: a specific message, advice on fixing it, and the exit code.
 
 use docent_types::{Error, Kind};
 use std::fmt;
@@ -17,14 +17,14 @@ pub enum Exit {
     Rejected = 4,
 }
 
-/// Why a command ends without success.
+/// A command's error, with its exit code and optional advice.
 #[derive(Debug)]
 pub struct Failure {
     /// The exit code.
     pub exit: Exit,
-    /// What went wrong: lower case, names the thing. Boxed to keep results small.
+    /// The message is lower case and names the object concerned. Boxed to keep results small.
     pub error: Box<Error>,
-    /// What to do next.
+    /// The suggested next step.
     pub advice: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What people and scripts see: tables, JSON, progress.
+//! Command output: tables, JSON and progress.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -6,7 +6,7 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For whom a command prints.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
     /// Tables.
@@ -91,7 +91,7 @@ pub struct Progress {
     is_terminal: bool,
 }
 
-/// How often a log gets a line.
+/// The interval between progress lines written to a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Progress {

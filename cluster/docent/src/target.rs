@@ -1,4 +1,4 @@
-//! Where a command writes data: a file that appears under its name only when it is complete, or stdout.
+//! A command's output destination: stdout, or a file that gets its final name only when complete.
 
 use crate::failure::{Failure, Result};
 use std::io::{BufWriter, Write};
@@ -25,7 +25,7 @@ impl Target {
         Ok(Target { out: BufWriter::with_capacity(1 << 18, out), partial: Some((partial, path.to_owned())) })
     }
 
-    /// For messages.
+    /// The path, or `stdout`, for use in messages.
     pub fn name(&self) -> String {
         self.partial.as_ref().map_or_else(|| "stdout".to_owned(), |(_, path)| path.display().to_string())
     }

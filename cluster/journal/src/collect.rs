@@ -1,4 +1,4 @@
-//! How old segments go away: from the oldest end, when no live record is left in them.
+//! Garbage collection: segments are deleted oldest first, once they hold no live record.
 //!
 //! A group that writes little would keep its few records in an old segment for ever, and with it all segments behind.
 //! So when more than half of the log is dead, what is live in the oldest segment is written again at the end.

@@ -1,4 +1,4 @@
-//! What can go wrong in the journal, and what a caller may do about it.
+//! Journal errors and their classification for callers.
 
 use std::io;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub enum Error {
     Setting { name: &'static str, need: &'static str },
 }
 
-/// What a failure means to the caller.
+/// The error category, which tells a caller how to react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
@@ -62,7 +62,7 @@ pub enum Kind {
 }
 
 impl Error {
-    /// What the failure means to the caller.
+    /// Classifies the error for the caller.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {

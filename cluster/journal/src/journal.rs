@@ -42,12 +42,12 @@ pub struct Entry {
     pub payload: Bytes,
 }
 
-/// How far a group's log was purged.
+/// The point through which a group's log was purged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purged {
     /// The last index that is gone.
     pub index: u64,
-    /// What the owner gave with it (a serialised log id).
+    /// Opaque data supplied by the owner (a serialised log id).
     pub marker: Bytes,
 }
 
@@ -64,7 +64,8 @@ pub struct GroupState {
     pub last: Option<(u64, u64)>,
     /// Index of the first entry that is still there.
     pub first: Option<u64>,
-    /// Why the group may not be used: synced records are damaged or gone. Only [`Journal::remove_group`] is left.
+    /// The reason that the group is unusable: synced records are damaged or missing. Only [`Journal::remove_group`]
+    /// still works.
     pub quarantined: Option<String>,
 }
 
@@ -141,7 +142,7 @@ impl Journal {
         self.inner.visible.lock().is_full
     }
 
-    /// Why the journal takes no more calls, if it does not: the process should end.
+    /// The error that stopped the journal, if any; the process should then exit.
     #[must_use]
     pub fn failure(&self) -> Option<Error> {
         self.inner.visible.lock().stopped.clone().filter(|error| !matches!(error, Error::Closed))

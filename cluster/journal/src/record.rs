@@ -30,7 +30,7 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const MARK: [u8; 2] = *b"dJ";
 
-/// What a record says.
+/// The record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A log entry at `index`, `term`.
@@ -78,14 +78,14 @@ pub(crate) struct Head {
     pub(crate) term: u64,
 }
 
-/// Where a record starts.
+/// The segment and byte offset at which a record starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
 }
 
-/// What lies at a place.
+/// The result of decoding the bytes at an offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found<'a> {
     /// A record of `size` bytes, padding included. `payload` is `None` when its checksum fails or it is cut short.

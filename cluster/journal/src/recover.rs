@@ -21,7 +21,7 @@ use crate::segment::{self, HEADER_BYTES, Header, Segment, Tail};
 use crate::written::{Loc, Written};
 use crate::{Error, GroupId};
 
-/// What recovery found.
+/// The journal state rebuilt by recovery.
 pub(crate) struct Recovered {
     pub(crate) written: Written,
     /// All segments with their ends, the last one included.

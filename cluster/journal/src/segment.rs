@@ -14,7 +14,7 @@ use crate::record::{self, FORMAT, Found, Head, word32, word64};
 use crate::written::Loc;
 use crate::{Error, Options};
 
-/// Where the first record of a segment starts.
+/// The header size, and so the offset of a segment's first record.
 pub(crate) const HEADER_BYTES: u64 = 64;
 /// A larger file is not ours: a segment may be set to half of this, and one batch passes that by little.
 pub(crate) const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -32,7 +32,7 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-/// What a header says.
+/// The result of decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Header {
     /// Sound: where the segment before this one ended.
@@ -147,7 +147,7 @@ impl Segment {
 /// The end of the last segment, where records are appended.
 pub(crate) struct Tail {
     pub(crate) segment: Arc<Segment>,
-    /// Where the next record goes.
+    /// The byte offset of the next record.
     pub(crate) end: u64,
     /// Up to here the file has been filled with zeros.
     pub(crate) room_end: u64,

@@ -16,7 +16,7 @@ use crate::{Error, Journal, Options};
 pub struct Steps {
     writer: Writer,
     queued: Arc<Notify>,
-    /// What is written and not synced: completions wait in it.
+    /// Writes awaiting a sync, with their pending completions.
     unsynced: Option<Unsynced>,
 }
 

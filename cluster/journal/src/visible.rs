@@ -1,4 +1,4 @@
-//! What callers see: each group's log as of its newest call, ahead of the disk, and the cache of recent entries.
+//! The callers' view: each group's log as of its latest call, ahead of the disk, and the cache of recent entries.
 //!
 //! An entry can be read from the moment it is appended. Until it is written its bytes are held here; afterwards they
 //! are a cache, dropped oldest first.
@@ -24,12 +24,12 @@ struct Slot {
     /// Tells this entry from an earlier one at the same index that was truncated.
     ticket: u64,
     cached: Option<Bytes>,
-    /// Where it was written; `None` while it waits.
+    /// The location on disk; `None` until written.
     at: Option<Loc>,
 }
 
 impl Slot {
-    /// What the entry takes on disk, written or not.
+    /// The entry's size on disk, whether or not it has been written yet.
     fn bytes(&self) -> u64 {
         let waiting = || size_of(self.cached.as_ref().map_or(0, Bytes::len));
         self.at.map_or_else(waiting, |loc| loc.size) as u64
@@ -61,7 +61,7 @@ pub(crate) struct Placed {
     pub(crate) whose: Whose,
 }
 
-/// Which slot a place belongs to.
+/// Identifies the slot that a disk location belongs to.
 pub(crate) enum Whose {
     /// The entry appended with this ticket.
     Ticket(u64),
@@ -89,7 +89,7 @@ pub(crate) struct State {
     pub(crate) is_full: bool,
 }
 
-/// The lock.
+/// The callers' view, behind a single mutex.
 pub(crate) struct Visible(Mutex<State>);
 
 impl Visible {

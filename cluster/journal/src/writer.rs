@@ -17,7 +17,7 @@ use crate::{Done, Error, GroupId, Options};
 /// A batch is closed at this size, so that its first caller does not wait for all that come behind.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a caller asks for.
+/// An operation queued for the writer.
 pub(crate) enum Op {
     Append(Vec<Ticketed>),
     Vote(Bytes),

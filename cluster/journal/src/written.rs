@@ -1,4 +1,4 @@
-//! What the log holds, as written: for every group, where its live records lie. Pure.
+//! An index of the written log: the locations of every group's live records. Pure.
 //!
 //! Recovery builds it by applying the records in order, the writer keeps it by applying each record it writes: the same
 //! code, so that both agree on what is live. Segments go from the oldest end only; hence a record that makes others dead

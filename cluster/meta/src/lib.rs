@@ -20,42 +20,22 @@ const PIECE_BYTES: usize = 32 << 10;
 /// Bytes of one value, all its pieces together.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// Why metadata could not be read or written.
+/// A failure to read or write metadata.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The database cannot be opened.
     #[error("cannot open metadata in {}: {message}; is another docent running on this directory?", path.display())]
-    Open {
-        /// Where.
-        path: PathBuf,
-        /// What sled said.
-        message: String,
-    },
+    Open { path: PathBuf, message: String },
     /// Reading or writing failed.
     #[error("metadata in {} failed: {message}", path.display())]
-    Io {
-        /// Where.
-        path: PathBuf,
-        /// What failed.
-        message: String,
-    },
+    Io { path: PathBuf, message: String },
     /// A record cannot be decoded, or is newer than this binary.
     #[error("metadata record {key:?}: {source}")]
-    Record {
-        /// Which.
-        key: String,
-        /// Why.
-        source: docent_types::Error,
-    },
+    Record { key: String, source: docent_types::Error },
     /// A value is over the limit.
     #[error("metadata record {key:?} has {bytes} bytes; at most {VALUE_BYTES_MAX}")]
-    TooLarge {
-        /// Which.
-        key: String,
-        /// Its size.
-        bytes: usize,
-    },
+    TooLarge { key: String, bytes: usize },
 }
 
 /// The metadata of one process. Clones share the database.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A record to set, or to remove.
 pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
-/// What failed, in words.
+/// A result whose error is a plain message.
 pub(crate) type Result<T> = std::result::Result<T, String>;
 
 /// See the module.

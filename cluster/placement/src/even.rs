@@ -12,7 +12,7 @@ const KEYSPACE: usize = 1;
 const TOTAL: usize = 2;
 const CHANGE: usize = 3;
 
-/// What a choice that is not yet so costs.
+/// The cost of a choice that differs from the current placement.
 pub(crate) const CHANGED: Cost = cost(CHANGE, 1);
 
 /// Shards on one side, nodes on the other.
@@ -67,7 +67,7 @@ impl Even {
         self.network.send(chooser, self.sink)
     }
 
-    /// What was chosen in the end.
+    /// The assignments in the solution.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = (ShardId, NodeId)> + '_ {
         let taken = self.choices.iter().filter(|(.., arc)| self.network.units(*arc) > 0);
         taken.map(|&(shard, node, _)| (shard, node))

@@ -50,7 +50,7 @@ impl Arc {
         std::array::from_fn(|level| self.first[level] + unit * self.step[level])
     }
 
-    /// Where one more step leads from `at`, and its price: a unit more from the tail, a unit taken back from the head.
+    /// The vertex and cost of one residual step from `at`: adding a unit from the tail, or removing one from the head.
     fn onward(&self, at: Vertex) -> Option<(Vertex, Cost)> {
         if self.from == at {
             (self.units < self.units_max).then(|| (self.to, self.price(self.units)))

@@ -11,13 +11,12 @@ pub const WORKER_SLOTS: u16 = SLOTS / VIRTUAL_WORKERS;
 /// A node that can hold replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its id.
     pub node: NodeId,
     /// Its failure zone.
     pub zone: String,
 }
 
-/// Why no placement exists.
+/// The reason that no valid placement exists.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Shards must divide evenly into virtual workers.

@@ -1,4 +1,4 @@
-//! Which replica should lead each shard, so that no node leads more than its share.
+//! Chooses each shard's leader so that no node leads more than its share.
 //!
 //! A semi-matching of shards and eligible nodes (see `even`), found by augmenting paths: where a node that leads too much cannot
 //! hand a shard to one that leads too little, it hands one to a third, which hands on another.

@@ -1,4 +1,4 @@
-//! Which replicas move, and where, when nodes come, go or die: the fewest changes that bring the placement to rest.
+//! Plans replica moves when nodes join, leave or fail: the fewest changes that reach a stable placement.
 //!
 //! At rest every shard has its replicas on candidates and, in this order of weight,
 //! 1. as few pairs of a shard's replicas as possible share a zone (spread wins over balance);
@@ -23,7 +23,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// A shard's replicas by node (as they will be once the moves under way are done).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// The shard.
     pub shard: ShardId,
     /// The nodes that hold a replica of it.
     pub nodes: Vec<NodeId>,
@@ -32,7 +31,6 @@ pub struct Placed {
 /// One step: a replica moves from a node to another, or (`from: None`) one more replica is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The shard.
     pub shard: ShardId,
     /// The node that gives its replica up.
     pub from: Option<NodeId>,

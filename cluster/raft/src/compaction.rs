@@ -1,5 +1,5 @@
-//! When snapshots are made and the journal is purged. openraft decides neither: its own purge can overtake a queued
-//! apply (issue 2116), and a failed build would stop the group where a full disk is reason enough to wait.
+//! Schedules snapshots and journal purges. Neither is left to openraft: its purge can overtake a queued apply (issue
+//! 2116), and a failed snapshot build would stop the group, although a full disk only calls for waiting.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

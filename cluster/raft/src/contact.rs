@@ -1,4 +1,4 @@
-//! How fresh a follower is: when it last heard from a leader of whose commits, as of then, it has applied all.
+//! Follower freshness: the time of the latest leader contact whose commit index the follower has applied.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// Arrivals that wait for their commits to be applied. More would only make the answer finer while this replica is behind.
 const PENDING_MAX: usize = 8;
 
-/// What a replica heard from its leader.
+/// A replica's confirmed and pending leader contacts.
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
     /// The newest arrival whose commits are applied.
@@ -30,7 +30,7 @@ impl Contact {
         self.pending.truncate(PENDING_MAX);
     }
 
-    /// When this replica last had all that its leader had committed; `None` if never in this life.
+    /// The last time this replica had everything its leader had committed; `None` if not since it started.
     pub(crate) fn latest(&mut self, applied: Option<u64>) -> Option<Instant> {
         self.promote(applied);
         self.confirmed

@@ -25,9 +25,9 @@ use crate::{Error, LogMark, Member, Options, ProposeError, ReadError, Status, lo
 
 /// First and longest wait before a proposal that met an expired lease is submitted again.
 const LEASE_RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
-/// What a caller is told to wait when the group is full: about one journal sync and one round trip.
+/// The retry delay suggested when the group is overloaded: about one journal sync and one round trip.
 const RETRY_AFTER_MS: u64 = 20;
-/// What a caller is told to wait when the disk is full, and how often a full journal is asked again.
+/// The retry delay suggested when the disk is full, and the interval between probes of a full journal.
 const FULL_RETRY_AFTER_MS: u64 = 1_000;
 /// A transfer starts when the target lacks at most this many entries: it must have the rest before it may stand.
 const TRANSFER_LAG_MAX: u64 = 64;
@@ -39,7 +39,7 @@ pub struct Committed {
     pub index: u64,
     /// Term of its entry.
     pub term: u64,
-    /// What the state machine answered.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     pub(crate) proposal_bytes: Arc<Semaphore>,
     /// The term in which this replica, as leader, last began to hand over.
     pub(crate) transferred_in: AtomicU64,
-    /// When this replica last had all that its leader had committed.
+    /// Tracks the last time this replica had everything its leader had committed.
     pub(crate) leader_contact: Mutex<Contact>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) room: JournalRoom,
@@ -106,7 +106,7 @@ pub(crate) fn is_low(kept: &Kept) -> bool {
 pub(crate) struct JournalRoom {
     pub(crate) journal: Journal,
     pub(crate) log: GroupLog,
-    /// When any group of the process last asked the full journal again.
+    /// The last time any group in the process probed the full journal.
     pub(crate) asked: Arc<Mutex<Option<Instant>>>,
     pub(crate) kept: Kept,
 }
@@ -136,7 +136,7 @@ impl fmt::Debug for Group {
     }
 }
 
-/// How one submission ended.
+/// The outcome of one submission.
 enum Submitted {
     Done(Result<Committed, ProposeError>),
     LeaseExpired,
@@ -172,7 +172,7 @@ impl Group {
         self.contact().note(at, commit, crate::status::applied_now(self.raft()));
     }
 
-    /// What a leader knows of its own freshness stays known when it leads no more.
+    /// Records a leader's own freshness, so that it is still known after the leader steps down.
     pub(crate) fn note_own_leadership(&self) {
         if let Some((at, commit)) = crate::status::own_contact(self.raft()) {
             self.note_leader_contact(at, commit);
@@ -189,9 +189,10 @@ impl Group {
         self.leases().is_silent(Instant::now())
     }
 
-    /// How far behind this replica can be: milliseconds since a leader reached it, or a quorum acknowledged it as the leader, with
-    /// nothing committed that is not applied here by now. `None` before the first such contact. An isolated leader's figure grows, and
-    /// so does that of replicas cut off with none, and of those that are heard but get no entries; a change of leaders forgets nothing.
+    /// Bounds this replica's staleness: milliseconds since the latest contact whose commits are all applied here. A
+    /// contact is a message from the leader or, on the leader, a quorum acknowledgement; `None` before the first one.
+    /// The value grows on an isolated leader, on replicas cut off from any leader, and on reachable replicas that get
+    /// no entries. A leader change does not reset it.
     pub fn millis_since_leader_contact(&self) -> Option<u64> {
         self.note_own_leadership();
         let contact = self.contact().latest(crate::status::applied_now(self.raft()));

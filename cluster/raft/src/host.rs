@@ -271,7 +271,7 @@ impl Host {
         });
     }
 
-    /// Where the log of each group on this disk ends, open or not. A log without entries is not among them.
+    /// The last log index of each group on this disk, open or not. Empty logs are omitted.
     pub fn logs(&self) -> Vec<(u64, u64)> {
         let journal = &self.inner.journal;
         let last = |group: u64| {

@@ -1,5 +1,5 @@
-//! Who needs the log before it is purged: replicas that are alive and behind, and those to which a snapshot is on its way. Without them a purge
-//! could always be ahead of a replica on a slow line, which would get one snapshot after the other and never end.
+//! Tracks replicas that hold back a purge: live ones that lag, and those receiving a snapshot. Otherwise purges could
+//! keep outrunning a replica on a slow link, which would receive snapshots forever.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::raft::Metrics;
 
-/// How long the log behind a snapshot is kept once that has arrived, until the replica's first acknowledgement counts.
+/// Retention of the log that follows a delivered snapshot; bridges the gap until the replica's first acknowledgement.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// Snapshots on their way from this leader, by the replica that gets one: where it ends, and until when the log after it is kept for that

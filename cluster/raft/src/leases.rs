@@ -71,7 +71,8 @@ impl Leases {
         state.released = state.released.max(Some(leader));
     }
 
-    /// How long leases of leaders before `candidate`, which heard `released` hand over, still last here.
+    /// The time left on leases granted here to leaders before `candidate`. Leaders up to `released`, whose handover the
+    /// candidate saw, are ignored.
     pub(crate) fn left(&self, now: Instant, candidate: Leader, released: Option<Leader>) -> Duration {
         let state = self.state();
         let released = state.released.max(released);
@@ -96,7 +97,7 @@ impl Leases {
         };
     }
 
-    /// When this replica, as leader of `term`, may answer; `None` if at once.
+    /// The earliest time this replica may answer as leader of `term`; `None` if immediately.
     pub(crate) fn answers_from(&self, now: Instant, term: u64) -> Option<Instant> {
         self.state().stood.filter(|(stood, end)| *stood == term && *end > now).map(|(_, end)| end)
     }

@@ -61,7 +61,7 @@ impl Log {
         Ok(Log { replica, journal, vote: Arc::new(Mutex::new(vote)), synced, read_bytes_max })
     }
 
-    /// How far the disk has the log, for whoever applies it.
+    /// Subscribes to the durable end of the log, for the applier.
     pub(crate) fn synced(&self) -> Synced {
         self.synced.subscribe()
     }
@@ -191,8 +191,8 @@ impl RaftLogReader<TypeConfig> for Log {
         self.read_some(start, end)
     }
 
-    /// What is applied, read in blocks: after a restart or a stall the range may be the whole log. A hole is an
-    /// error: openraft would count as applied what never was.
+    /// Streams the entries to apply in blocks, because after a restart or stall the range may be the whole log. A gap
+    /// is an error: openraft would count the missing entries as applied.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,

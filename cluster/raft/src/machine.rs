@@ -19,7 +19,7 @@ pub struct LogMark {
     pub index: u64,
 }
 
-/// How far a state machine is, as it must be stored atomically with the state itself.
+/// A state machine's applied position, which must be stored atomically with the state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
     /// The last applied entry; `None` before the first.
@@ -36,30 +36,30 @@ pub struct Command {
     pub index: u64,
     /// Term of the entry.
     pub term: u64,
-    /// What was proposed; `None` for entries of raft itself (a leader's blank, a membership), which change no state.
+    /// The proposed bytes; `None` for Raft's own entries (a leader's no-op, a membership), which change no state.
     pub payload: Option<Bytes>,
 }
 
-/// Why a machine could not do its work. Any of these stops the group for good (the process then ends).
+/// A state machine failure. Any of these stops the group permanently, and the process then exits.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MachineError {
     /// Storage failed under the machine.
     #[error("state storage failed: {message}")]
     Storage {
-        /// What failed, with the file or keyspace.
+        /// Describes the failure and names the file or keyspace.
         message: String,
     },
     /// Bytes that the machine cannot read (a snapshot chunk, a stored record).
     #[error("state is corrupt: {message}")]
     Corrupt {
-        /// What was being read.
+        /// Names the data being read.
         message: String,
     },
     /// A command or format that this binary does not know.
     #[error("{message}")]
     Unsupported {
-        /// Which format, and what to do.
+        /// Names the format and the remedy.
         message: String,
     },
 }
@@ -78,7 +78,7 @@ impl MachineError {
 
 /// The replicated state machine of one group.
 pub trait Machine: Send + Sync + 'static {
-    /// What was stored with the state; asked once when the group is opened.
+    /// The applied position stored with the state; called once when the group is opened.
     fn applied(&self) -> Result<Applied, MachineError>;
 
     /// Applies consecutive entries and stores `applied` (the position after the last of them) atomically with their

@@ -32,7 +32,8 @@ use crate::{Member, MessageKind, Options, Transport, TransportError, log, record
 
 type RaftSnapshot = openraft::Snapshot<crate::raft::LeaderId, u64, Peer, Snapshot>;
 
-/// How often openraft hears what a replica has, while more is on its way: commits wait for it where that replica makes the majority.
+/// The interval for reporting a replica's progress to openraft while more entries are in flight. Commits wait for that
+/// report if the replica completes the majority.
 const TELL: Duration = Duration::from_millis(250);
 
 /// Makes links for openraft.

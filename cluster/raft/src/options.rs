@@ -11,14 +11,14 @@ const PAYLOAD_BYTES_MOST: usize = 15 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// How often a leader tells its followers that it lives.
+    /// The interval between a leader's heartbeats to its followers.
     pub heartbeat_interval_ms: u64,
     /// Shortest wait before a follower that hears nothing stands for election (after the lease below has run out).
     pub election_timeout_min_ms: u64,
     /// Longest such wait. Also how long followers refuse votes after they heard from their leader, unless its process has ended.
     pub election_timeout_max_ms: u64,
-    /// How long a leader reads without asking the others once a majority has acknowledged it. A new leader answers nothing for as long, unless
-    /// the old one handed over: all members must have the same value.
+    /// The time after a quorum acknowledgement during which a leader serves reads locally. A new leader waits this long
+    /// before answering, unless the old one handed over, so all members must use the same value.
     pub read_lease_ms: u64,
     /// For handing over a whole snapshot, beyond the time that its bytes take on a slow line.
     pub snapshot_timeout_ms: u64,
@@ -33,7 +33,7 @@ pub struct Options {
     /// Bytes kept for a replica that is alive and further behind, or being sent a snapshot: purged before it gets there, it would need the next
     /// snapshot, and on a slow line never end.
     pub catch_up_bytes_max: u64,
-    /// How often a group looks whether a snapshot or a purge is due.
+    /// The interval between checks for a due snapshot or purge.
     pub compaction_interval_ms: u64,
     /// Size of a snapshot chunk, in the file and on the wire.
     pub chunk_bytes: usize,

@@ -1,4 +1,4 @@
-//! How much of the log one message carries to a replica: as much as the line and the disk behind it take in a moment.
+//! Sizes replication messages to what a replica's link and disk can absorb in a short time.
 //!
 //! A message too large for its line stands before everything else on it, and what was sent of it is lost when it is given up. So a message that
 //! took long makes the next one smaller, and a quick one makes it larger: on a slow line messages are small and many, and each one counts.
@@ -33,7 +33,7 @@ impl Pace {
         Pace { bytes: FIRST_BYTES.min(bytes_max), bytes_max, rate: 0, is_growing: false }
     }
 
-    /// How many of these entries, by their sizes, the next message takes, and their bytes. At least one, however large.
+    /// The number and total bytes of the entries that fit in the next message. Takes at least one, however large.
     pub(crate) fn take(&self, sizes: impl Iterator<Item = u64>) -> (usize, u64) {
         let (mut count, mut bytes) = (0, 0);
         for size in sizes {
@@ -78,7 +78,7 @@ impl Pace {
     }
 }
 
-/// How long so many bytes may take.
+/// The time allowed for transferring `bytes`.
 pub(crate) fn time_for(bytes: u64) -> Duration {
     QUEUE + Duration::from_millis(bytes * 1_000 / LINE_BYTES_PER_S)
 }

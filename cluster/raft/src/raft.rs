@@ -86,7 +86,7 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
-/// Where a replica lives, as the membership stores it.
+/// A replica's node and address, as stored in the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) node: u64,
@@ -103,13 +103,13 @@ impl Peer {
     }
 }
 
-/// Who openraft says leads instead.
+/// Extracts the leader hint from openraft's redirect.
 pub(crate) fn hint(forward: openraft::errors::ForwardToLeader<TypeConfig>) -> Option<Member> {
     let peer = forward.leader_node?;
     Some(peer.member(forward.leader_id?))
 }
 
-/// What a proposal holds while it is in flight.
+/// The permits held by a proposal in flight.
 pub(crate) struct Room {
     pub(crate) _count: OwnedSemaphorePermit,
     pub(crate) _bytes: OwnedSemaphorePermit,

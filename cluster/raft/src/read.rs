@@ -29,7 +29,7 @@ pub struct ReadGuard {
     confirmed: Instant,
     /// Everything up to here is in the state that may be read.
     index: u64,
-    /// When the caller stops waiting.
+    /// The caller's deadline.
     until: Instant,
 }
 
@@ -52,7 +52,7 @@ impl ReadGuard {
         }
     }
 
-    /// How long ago a quorum surely acknowledged this leader; `None` where it leads no more.
+    /// The time since the last known quorum acknowledgement; `None` if this replica no longer leads.
     fn lease_age(&self) -> Option<Duration> {
         let receiver = self.group.raft().metrics();
         let metrics = receiver.borrow_watched();

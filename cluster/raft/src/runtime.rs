@@ -20,8 +20,8 @@ const STEP: Duration = Duration::from_millis(25);
 #[derive(Debug)]
 pub(crate) struct SharedTicks(TokioRuntime);
 
-/// Where the grid of the current runtime begins: at the first deadline that it has seen. Simulated hosts are runtimes of one process, each
-/// with a clock of its own.
+/// The origin of the current runtime's timer grid: the first deadline it saw. Kept per runtime, because simulated hosts
+/// share a process but not a clock.
 fn origin(first: TokioInstant) -> TokioInstant {
     static ORIGINS: Mutex<Vec<(Id, TokioInstant)>> = Mutex::new(Vec::new());
     let Ok(runtime) = Handle::try_current() else { return first };

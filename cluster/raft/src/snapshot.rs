@@ -50,7 +50,7 @@ impl Drop for Temporary {
     }
 }
 
-/// Where one replica's snapshots live.
+/// The snapshot store of one replica.
 pub(crate) struct Snapshots {
     group: u64,
     disk: Arc<dyn Disk>,
@@ -333,7 +333,7 @@ impl Snapshot {
     }
 }
 
-/// What a failed read says of a snapshot.
+/// Classifies a snapshot read error as corruption or a storage failure.
 fn unread(group: u64, error: &io::Error) -> Error {
     if disk::is_damage(error) { malformed("snapshot", error) } else { failed(group, error) }
 }

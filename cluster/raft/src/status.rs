@@ -1,4 +1,4 @@
-//! What a group says about itself, for routing, health and the coordinator.
+//! A group's status, for routing, health checks and the coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,6 @@ pub enum Role {
 /// One replica as the membership has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Who and where.
     pub member: Member,
     /// Whether it votes; a learner does not.
     pub is_voter: bool,
@@ -38,15 +37,11 @@ pub struct MemberStatus {
 /// A group as seen from this replica. Old as soon as it is read; never a basis for correctness.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
-    /// Group id.
     pub group: u64,
-    /// This replica.
+    /// The id of the local replica.
     pub replica: u64,
-    /// What it does now.
     pub role: Role,
-    /// Who leads, if known.
     pub leader: Option<Member>,
-    /// Current term.
     pub term: u64,
     /// Last entry in the log, durable or not.
     pub last_log: Option<u64>,
@@ -72,7 +67,7 @@ pub struct Status {
     pub matched: BTreeMap<u64, Option<u64>>,
     /// On the leader: last entry that is durable here.
     pub durable: Option<u64>,
-    /// Why the group stopped for good. The process must end when this is set.
+    /// The error that stopped the group permanently. The process must exit when this is set.
     pub fatal: Option<String>,
     /// Whether the group was closed in an orderly way.
     pub is_closed: bool,
@@ -94,7 +89,7 @@ impl Status {
     }
 }
 
-/// What openraft says about positions, for housekeeping.
+/// Log positions reported by openraft, for housekeeping.
 pub(crate) struct Progress {
     pub(crate) applied: Option<u64>,
     pub(crate) snapshot: Option<u64>,

@@ -17,7 +17,7 @@ pub struct Member {
     pub addr: String,
 }
 
-/// What a message is, so that a transport can route votes and heartbeats past everything else.
+/// The message type, so that a transport can route votes and heartbeats ahead of other traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum MessageKind {
@@ -52,7 +52,7 @@ impl MessageKind {
     }
 }
 
-/// Why a message did not come back.
+/// A failure to get a reply to a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
@@ -61,7 +61,6 @@ pub enum TransportError {
     Unreachable {
         /// The Docent node.
         node: u64,
-        /// What the connection said.
         message: String,
     },
     /// No answer within the deadline.
@@ -75,7 +74,6 @@ pub enum TransportError {
     Refused {
         /// The Docent node.
         node: u64,
-        /// What it said.
         message: String,
     },
 }

@@ -14,12 +14,12 @@ use crate::raft::{Raft, SnapshotMeta, TypeConfig, Vote};
 use crate::record::{decode, encode, malformed};
 use crate::{Error, Group, MessageKind};
 
-/// What opens a snapshot's stream.
+/// The first message of a snapshot stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SnapshotHeader {
     /// The sending leader's vote.
     pub(crate) vote: Vote,
-    /// What the file must hold.
+    /// The metadata that the received file must match.
     pub(crate) meta: SnapshotMeta,
     /// Length of the file.
     pub(crate) bytes: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Ballot {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BallotAnswer {
     pub(crate) response: VoteResponse<TypeConfig>,
-    /// How long an old leader may still read alone because this voter acknowledged it.
+    /// The time left on read leases that this voter granted to earlier leaders.
     pub(crate) lease_left_ms: u64,
 }
 

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// What the asking side sends first.
+/// The greeting that a client sends first.
 pub(crate) const HELLO: &[u8] = b"docent bulk 1\n";
 const LENGTH_BYTES: usize = size_of::<u32>();
 const CLUSTER_BYTES: usize = size_of::<u128>();
@@ -32,7 +32,7 @@ const CLUSTER_BYTES: usize = size_of::<u128>();
 const HEAD_BYTES_MAX: usize = 1 << 20;
 /// Bytes that there is room for whenever some are taken from the operating system: several chunks.
 const READ_BYTES: usize = 256 << 10;
-/// How long a connection waits for its next request, and a sender for a reader that takes nothing.
+/// The timeout for an idle connection, and for a sender whose reader has stalled.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A connection, and what has come and is not taken yet.
@@ -54,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
     }
 
-    /// What follows the greeting: the asking side's cluster.
+    /// Reads the client's cluster id, which follows the greeting.
     async fn cluster(&mut self) -> io::Result<Bytes> {
         while self.came.len() < CLUSTER_BYTES {
             self.receive().await?;
@@ -62,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         Ok(self.came.split_to(CLUSTER_BYTES).freeze())
     }
 
-    /// Where a frame begins: its length.
+    /// Reads a frame's length prefix.
     async fn length(&mut self) -> io::Result<usize> {
         while self.came.len() < LENGTH_BYTES {
             self.receive().await?;
@@ -143,7 +143,7 @@ type Idle = BTreeMap<Arc<str>, Vec<Frames<Box<dyn Socket>>>>;
 /// The asking side.
 pub(crate) struct Readers {
     net: Arc<dyn Net>,
-    /// What watches the connections, whoever reads.
+    /// The runtime whose I/O driver polls the connections, whichever task reads them.
     background: Background,
     idle: Mutex<Idle>,
 }
@@ -153,7 +153,7 @@ struct Incoming {
     frames: Frames<Box<dyn Socket>>,
     /// Of the chunk that has begun.
     left: usize,
-    /// Where the connection is kept afterwards.
+    /// The key under which the connection is returned to the pool.
     addr: Arc<str>,
     readers: Arc<Readers>,
 }

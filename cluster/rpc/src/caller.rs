@@ -12,9 +12,8 @@ pub type Chunks = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A short answer, and bytes behind it in chunks of any length, as many as the answer says.
 pub struct Bulk {
-    /// The answer.
+    /// The response that precedes the chunks.
     pub head: Bytes,
-    /// The bytes.
     pub chunks: Chunks,
 }
 

@@ -1,5 +1,6 @@
-//! Who calls. Members name their cluster in a header, before any body: their connections are never cut for others. Everybody else is a guest, as a node is
-//! that joins: few calls at once, small ones, and a short connection. The header is no secret; it keeps out what strays here, not an attacker inside.
+//! Tells members from guests. Members name their cluster in a header, before any body, and their connections are never
+//! evicted. Other callers, including joining nodes, are guests: limited in concurrency, request size and connection
+//! lifetime. The header is not a secret; it keeps out stray traffic, not an attacker inside the network.
 
 use crate::identity::Identity;
 use docent_runtime::{Connection, port};
@@ -22,10 +23,10 @@ pub const CLUSTER_KEY: &str = "docent-cluster";
 const CALLS_MAX: usize = 16;
 /// Bytes that a guest may send in one call: a join has a few hundred.
 pub(crate) const GUEST_BYTES_MAX: usize = 64 << 10;
-/// How long a connection may stay that never proves to be a member's.
+/// The maximum lifetime of a connection that never identifies itself as a member's.
 const STAY: Duration = Duration::from_secs(30);
 
-/// What guests of an internal port may do where the process has so many `descriptors`.
+/// Guest limits for an internal port, scaled to the process's file descriptor limit.
 pub fn limits(descriptors: usize) -> port::Limits {
     port::Limits { guests_max: (descriptors / 16).clamp(16, 256), begin: STAY, idle: STAY }
 }

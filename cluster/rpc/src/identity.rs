@@ -1,4 +1,4 @@
-//! Who this process is, and where the others are.
+//! This process's identity and the addresses of the other members.
 
 use crate::wire::FORMAT;
 use docent_types::catalog::Catalog;

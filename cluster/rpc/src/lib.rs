@@ -1,4 +1,4 @@
-//! What members of a cluster say to each other, and how: channels, deadlines, fencing, the multiplexed raft stream.
+//! RPC between cluster members: channels, deadlines, fencing and the multiplexed Raft stream.
 //!
 //! | module | owns |
 //! |---|---|

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// How long a member may take to accept a connection.
+/// The timeout for connecting to a member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
 /// Traffic that must not wait for another's.
@@ -51,8 +51,8 @@ impl Class {
         }
     }
 
-    /// How long a peer may leave a ping unanswered. Who steps back may not get to it for a while, and behind log entries on a slow line it comes
-    /// late: there the connection of the heartbeats tells who is gone.
+    /// The ping timeout. It is longer for low-priority training and for log entries, which delay pings on a slow link;
+    /// the heartbeat connection detects dead peers in those cases.
     fn patience(self) -> Duration {
         Duration::from_secs(if matches!(self, Class::Training | Class::Log) { 10 } else { 2 })
     }
@@ -202,8 +202,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Aside {
     }
 }
 
-/// How connections are made. A peer that hangs without closing is found by pings: within about four seconds; by training, and on the connection
-/// of log entries, within twelve.
+/// Configures a connection. Pings detect a hung peer within about four seconds, or twelve on training and log
+/// connections.
 fn endpoint(addr: &str, class: Class) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
         .map_err(|error| Error::invalid("address", format!("{addr:?} is not an address: {error}")))?;

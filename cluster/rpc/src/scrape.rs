@@ -12,10 +12,10 @@ use std::sync::Arc;
 /// Gives the process's metrics in Prometheus' text form.
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// How such a connection begins.
+/// The first bytes of a scrape connection.
 pub(crate) const BEGINS: &[u8] = b"GET ";
 
-/// What is answered, and to whom.
+/// The metrics page and its access restriction.
 #[derive(Clone)]
 pub(crate) struct Page {
     pub(crate) render: Render,

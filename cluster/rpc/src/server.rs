@@ -114,7 +114,7 @@ impl Server {
         }
     }
 
-    /// Whose call it is, once it may be one.
+    /// Checks an envelope's cluster and format, then returns its handler, body and deadline.
     pub(crate) fn open(&self, envelope: Envelope) -> Result<(Arc<dyn Handler>, Bytes, Deadline)> {
         let is_coordinator = envelope.service == Service::Coordinator as u32;
         self.shared.identity.fence(&envelope.cluster_id, envelope.format, is_coordinator)?;

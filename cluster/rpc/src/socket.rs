@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tonic::transport::server::Connected;
 
-/// What an HTTP/2 client sends before all (RFC 9113, section 3.4), and then one frame of settings.
+/// The HTTP/2 client preface (RFC 9113, section 3.4), which is followed by a SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS: u8 = 4;
@@ -26,7 +26,7 @@ const SETTINGS: u8 = 4;
 const SETTING_BYTES: usize = 6;
 /// Beyond, settings are not looked at: clients of Docent send fewer.
 const SETTINGS_MAX: usize = 32;
-/// How long a client may take to begin.
+/// The timeout for a client's first bytes.
 const BEGIN: Duration = Duration::from_secs(10);
 
 /// A connection, and what was read of it to see whose it is. Only its own type may be `Connected`, which is tonic's.
@@ -36,14 +36,14 @@ pub(crate) struct Accepted {
     connection: Connection,
 }
 
-/// What a connection is for, which its first bytes tell.
+/// A connection's purpose, detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// HTTP/2 with training's window.
     Training,
-    /// [`bulk`].
+    /// Served by [`bulk`].
     Bulk,
-    /// [`scrape`].
+    /// Served by [`scrape`].
     Scrape,
     /// Whatever else there is.
     Members,
@@ -115,7 +115,7 @@ async fn begin(mut socket: Guarded, bulk: mpsc::Sender<Accepted>, page: Option<P
     Some((accepted, purpose == Purpose::Training))
 }
 
-/// What a connection that begins with `begun` is for; `None` when that needs more bytes.
+/// Classifies a connection by its first bytes; `None` if more are needed.
 fn purpose(begun: &[u8]) -> Option<Purpose> {
     let get = begun.len().min(scrape::BEGINS.len());
     if get > 0 && begun[..get] == scrape::BEGINS[..get] {
@@ -201,7 +201,7 @@ impl AsyncWrite for Accepted {
 mod tests {
     use super::*;
 
-    /// What a client with these settings sends first, and a little more.
+    /// The opening bytes of a client with these settings, plus some trailing data.
     fn begins(settings: &[(u16, u32)]) -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
         let length = u32::try_from(settings.len() * SETTING_BYTES).unwrap();

@@ -12,15 +12,15 @@ use crate::identity::Identity;
 
 /// Largest HTTP/2 frame: a chunk of a part takes two, instead of the 64 that 16 KiB would make.
 pub(crate) const FRAME_BYTES_MAX: u32 = 512 << 10;
-/// What a member may send ahead of a reader in bulk: little, because a query waits for what is under way (decision 0028). Enough for 2 Gbit/s a stream
-/// where a round trip takes a millisecond.
+/// The flow-control window for bulk streams, in bytes. Small, because queries wait behind data in flight (decision
+/// 0028). Enough for 2 Gbit/s per stream at a 1 ms round trip.
 pub(crate) const WINDOW_BULK: u32 = 256 << 10;
 /// As [`WINDOW_BULK`], of training. A server knows training's connections by it (decision 0029), so no other class may have it.
 pub(crate) const WINDOW_TRAINING: u32 = 257 << 10;
 /// As [`WINDOW_BULK`], of everything else.
 pub(crate) const WINDOW: u32 = 4 << 20;
 
-/// What this process says of its format in everything that it sends.
+/// The format version that this process sends with every message.
 pub(crate) const FORMAT: u32 = codec::VERSION as u32;
 
 /// The envelope of a request.
@@ -54,7 +54,7 @@ pub(crate) fn result(reply: Reply) -> Result<Bytes> {
     }
 }
 
-/// What a broken call means: `Unavailable` only where nothing can have been sent.
+/// Converts a failed call's status to an error: `Unavailable` only if nothing can have been sent.
 pub(crate) fn broken(to: impl std::fmt::Display, status: &Status) -> Error {
     let mut source = std::error::Error::source(status);
     let mut never_connected = false;

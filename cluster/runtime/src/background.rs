@@ -8,10 +8,10 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Of how many processors one thread moves the bytes of training: it moves about 1 GB a second.
+/// Processors per thread for training traffic; one thread moves about 1 GB/s.
 const PROCESSORS_A_THREAD: usize = 4;
 
-/// Where async work steps back. Clones share it; it ends with the last.
+/// A runtime for low-priority async work. Clones share it; it shuts down when the last is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Background {
     /// `None` where nothing steps back: a simulation has one thread, and a coordinator does not train.

@@ -1,4 +1,4 @@
-//! How long a caller still waits. Passed on with every call, because no transport does it for us.
+//! A caller's deadline. Propagated with every call, because no transport does it for us.
 
 use docent_types::{Error, Kind, Result};
 use std::future::Future;
@@ -18,7 +18,7 @@ impl Deadline {
         Deadline(Instant::now() + after.min(LONGEST))
     }
 
-    /// What is left; zero once it is over.
+    /// The time left; zero after the deadline.
     pub fn remaining(&self) -> Duration {
         self.0.saturating_duration_since(Instant::now())
     }

@@ -1,8 +1,8 @@
-//! How many files and connections the operating system lets this process have.
+//! The operating system's limit on this process's open files and connections.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Where the limit cannot be read: what most systems begin with.
+/// The fallback if the limit cannot be read: the default on most systems.
 const USUAL: usize = 1_024;
 
 /// Raises the soft limit to the hard one, which needs no privilege, and gives what holds then.

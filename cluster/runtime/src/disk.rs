@@ -91,7 +91,7 @@ pub trait Disk: Send + Sync + 'static {
 pub struct Space {
     /// All of it.
     pub total_bytes: u64,
-    /// What this process may still write.
+    /// The space available to this process.
     pub free_bytes: u64,
 }
 

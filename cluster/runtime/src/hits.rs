@@ -1,20 +1,20 @@
-//! What a process met lately that a person should know: limits that were reached, by the settings that move them, and types of events that nobody
-//! declared. Members tell each other, and `docent status` shows it.
+//! Recent conditions that an operator should know of: limits reached, named by their settings, and undeclared event
+//! types. Members report them, and `docent status` shows them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a limit counts as reached after the last time.
+/// The time for which a limit is reported after it was last reached.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// How long a type of events counts as coming in after the last event.
+/// The time for which an undeclared event type is reported after its last event.
 const TYPE_RECENT: Duration = Duration::from_secs(24 * 3_600);
 /// Types that are remembered: a client may make up a new one for each event.
 const TYPES_MAX: usize = 50;
 
-/// When each limit was last reached, and each undeclared type last seen. Clones share it.
+/// The last time each limit was reached and each undeclared type was seen. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Hits(Arc<Mutex<Met>>);
 

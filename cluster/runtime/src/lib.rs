@@ -1,4 +1,4 @@
-//! What every process of Docent runs on: supervised tasks, settings, telemetry, and the seams to the outside world.
+//! The foundation of every Docent process: supervised tasks, settings, telemetry, and the seams to the outside world.
 //!
 //! | module | owns |
 //! |---|---|

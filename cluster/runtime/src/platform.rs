@@ -1,4 +1,5 @@
-//! What a member stands on, in one value: given to it when it starts, so that a whole node runs in a simulation as it runs on a machine.
+//! A member's environment as one value, injected at startup so that a whole node runs the same way in simulation as on
+//! a machine.
 
 use crate::clock::{Clock, SystemClock};
 use crate::descriptors;
@@ -11,24 +12,20 @@ use std::time::Duration;
 /// Everything outside of the process. Clones share it.
 #[derive(Clone)]
 pub struct Platform {
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// Files.
     pub disk: Arc<dyn Disk>,
     /// Streams to other processes.
     pub net: Arc<dyn Net>,
-    /// Where blocking work is done.
     pub threads: Threads,
-    /// What keeps state and metadata.
     pub engine: Engine,
-    /// How many files and connections the process may have open.
+    /// The limit on open files and connections.
     pub descriptors: usize,
-    /// How long the disk takes for the next sync of the journal, where threads are [`Threads::Inline`]: what is written stays unsynced for
-    /// that long. A real disk takes its own time.
+    /// The simulated duration of the next journal sync under [`Threads::Inline`]; writes stay unsynced for that long. A
+    /// real disk has its own latency.
     pub sync_latency: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
-/// Which storage engines keep a member's state and metadata.
+/// The storage engines for a member's state and metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// fjall and sled, with files and threads of their own.
@@ -44,7 +41,7 @@ impl std::fmt::Debug for Platform {
 }
 
 impl Platform {
-    /// This machine.
+    /// The system clock, real disk, TCP and OS threads.
     #[must_use]
     pub fn real() -> Platform {
         Platform {

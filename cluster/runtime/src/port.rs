@@ -16,9 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How often connections are looked at for those whose time is over.
+/// The interval between sweeps for expired connections.
 const SWEEP: Duration = Duration::from_secs(1);
-/// How long the one that was asked to go may take before another is asked.
+/// The time an evicted connection gets to close before another is evicted.
 const LEAVE: Duration = Duration::from_millis(50);
 /// Pause after a connection could not be taken for want of descriptors or memory.
 const LACK: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ const TELL: Duration = Duration::from_secs(60);
 /// A connection without a single request counts as idle for so many times longer than one that had some.
 const SILENT: u64 = 64;
 
-/// What the guests of a port may do.
+/// Limits on a port's guest connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Their number at once, at least 1.
@@ -244,7 +244,7 @@ impl State {
         if self.has_asked.load(Relaxed) { idle_ms } else { idle_ms.saturating_mul(SILENT) }
     }
 
-    /// Why its time is over, if it is.
+    /// Returns the connection and the reason if it has timed out.
     fn over(self: &Arc<State>, now_ms: u64, limits: &Limits) -> Option<(Arc<State>, &'static str)> {
         let since = |ms: u64| Duration::from_millis(now_ms.saturating_sub(ms));
         if self.at_work.load(Relaxed) > 0 || self.is_cut.load(Relaxed) {
@@ -286,7 +286,7 @@ impl Connection {
         self.0.writer.wake();
     }
 
-    /// When the last byte was read or written.
+    /// The time of the last read or write.
     pub fn moved(&self) -> Instant {
         self.0.guests.started + Duration::from_millis(self.0.moved_ms.load(Relaxed))
     }

@@ -3,23 +3,17 @@
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
 
-/// Why settings could not be read; the message names file, line and key.
+/// A failure to load settings; the message names the file, line and key.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
     #[error("cannot read settings file {}: {source}", path.display())]
-    Read {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// The file is not what it should be.
     #[error("settings file {}: {message}", path.display())]
     Parse {
-        /// Which file.
         path: PathBuf,
-        /// Where and why, over several lines.
+        /// The location and cause, over several lines.
         message: String,
     },
 }

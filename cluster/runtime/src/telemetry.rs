@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 
-/// How a process logs.
+/// Logging settings: filter and format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
@@ -28,7 +28,7 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
-    /// For people.
+    /// Human-readable lines.
     #[default]
     Text,
     /// One JSON object a line.
@@ -49,7 +49,7 @@ const SECONDS: [f64; 16] =
 const OTHERS: [(&str, &[f64]); 3] = [("_gflops", &RATES), ("_records", &SIZES), ("_commands", &SIZES)];
 const RATES: [f64; 10] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0];
 const SIZES: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 16_384.0];
-/// How often what histograms were told is sorted into their buckets: until then each value is kept.
+/// The interval for draining histogram samples into buckets; until then every sample stays in memory.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 /// Renders the metrics of this process in Prometheus' text form.

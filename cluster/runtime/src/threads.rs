@@ -13,7 +13,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// (SCHED_IDLE, see sched(7)).
 pub const NICENESS_IDLE: u8 = 20;
 
-/// Where blocking work is done.
+/// The executor for blocking work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threads {
     /// On threads of the operating system.
@@ -62,7 +62,7 @@ impl Threads {
         }
     }
 
-    /// How many threads may compute at the same time; at least 1.
+    /// The number of threads that can compute in parallel; at least 1.
     #[must_use]
     pub fn parallelism(self) -> usize {
         match self {

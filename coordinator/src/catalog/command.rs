@@ -28,39 +28,28 @@ pub enum Command {
     PlaceShards,
     /// A training job.
     QueueJob {
-        /// What it does.
         settings: TrainSettings,
         /// The proposer's clock.
         now_ms: i64,
     },
     /// The next attempt of a job.
     AssignJob {
-        /// Which job.
         job: u64,
         /// The new attempt, one more than the last.
         epoch: u64,
-        /// Who drives it.
         driver: NodeId,
     },
     /// The current attempt goes on.
-    JobStep {
-        /// Which attempt of which job, by whom.
-        attempt: Attempt,
-        /// How far it is.
-        step: Step,
-    },
+    JobStep { attempt: Attempt, step: Step },
     /// The current attempt has counted its input, and what the job's settings left to the data is decided.
     DecideJob {
-        /// Which attempt of which job, by whom.
         attempt: Attempt,
         /// The family with all of its settings.
         algorithm: Algorithm,
     },
     /// The current attempt failed.
     JobFailed {
-        /// Which attempt of which job, by whom.
         attempt: Attempt,
-        /// Why.
         error: String,
         /// Whether another attempt may succeed.
         is_retryable: bool,
@@ -69,40 +58,24 @@ pub enum Command {
     CancelJob(u64),
     /// The current attempt made a model.
     RegisterModel {
-        /// Which attempt of which job, by whom.
         attempt: Attempt,
-        /// What it made.
         trained: TrainedModel,
         /// The proposer's clock.
         now_ms: i64,
     },
     /// A node's replicas of these shards hold, verified and probed a version.
     MarkStaged {
-        /// Which node.
         node: NodeId,
-        /// Which version.
         version: u64,
         /// Its replicas of which shards.
         shards: Vec<ShardId>,
     },
     /// A node cannot stage a version.
-    RefuseVersion {
-        /// Which node.
-        node: NodeId,
-        /// Which version.
-        version: u64,
-        /// Why.
-        error: String,
-    },
+    RefuseVersion { node: NodeId, version: u64, error: String },
     /// Enough replicas staged a validated version.
     Stage(u64),
     /// A version that is not live cannot be used.
-    FailModel {
-        /// Which version.
-        version: u64,
-        /// Why.
-        error: String,
-    },
+    FailModel { version: u64, error: String },
     /// Makes a version live everywhere, as it was to be once it is staged.
     Activate(u64),
     /// The same because somebody says so: no version that is there by now goes live by itself after that.
@@ -119,54 +92,38 @@ pub enum Command {
     },
     /// A node's replicas of these shards no longer hold a version: it restarted, or gave the version up.
     Unstage {
-        /// Which node.
         node: NodeId,
-        /// Which version.
         version: u64,
         /// Its replicas of which shards.
         shards: Vec<ShardId>,
     },
-    /// What a node may hold from now on.
-    SetNodeState {
-        /// Which node.
-        node: NodeId,
-        /// What.
-        state: NodeState,
-    },
+    /// Sets a node's state, which determines whether it may hold replicas.
+    SetNodeState { node: NodeId, state: NodeState },
     /// A replica of a shard moves, or one is added. The new replica's id is made of this entry's index.
     BeginChange {
-        /// Of which shard.
         shard: ShardId,
         /// The replica that goes.
         old: Option<ReplicaId>,
-        /// Where the new one comes.
+        /// The node that receives the new replica.
         to: NodeId,
-        /// Why.
         cause: Cause,
     },
     /// A shard's change is given up.
     CancelChange(ShardId),
     /// A group's committed membership, as its leader reported it.
     ObserveMembership {
-        /// Whose.
         shard: ShardId,
         /// The log index of the membership.
         index: u64,
-        /// Who votes.
+        /// The group's voters.
         replicas: Vec<Replica>,
     },
     /// Replicas that a node has destroyed.
-    Bury {
-        /// Which node.
-        node: NodeId,
-        /// Which replicas.
-        replicas: Vec<ReplicaId>,
-    },
+    Bury { node: NodeId, replicas: Vec<ReplicaId> },
     /// A removed node has nothing any more and is no member from now on.
     ForgetNode(NodeId),
     /// Training that begins by itself from now on; one of the same name does this instead.
     SetSchedule {
-        /// What, and when.
         schedule: Schedule,
         /// The proposer's clock.
         now_ms: i64,
@@ -175,7 +132,6 @@ pub enum Command {
     RemoveSchedule(String),
     /// The next job of a schedule that is due.
     QueueScheduled {
-        /// Which schedule.
         name: String,
         /// The number of this run, one more than the last.
         run: u64,
@@ -186,7 +142,6 @@ pub enum Command {
     },
     /// A search for settings.
     SetStudy {
-        /// What is searched.
         study: Study,
         /// The proposer's clock.
         now_ms: i64,
@@ -195,7 +150,6 @@ pub enum Command {
     RemoveStudy(String),
     /// The next trial of a study, or when all are over the job with the best settings.
     BeginTrial {
-        /// Which study.
         name: String,
         /// The number of the trial, from 0.
         trial: u32,
@@ -205,13 +159,8 @@ pub enum Command {
         now_ms: i64,
     },
     /// The job of a trial is over.
-    EndTrial {
-        /// Which study.
-        name: String,
-        /// Which trial.
-        trial: u32,
-    },
-    /// What events mean from now on, in place of the schema whose revision this one has.
+    EndTrial { name: String, trial: u32 },
+    /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// An import begins, or what became of it.
     RecordImport(Import),
@@ -224,7 +173,7 @@ pub struct Join {
     pub token: u128,
     /// Drawn once by the node and kept in its data directory.
     pub nonce: u128,
-    /// Who it was, from its data directory.
+    /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
     /// Its internal address.
     pub internal_addr: String,
@@ -237,31 +186,28 @@ pub struct Join {
 /// An attempt of a job: the fence against drivers of older ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The job.
     pub job: u64,
-    /// The attempt.
+    /// Distinguishes attempts of the same job.
     pub epoch: u64,
-    /// Who drives it.
     pub driver: NodeId,
 }
 
-/// What a command answers when it was accepted.
+/// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Nothing to say.
     Done,
     /// To `Birth`: the identity that counts.
     Born(Cluster),
-    /// To `Join`.
+    /// Reply to `Join`.
     Joined {
-        /// The cluster.
         cluster: ClusterId,
         /// The node's id.
         node: NodeId,
     },
     /// To commands about jobs.
     Job(Box<Job>),
-    /// To `RegisterModel`.
+    /// Reply to `RegisterModel`.
     Version(u64),
     /// To `Activate` and `Rollback`.
     Activated(Activation),

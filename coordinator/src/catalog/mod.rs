@@ -46,7 +46,7 @@ pub struct State {
     book: Book,
 }
 
-/// What keeps numbers from being given out twice, and why things were given up.
+/// Bookkeeping that prevents id reuse and records failure reasons.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Book {
     /// Numbers given out so far.

@@ -65,7 +65,8 @@ impl State {
         Ok(Step::Changed(Answer::Done))
     }
 
-    /// Where a version is staged decides only whether it may become staged, and who is asked first: its state stays.
+    /// Forgets that `node` has staged the version for `shards`. The version's state is unchanged: these records only
+    /// decide whether it may become staged, and which replica is asked first.
     pub(super) fn unstage(&mut self, node: NodeId, version: u64, shards: &[ShardId]) -> Applied {
         let is_gone = |(shard, holder): &(ShardId, NodeId)| *holder == node && shards.contains(shard);
         if !self.model(version)?.staged.iter().any(is_gone) {
@@ -204,7 +205,7 @@ impl State {
     }
 }
 
-/// What [`super::Command::RetireOld`] would do.
+/// The versions that [`super::Command::RetireOld`] would retire or forget.
 pub(crate) struct Old {
     retire: Vec<u64>,
     forget: Vec<u64>,

@@ -70,7 +70,7 @@ impl State {
         Ok(Step::Changed(Answer::Done))
     }
 
-    /// What the group has done of it by then, its leader will report.
+    /// Cancels a shard's move. The group's leader will report any part that has already happened.
     pub(super) fn cancel_change(&mut self, id: ShardId) -> Applied {
         let Some(change) = shard(&self.catalog, id)?.change else {
             return Err(conflict(format!("no replica of shard {id} is on its way; there is nothing to cancel")));
@@ -82,8 +82,8 @@ impl State {
         Ok(Step::Changed(Answer::Done))
     }
 
-    /// What a group's log says of its members is so, whatever was planned. Committed memberships are ordered by their index, so an
-    /// old report says nothing.
+    /// Adopts the membership in a group's log, which overrides any plan. Committed memberships are ordered by index, so
+    /// stale reports are ignored.
     pub(super) fn observe_membership(&mut self, id: ShardId, index: u64, replicas: Vec<Replica>) -> Applied {
         let shard = shard(&self.catalog, id)?;
         if index <= shard.membership || replicas.is_empty() {

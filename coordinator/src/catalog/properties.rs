@@ -1,4 +1,4 @@
-//! What the catalog promises, whatever the order of its entries.
+//! Property tests of the catalog's invariants under any order of entries.
 
 use super::*;
 use docent_proto::internal::coordinator::TrainedModel;

@@ -1,4 +1,4 @@
-//! What coordinators promise together, over real sockets, journals and disks.
+//! Integration tests of a coordinator group, over real sockets, journals and disks.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by it")]
 

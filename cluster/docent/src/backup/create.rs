@@ -184,7 +184,7 @@ fn may_pass(error: &Error) -> bool {
     error.kind.is_retryable() || matches!(error.kind, Kind::Unknown | Kind::DeadlineExceeded)
 }
 
-/// Why a shard's stream did not reach its file's end.
+/// The side that failed while a shard was streamed to its file.
 enum Broken {
     Stream(Error),
     File(Failure),

@@ -18,7 +18,7 @@ pub const FORMAT: u32 = VERSION as u32;
 /// A manifest has a few hundred bytes a shard.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// What a backup is.
+/// A backup's metadata and list of parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
@@ -28,19 +28,19 @@ pub struct Manifest {
     pub name: String,
     /// The cluster that it is of.
     pub cluster_id: String,
-    /// When it was begun, milliseconds since 1970.
+    /// Start time in milliseconds since 1970.
     pub created_ms: i64,
     /// The key of the slot hash, hexadecimal: only a cluster with this key can take the records.
     pub placement_key: String,
-    /// By which clusters tell whether they have the same key.
+    /// Lets two clusters check that they have the same placement key.
     pub placement_proof: String,
     /// The model that was live. Its parts are not in the backup: train after a restore.
     pub live_model: Option<Model>,
-    /// What events meant, as `docent schema show` prints it.
+    /// The schema at backup time, as `docent schema show` prints it.
     pub schema: String,
     /// The register of imports: events have their numbers.
     pub imports: Vec<Import>,
-    /// Every shard.
+    /// One part per shard.
     pub shards: Vec<Part>,
 }
 
@@ -48,9 +48,7 @@ pub struct Manifest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Model {
-    /// Its version.
     pub version: u64,
-    /// How it was trained.
     pub algorithm: String,
     /// blake3 of each part, hexadecimal; the last one is of no slots.
     pub parts: Vec<String>,
@@ -62,9 +60,9 @@ pub struct Model {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
-    /// Which shard: `users/3`.
+    /// The shard id, such as `users/3`.
     pub shard: String,
-    /// Its slots.
+    /// The shard's first slot.
     pub slot_first: u32,
     /// One past the last.
     pub slot_end: u32,

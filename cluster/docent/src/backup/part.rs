@@ -24,11 +24,9 @@ pub struct Writer {
 /// A file that was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Its length.
     pub bytes: u64,
-    /// Its pages.
+    /// Number of pages written.
     pub pages: u64,
-    /// Its hash.
     pub blake3: [u8; 32],
 }
 

@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 /// Shards at once.
 const AT_ONCE: usize = 3;
-/// How long a step is tried again while the cluster does not take it.
+/// Time limit for retrying a step that the cluster does not accept.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Between two tries.
 const TRY_AGAIN: Duration = Duration::from_millis(300);
 
-/// What a restore did.
+/// The outcome of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restored {
     /// The cluster is whole now.
@@ -33,7 +33,7 @@ pub enum Restored {
     Before,
 }
 
-/// Where each shard of the target stands.
+/// The restore status of each shard of the target cluster.
 type Standings = BTreeMap<String, v1::Standing>;
 
 /// A restore under way.

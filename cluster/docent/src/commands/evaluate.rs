@@ -91,7 +91,7 @@ fn whole(model: &v1::Model, cutoffs: &[u16]) -> String {
     show::table(&header, &[], rows).to_string()
 }
 
-/// What each channel of a blend counts; none for another family.
+/// A table of each blend channel's weight, slope and unit; `None` for other families.
 fn channels(model: &v1::Model) -> Option<String> {
     let row = |channel: &&str| {
         let figure = |name: &str| model.metrics.get(&format!("blend_{channel}_{name}")).map(f64::to_string);

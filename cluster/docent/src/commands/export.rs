@@ -22,7 +22,7 @@ pub const USERS: &str = "users.jsonl";
 pub const ITEMS: &str = "items.jsonl";
 /// See [`USERS`].
 pub const EVENTS: &str = "events.jsonl";
-/// What the events mean.
+/// The schema's file name in an export directory.
 pub const SCHEMA: &str = "schema.toml";
 
 /// Flags of `docent export`.

@@ -13,7 +13,7 @@ use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How much to generate.
+/// The size and seed of a generated data set.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Size {
     /// Users
@@ -51,7 +51,7 @@ pub struct Args {
     format: Format,
 }
 
-/// Generates.
+/// Runs `docent generate`.
 pub fn run(args: &Args) -> Result<()> {
     let world = args.size.world()?;
     let Some(dir) = &args.out else {

@@ -172,7 +172,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// How a delimited file is read.
+/// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
 struct Form {
     /// Which column is which field, by name or by number from 1: --map user_id=uid,item_id=3
@@ -191,7 +191,7 @@ struct Form {
     text: TextFlags,
 }
 
-/// How a file is written.
+/// Flags for a file's encoding and time formats.
 #[derive(Debug, clap::Args)]
 struct TextFlags {
     /// How its letters are written, such as latin1 or windows-1251 [default: utf-8, or utf-16 where the file begins so]
@@ -216,7 +216,7 @@ impl TextFlags {
     }
 }
 
-/// What holds for every event of a file.
+/// Defaults for every event of a file.
 #[derive(Debug, clap::Args)]
 struct EventFlags {
     /// Type of events that have none [default: rating where the value is an opinion, else interaction]
@@ -376,7 +376,7 @@ struct Step {
     source: Source,
 }
 
-/// What each data set is, a line each.
+/// Lists the data sets with their descriptions, one per line.
 fn list(known: &BTreeMap<String, DataSet>) -> String {
     known.iter().map(|(name, set)| format!("{name:<16}{}", set.about)).collect::<Vec<_>>().join("\n")
 }
@@ -407,7 +407,7 @@ async fn dataset(
     Ok(())
 }
 
-/// How some files of a data set are read, and their names.
+/// Returns the file names and the parsed [`Source`] for one group of a data set's files.
 fn step(datasets::Found { paths, read }: datasets::Found) -> Result<(String, Source)> {
     let names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
     let words = read.iter().map(OsString::from).chain(["--".into()]).chain(paths.into_iter().map(OsString::from));

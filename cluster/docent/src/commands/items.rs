@@ -8,7 +8,7 @@ use crate::json;
 use crate::show;
 use docent_proto::v1;
 
-/// Items.
+/// Subcommands of `docent items`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Items {
     /// Show an item

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use toml::{Table, Value};
 
-/// What a coordinator's settings begin with in the environment.
+/// The prefix of environment variables that override coordinator settings.
 const COORDINATOR: &str = "DOCENT_COORDINATOR__";
-/// What a coordinator's shutdown may take: it has little to flush.
+/// A coordinator's shutdown timeout; short, because it has little to flush.
 const COORDINATOR_SHUTDOWN: Duration = Duration::from_secs(10);
 
 /// Flags of a member.

@@ -10,7 +10,7 @@ use crate::show;
 use docent_proto::v1;
 use serde_json::json;
 
-/// Model versions.
+/// Subcommands of `docent models`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Models {
     /// List the versions

@@ -72,7 +72,7 @@ pub enum Shards {
     },
 }
 
-/// How a change is made.
+/// Flags shared by placement changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct How {
     /// Show the moves that it would lead to and change nothing
@@ -194,7 +194,7 @@ async fn wait(cluster: &Cluster, change: &Change, within: Duration) -> Result<()
     }
 }
 
-/// How many replicas, or members, are not where the change wants them.
+/// Counts the replicas or members that have not yet reached the change's target state.
 fn left(state: &v1::Cluster, change: &Change) -> usize {
     let under_way = state.shards.iter().filter(|shard| shard.r#move.is_some()).count();
     let on = |node: u64| state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count();

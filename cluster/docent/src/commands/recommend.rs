@@ -97,7 +97,7 @@ pub async fn popular(shared: &Shared, args: &PopularArgs) -> Result<()> {
     Ok(())
 }
 
-/// Why an answer may be empty.
+/// The message shown for an empty answer.
 const NOTHING: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints an answer, or `why` it has nothing.

@@ -1,4 +1,4 @@
-//! `docent report`.
+//! `docent report`: writes an HTML report on a training job.
 
 use crate::cli::Shared;
 use crate::client;

@@ -90,7 +90,7 @@ fn family(schedule: &v1::Schedule) -> String {
     flags::shown(schedule.settings.as_ref(), "algorithm")
 }
 
-/// When the next job comes, in words.
+/// Describes the schedule's triggers.
 fn due(schedule: &v1::Schedule) -> String {
     let every = schedule.every_ms.and_then(|ms| i64::try_from(ms).ok()).map(SignedDuration::from_millis);
     let every = every.map(|time| format!("every {time:#}"));

@@ -9,7 +9,7 @@ use docent_proto::v1;
 use serde_json::json;
 use std::path::PathBuf;
 
-/// What events mean: which ones are likes, and which hide their item.
+/// Subcommands of `docent schema`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Schema {
     /// Print the schema, in the form that `apply` takes

@@ -15,7 +15,7 @@ pub enum Secret {
     },
 }
 
-/// Join tokens.
+/// Subcommands of `docent token`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Token {
     /// Print a token that admits one node; keep it in a file of mode 0600 (`umask 077; docent token create ... > token`)

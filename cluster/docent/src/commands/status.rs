@@ -75,7 +75,7 @@ fn print(state: &v1::Cluster) {
     print_problems(state);
 }
 
-/// What a person should look after, the worst first.
+/// Prints the cluster's problems, most severe first.
 fn print_problems(state: &v1::Cluster) {
     if state.problems.is_empty() {
         return show::say("nothing to look after");

@@ -12,9 +12,9 @@ use docent_types::{Error, Kind};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a waiting command looks.
+/// The polling interval while waiting for a job.
 const POLL: Duration = Duration::from_millis(300);
-/// How long it puts up with a cluster that does not answer: elections and restarts pass.
+/// Time limit for retrying an unresponsive cluster; long enough to outlast elections and restarts.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Flags of `docent train`.
@@ -78,11 +78,11 @@ pub async fn start(cluster: &Cluster, settings: v1::TrainSettings) -> Result<v1:
     cluster.call(Repeat::Never, call).await.map_err(client::failure)
 }
 
-/// What is said of a version without figures.
+/// The message shown for a version without metrics.
 pub const UNMEASURED: &str =
     "not measured: nothing was held out (--holdout 0, or nobody has enough positives: of five, a share of 0.1 is one)";
 
-/// What came out, in a few lines.
+/// Summarizes a finished job and its model in a few lines.
 pub fn summary(job: &v1::Job, model: &v1::Model) -> String {
     let progress = job.progress.clone().unwrap_or_default();
     let metrics = quality(model);
@@ -191,7 +191,6 @@ impl Lines {
     }
 }
 
-/// Every job.
 pub async fn all_jobs(cluster: &Cluster) -> Result<Vec<v1::Job>, Error> {
     let call = |mut client: Client| async move { client.list_jobs(v1::ListJobsRequest {}).await };
     Ok(cluster.call(Repeat::Safe, call).await?.jobs)

@@ -13,7 +13,7 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a waiting command looks.
+/// The polling interval while waiting for a study.
 const POLL: Duration = Duration::from_millis(500);
 
 /// A search for settings, tried on held-out training data.

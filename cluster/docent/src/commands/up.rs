@@ -13,7 +13,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What members get to end in order; a node takes 10 s at most.
+/// Time allowed for members to shut down gracefully; a node needs at most 10 s.
 pub const STOP_WITHIN: Duration = Duration::from_secs(15);
 
 /// Flags of `docent up`.

@@ -8,7 +8,7 @@ use crate::show;
 use docent_proto::v1;
 use docent_types::{Error, Kind};
 
-/// Users.
+/// Subcommands of `docent users`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Users {
     /// Show what is kept about a user
@@ -179,7 +179,7 @@ async fn events(cluster: &Cluster, user: &str) -> Result<()> {
     }
 }
 
-/// What is kept about a user.
+/// Fetches a user's record.
 pub async fn get(cluster: &Cluster, user: &str) -> Result<v1::User, Error> {
     let call = |mut client: Client| {
         let request = v1::GetUserRequest { user_id: user.to_owned() };

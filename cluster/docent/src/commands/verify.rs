@@ -56,7 +56,7 @@ pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
     judge(&verdicts)
 }
 
-/// What most replicas have, or the first that answered.
+/// The majority's digest, or else that of the first replica that answered.
 fn main_digest(verdict: &v1::ShardVerdict) -> Option<&v1::ReplicaDigest> {
     let answered = || verdict.replicas.iter().filter(|replica| replica.error.is_none());
     answered().find(|replica| !replica.differs).or_else(|| answered().next())

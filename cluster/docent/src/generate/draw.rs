@@ -3,7 +3,7 @@
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-/// What a stream is for; part of its name, so that streams never share numbers.
+/// The purpose of a random stream. It is part of the stream's identity, so that streams never share numbers.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
     /// Metadata of an item.
@@ -12,7 +12,7 @@ pub enum Purpose {
     Cluster = 2,
     /// Profile and tastes of a user.
     User = 3,
-    /// How active a user is.
+    /// A user's activity level.
     Activity = 4,
     /// Events of a user.
     Events = 5,

@@ -40,7 +40,7 @@ const SHAPES: [&str; 5] = ["The {}", "{} and {}", "{} of {}", "{} {}", "Return t
 pub const COUNTRIES: [&str; 12] = ["br", "ca", "de", "es", "fr", "gb", "in", "it", "jp", "pl", "us", "za"];
 /// The user's age band.
 pub const AGES: [&str; 6] = ["13-17", "18-24", "25-34", "35-49", "50-64", "65+"];
-/// Where a session happens.
+/// Devices for sessions; a repeated entry is drawn more often.
 pub const DEVICES: [&str; 4] = ["phone", "phone", "desktop", "tablet"];
 
 /// The name of cluster `number`.

@@ -5,7 +5,7 @@ use crate::generate::draw::{Draw, Purpose};
 use crate::generate::words;
 use docent_proto::v1::{Item, Profile};
 
-/// What to generate.
+/// The size and seed of a generated data set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Users, 1 to 1,000,000,000.
@@ -110,7 +110,6 @@ impl World {
         })
     }
 
-    /// What it was built from.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }

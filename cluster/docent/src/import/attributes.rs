@@ -1,4 +1,5 @@
-//! What the attributes of items and users hold: told before the first one is sent, and held against the schema line by line.
+//! Item and user attributes in an import: reports their types before sending, and validates each line against the
+//! schema.
 
 use crate::client::{self, Cluster};
 use crate::failure::Result;
@@ -14,11 +15,10 @@ use std::collections::BTreeMap;
 /// Records whose attributes are looked at.
 const HEAD: usize = 1_000;
 
-/// What has attributes.
+/// A record with attributes: an item or a user.
 pub trait Attributed {
-    /// By name.
     fn attributes(&self) -> &BTreeMap<String, String>;
-    /// What the schema says of them.
+    /// Selects the schema's declarations for this kind of record.
     fn declared(attributes: Attributes) -> Declared;
 }
 

@@ -1,4 +1,4 @@
-//! Which column of a delimited file means what: by the header, by common synonyms, by `--map`.
+//! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
 use crate::failure::{Failure, Result};
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// A field of ours and the names that mean it, in lower case without `_`, `-`, `.` and spaces; the first that is there counts.
 pub type Known = (&'static str, &'static [&'static [&'static str]]);
 
-/// What data sets and shops call users.
+/// Common column names for the user id.
 const USERS: &[&str] = &[
     "userid",
     "user",
@@ -115,7 +115,7 @@ pub const PROPERTY_REQUIRED: [&str; 3] = ["item_id", "property", "value"];
 /// Fields of users; other columns become attributes.
 pub const USER: [Known; 1] = [("user_id", &[&["userid", "id"], USERS])];
 
-/// Which column is which field, for a person.
+/// Formats the field-to-column mapping for display.
 pub(crate) fn tell(fields: &[(&'static str, String)]) -> String {
     fields.iter().map(|(field, column)| format!("{field} is {column}")).collect::<Vec<_>>().join(", ")
 }
@@ -147,7 +147,7 @@ pub fn parse_map(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Where the fields stand.
+/// The column index of each field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
     at: BTreeMap<&'static str, usize>,
@@ -213,7 +213,7 @@ impl Columns {
             .collect()
     }
 
-    /// How many fields a record must have; none where no header says so.
+    /// The required number of fields per record; `None` without a header.
     pub fn width(&self) -> Option<usize> {
         (!self.names.is_empty()).then_some(self.names.len())
     }

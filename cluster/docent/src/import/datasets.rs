@@ -1,4 +1,4 @@
-//! How the files of known data sets are read: a table of names and flags, to which a user adds with a file.
+//! Import recipes for known data sets: a table of names and flags, which users can extend with a file.
 
 use crate::failure::{Failure, Result};
 use serde::Deserialize;
@@ -16,9 +16,9 @@ const PACKED: [&str; 3] = ["", ".gz", ".zst"];
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataSet {
-    /// What it is, for a person.
+    /// A one-line description.
     pub about: String,
-    /// Where its publisher describes it.
+    /// A reference to the publisher's description.
     #[serde(default)]
     pub source: String,
     files: Vec<Known>,
@@ -36,7 +36,6 @@ struct Known {
 /// Files of a data set that are read alike, and what stands behind `docent import` to read them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Where they are.
     pub paths: Vec<PathBuf>,
     /// Without the files.
     pub read: Vec<String>,

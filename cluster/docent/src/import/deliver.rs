@@ -10,12 +10,12 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What became of one record.
+/// The result of sending one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Durable.
+    /// Stored durably.
     Accepted,
-    /// There before.
+    /// Already stored.
     Duplicate,
     /// The user does not allow collection.
     NotCollected,
@@ -25,19 +25,19 @@ pub enum Outcome {
     Rejected(Reason),
     /// Nobody knows, or nothing was done: send it again, safely, under the same id.
     Again {
-        /// When the cluster says so.
+        /// The retry delay, if the cluster gave one.
         after: Option<Duration>,
-        /// Why, for the message when patience ends.
+        /// The cause, reported if retries time out.
         why: String,
     },
 }
 
-/// What became of a batch.
+/// The result of sending a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delivered {
     /// One a record, in order.
     pub outcomes: Vec<Outcome>,
-    /// What the cluster remarks on records that it kept, each with their number.
+    /// The cluster's warnings about accepted records, each with a record count.
     pub remarks: Vec<(String, u64)>,
 }
 
@@ -60,10 +60,9 @@ fn map_bytes(map: &std::collections::BTreeMap<String, String>) -> usize {
     map.iter().map(|(key, value)| key.len() + value.len() + 8).sum()
 }
 
-/// Where records go.
+/// The destination cluster and the delivery options.
 #[derive(Clone, Copy)]
 pub struct Receiver<'a> {
-    /// The cluster.
     pub cluster: &'a Cluster,
     /// Whether deleted items and erased users come back; else they are left out.
     pub restore_deleted: bool,

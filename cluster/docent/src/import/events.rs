@@ -12,14 +12,13 @@ use crate::show;
 use docent_proto::v1::Event;
 use docent_types::schema::{INTERACTION, RATING};
 
-/// What holds for every event of a source.
+/// Defaults and parsing rules for every event of a source.
 #[derive(Clone, Debug)]
 pub struct Defaults {
     /// The type of events that carry none; empty: ratings where the value is an opinion, else interactions.
     pub event_type: String,
     /// The time of events that carry none; none means when the file was last written.
     pub timestamp_ms: Option<i64>,
-    /// How times are written.
     pub times: Times,
     /// The clock that bounds the future.
     pub now_ms: i64,
@@ -27,7 +26,7 @@ pub struct Defaults {
     pub unrated: Option<f32>,
 }
 
-/// Where events come from, and what completes them.
+/// An input, with the defaults that complete its events.
 pub(super) struct Origin {
     pub(super) input: Input,
     pub(super) defaults: Defaults,
@@ -189,7 +188,7 @@ struct Current {
     line: u64,
     text: String,
     user_id: String,
-    /// Where the next item begins in `text`.
+    /// The byte offset of the next item in `text`.
     at: usize,
 }
 

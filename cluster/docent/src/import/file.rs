@@ -28,7 +28,7 @@ pub struct Input {
     read: Arc<AtomicU64>,
 }
 
-/// How the text is packed; told by the first bytes, whatever the name says.
+/// The compression or container format, detected from the first bytes and not from the file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Packing {
     Plain,
@@ -136,7 +136,7 @@ impl Input {
         self.read.load(Relaxed)
     }
 
-    /// When it was last written: the time of events that carry none.
+    /// The file's modification time: the default for events without a timestamp.
     pub fn modified_ms(&self) -> i64 {
         self.modified_ms
     }

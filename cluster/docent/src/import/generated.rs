@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const NAME: &str = "generated";
 
-/// Generated events.
+/// An import source of synthetic events.
 pub struct GeneratedEvents {
     events: Events,
     total: u64,
@@ -51,13 +51,13 @@ pub struct GeneratedThings<T> {
     total: u64,
 }
 
-/// Generated items.
+/// An import source of the world's items.
 pub fn items(world: Arc<World>) -> GeneratedThings<Item> {
     let make = |world: &World, n: u64| world.item(u32::try_from(n).expect("at most 20 million items"));
     GeneratedThings { total: world.settings().items, world, make, next: 0 }
 }
 
-/// Generated users.
+/// An import source of the world's users.
 pub fn users(world: Arc<World>) -> GeneratedThings<User> {
     let make = |world: &World, n: u64| {
         let Profile { user_id, attributes } = world.profile(n);

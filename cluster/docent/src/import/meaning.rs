@@ -1,4 +1,4 @@
-//! What the events of a source mean to the cluster, told before the first one is sent: the head of the source is read for it.
+//! Previews how the cluster will interpret a source's events, by sampling the start of the source before sending any.
 
 use crate::client::Cluster;
 use crate::failure::Result;
@@ -51,14 +51,14 @@ pub async fn understood<S: Source<Record = Event>>(
     Ok(source)
 }
 
-/// What an event says, for a person.
+/// Formats an event for display.
 fn tell(event: &Event) -> String {
     let Event { user_id, item_id, r#type, value, timestamp_ms, .. } = event;
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
     format!("user {user_id}, item {item_id}, {type}{value}, {}", show::time(timestamp_ms.unwrap_or_default()))
 }
 
-/// What is to be done about the values of a type.
+/// The action to take on the values seen for an event type.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Nothing,

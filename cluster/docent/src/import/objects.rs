@@ -16,7 +16,6 @@ type Object = Map<String, Value>;
 pub struct Objects {
     /// `field -> key`; a key of an inner object is written with dots: `user.id`.
     pub map: Vec<(String, String)>,
-    /// How numbers and texts are times.
     pub times: Times,
     /// Keys that are not used.
     pub remarks: Remarks,
@@ -139,7 +138,7 @@ struct Found {
     /// By our names.
     ours: Object,
     rest: Object,
-    /// What each field is called in the file.
+    /// Each field's key in the file.
     keys: Vec<(String, String)>,
 }
 
@@ -156,7 +155,7 @@ impl Found {
         Ok(())
     }
 
-    /// What is left becomes attributes, where it is a text, a number or a flag.
+    /// Turns the remaining string, number and boolean fields into attributes.
     fn attributes(&mut self, remarks: &Remarks) {
         let mut attributes = match self.ours.remove("attributes") {
             Some(Value::Object(attributes)) => attributes,

@@ -20,14 +20,14 @@ const HOPELESS: u64 = 1_000;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How a source is fed to the cluster.
+/// Batching, concurrency and retry options of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Records of a batch, at most [`BATCH_MAX`].
     pub batch: usize,
     /// Batches in flight.
     pub parallel: usize,
-    /// How long one batch is tried again before the import gives up.
+    /// Time limit for retrying one batch before the import fails.
     pub patience: Duration,
 }
 
@@ -37,7 +37,7 @@ impl Default for Options {
     }
 }
 
-/// What the reader hands over.
+/// Parsed records and rejected lines, as passed on by the reader.
 struct Batch<T> {
     lines: Vec<u64>,
     records: Vec<T>,
@@ -51,7 +51,7 @@ impl<T> Default for Batch<T> {
     }
 }
 
-/// What became of a batch.
+/// The result of delivering a batch.
 #[derive(Default)]
 struct Done {
     counts: Counts,

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 
 /// Bytes of properties that are held at a time. Of a larger table the items are read in parts, and the file once for each.
 const HELD_BYTES_MAX: usize = 256 << 20;
-/// What a property takes beside its texts.
+/// Memory overhead per property, excluding its strings.
 const ENTRY_BYTES: usize = 100;
 
 /// Items of one or several files.
@@ -58,14 +58,14 @@ impl Part {
 /// One reading of the files.
 struct Pass {
     part: Part,
-    /// Which file is being read.
+    /// The index of the file being read.
     file: usize,
     records: Records,
     items: HashMap<String, Gathered>,
     held_bytes: usize,
 }
 
-/// What the lines so far say of an item.
+/// The properties read so far for one item.
 struct Gathered {
     /// The first of them.
     line: u64,

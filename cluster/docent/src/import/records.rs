@@ -11,7 +11,7 @@ use crate::import::row::Reason;
 const RECORD_LINES_MAX: usize = 200;
 const RECORD_BYTES_MAX: usize = 1 << 20;
 
-/// What a double quote means.
+/// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Quotes {
     /// A quoted field may hold delimiters and line breaks; two quotes in it are one
@@ -23,7 +23,7 @@ pub enum Quotes {
     None,
 }
 
-/// One record.
+/// A record's line number and its fields or parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The line on which it starts.
@@ -91,7 +91,7 @@ impl Records {
     }
 }
 
-/// What divides a first line into most fields; a comma where nothing does.
+/// Detects the delimiter that splits the first line into the most fields; defaults to a comma.
 pub fn delimiter_of(line: &str, quotes: Quotes) -> &'static str {
     let fields = |delimiter: &str| split(line, delimiter, quotes).map_or(0, |fields| fields.len());
     let mut best = ",";

@@ -83,7 +83,7 @@ pub struct Kept {
     name: String,
     stream: Streaming<v1::EventPage>,
     page: std::vec::IntoIter<v1::Event>,
-    /// Where the stream is waited for: sources are read on a thread of their own.
+    /// Used to block on the stream, because sources are read on a dedicated thread.
     runtime: Handle,
     read: u64,
     total: u64,

@@ -1,4 +1,4 @@
-//! What an import notices beside bad lines: how often each remark applies. A source writes it on its way, the summary reads it.
+//! Counts an import's warnings, as opposed to its rejected lines. Sources record them and the summary reports them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

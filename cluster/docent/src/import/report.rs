@@ -13,12 +13,12 @@ use std::time::Duration;
 /// Rejected lines printed; all go to `--rejects FILE`.
 const PRINTED_MAX: u64 = 20;
 
-/// What became of the records of one source.
+/// Record counts of one source, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Durable, counted once.
     pub accepted: u64,
-    /// There before.
+    /// Already stored.
     pub duplicate: u64,
     /// Not kept because the user does not allow it.
     pub not_collected: u64,
@@ -38,7 +38,7 @@ impl Counts {
         self.rejected += more.rejected;
     }
 
-    /// Records seen.
+    /// The total over all outcomes.
     pub fn sum(&self) -> u64 {
         self.accepted + self.duplicate + self.not_collected + self.deleted + self.rejected
     }
@@ -47,15 +47,13 @@ impl Counts {
 /// One source's part of the summary.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The file.
+    /// The source's display name.
     pub name: String,
     /// `events`, `items` or `users`.
     pub what: &'static str,
-    /// What became of its records.
     pub counts: Counts,
-    /// What was noticed, and on how many lines.
+    /// Number of lines per warning.
     pub remarks: BTreeMap<String, u64>,
-    /// How long it took.
     pub elapsed: Duration,
 }
 
@@ -145,7 +143,7 @@ impl Report {
         self.parts.push(part);
     }
 
-    /// What became of all events so far.
+    /// Sums the counts of all event sources so far.
     pub fn events(&self) -> Counts {
         let mut all = Counts::default();
         self.parts.iter().filter(|part| part.what == "events").for_each(|part| all.add(part.counts));
@@ -223,7 +221,7 @@ fn remarks(part: &Part) -> impl Iterator<Item = String> + '_ {
     part.remarks.iter().map(|(remark, lines)| format!("{}: {}: {remark}", part.name, show::plural(*lines, "line")))
 }
 
-/// What to say of records of deleted items and erased users, where there were any.
+/// A notice about skipped records of deleted items or erased users, if there were any.
 fn left_out(Part { name, what, counts, .. }: &Part) -> Option<String> {
     let count = show::plural(counts.deleted, "line");
     let why = match *what {

@@ -5,12 +5,11 @@ use crate::import::remarks::Remarks;
 use docent_proto::v1;
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 
-/// Why a record is refused.
+/// The reason that a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
     /// The field at fault, where one is.
     pub field: Option<String>,
-    /// What is wrong with it.
     pub message: String,
 }
 
@@ -52,19 +51,18 @@ pub struct Row<T> {
 
 /// Records of one source, in order.
 pub trait Source: Send {
-    /// What it yields.
     type Record: Send + 'static;
     /// The file's name, for messages.
     fn name(&self) -> &str;
     /// Its size in units of [`Source::position`]; 0 where that is not known.
     fn total(&self) -> u64;
-    /// How far it has been read.
+    /// The current read position, for progress reports.
     fn position(&self) -> u64;
-    /// What is made of the source, for a person, before anything is sent.
+    /// Describes how the source will be interpreted; shown before anything is sent.
     fn plan(&self) -> Vec<String> {
         Vec::new()
     }
-    /// What is noticed on the way.
+    /// The warnings collected while reading.
     fn remarks(&self) -> Remarks {
         Remarks::default()
     }

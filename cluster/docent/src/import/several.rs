@@ -7,7 +7,7 @@ use docent_proto::v1::Event;
 /// Items of one cell, which are held at once: an answer has fewer.
 const ITEMS_MAX: usize = 10_000;
 
-/// How the cells of a column hold their items.
+/// The format of cells that hold several items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Several {
     /// Between items; empty: a cell is one item.

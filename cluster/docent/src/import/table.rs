@@ -13,12 +13,11 @@ use crate::show;
 use docent_proto::v1::Event;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How a delimited file is read.
+/// Parsing options for a delimited file.
 #[derive(Clone, Debug)]
 pub struct Dialect {
     /// Between fields; empty: what divides the first line into most of them.
     pub delimiter: String,
-    /// What quotes mean.
     pub quotes: Quotes,
     /// Whether the first line names the columns.
     pub has_header: bool,
@@ -85,7 +84,7 @@ pub struct Csv {
     several: Several,
     /// Whether values are opinions.
     is_rated: bool,
-    /// What was read and not yet given: the rest of a cell.
+    /// Events from the current cell that are parsed but not yet returned.
     ready: VecDeque<Row<Event>>,
 }
 

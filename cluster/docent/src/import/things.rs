@@ -31,12 +31,11 @@ enum Form<T> {
     Jsonl { lines: Lines, read: OfLine<T> },
 }
 
-/// How the records of a file are told apart and read.
+/// Parsing options for a file of items or users.
 #[derive(Clone, Debug, Default)]
 pub struct Reading {
     /// Of a delimited file; `map` is for JSON lines too.
     pub dialect: Dialect,
-    /// How times are written.
     pub times: Times,
 }
 
@@ -125,7 +124,7 @@ impl<T> Things<T> {
     }
 }
 
-/// What databases write where there is nothing.
+/// Null markers in database dumps.
 const NOTHING: [&str; 3] = ["", "NULL", "\\N"];
 
 fn attributes(others: &[(String, usize)], fields: &[String]) -> BTreeMap<String, String> {
@@ -198,7 +197,7 @@ fn user_of_record(columns: &Columns, others: &[(String, usize)], fields: &[Strin
     Ok(User { user_id, attributes: attributes(others, fields), consent: Some(EVERYTHING), ..User::default() })
 }
 
-/// What a user refuses who is not said to refuse anything: an import lifts nothing.
+/// The consent of an imported user whose record has none. This is safe because an import never lifts an opt-out.
 pub const EVERYTHING: Consent = Consent { collect: true, recommend: true, train: true };
 
 impl<T: Send + 'static> Source for Things<T> {

@@ -30,7 +30,7 @@ pub enum Unit {
     Ns,
 }
 
-/// How a source writes its times.
+/// A source's timestamp unit and formats.
 #[derive(Clone, Debug, Default)]
 pub struct Times {
     /// The unit of numbers.

@@ -65,7 +65,7 @@ pub fn item(item: &v1::Item, is_answer: bool) -> Value {
     Value::Object(map)
 }
 
-/// A profile.
+/// Converts a profile to JSON.
 pub fn profile(profile: &v1::Profile) -> Value {
     json!(Profile { user_id: profile.user_id.clone(), attributes: profile.attributes.clone() })
 }
@@ -155,7 +155,7 @@ pub fn cluster(cluster: &v1::Cluster) -> Value {
     })
 }
 
-/// How something was or is to be trained.
+/// Converts training settings to JSON.
 pub fn settings(settings: Option<&v1::TrainSettings>) -> Value {
     let given = docent_proto::convert::catalog::settings(settings);
     serde_json::to_value(given).unwrap_or(Value::Null)
@@ -175,7 +175,7 @@ pub fn job(job: &v1::Job) -> Value {
     })
 }
 
-/// A schedule.
+/// Converts a schedule to JSON.
 pub fn schedule(schedule: &v1::Schedule) -> Value {
     json!({
         "name": schedule.name, "settings": settings(schedule.settings.as_ref()), "every_ms": schedule.every_ms,

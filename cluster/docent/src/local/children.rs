@@ -38,9 +38,7 @@ pub fn follow_parent() -> Result<()> {
 /// A process that ended.
 #[derive(Debug)]
 pub struct Ended {
-    /// Which.
     pub member: Member,
-    /// How.
     pub status: std::io::Result<ExitStatus>,
 }
 

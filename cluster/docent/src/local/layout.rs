@@ -28,7 +28,7 @@ const NODES_MAX: u16 = 99;
 /// Coordinators: more only slow every change down.
 const COORDINATORS_MAX: u16 = 9;
 
-/// What a local cluster is made of.
+/// The topology of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
@@ -53,7 +53,7 @@ pub struct Shape {
     pub item_shards: Option<u16>,
 }
 
-/// What the command line asks for; absent means whatever the directory has, else the default.
+/// The topology requested on the command line. An absent value falls back to the directory's, then to the default.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     /// Nodes, default 3.
@@ -136,7 +136,7 @@ impl Wanted {
     }
 }
 
-/// Which kind of process.
+/// The role of a member process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Holds the catalog.
@@ -158,14 +158,13 @@ impl Kind {
 /// One process of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    /// Which kind.
     pub kind: Kind,
     /// Its number, from 1.
     pub number: u16,
 }
 
 impl Member {
-    /// `node-1`.
+    /// The member's name, such as `node-1`.
     pub fn name(self) -> String {
         format!("{}-{}", self.kind.command(), self.number)
     }
@@ -175,7 +174,6 @@ impl Member {
 pub struct Layout {
     /// The absolute path.
     pub dir: PathBuf,
-    /// What is in it.
     pub shape: Shape,
     /// Whether it was made just now.
     pub is_new: bool,
@@ -304,12 +302,12 @@ impl Layout {
         self.dir.join(format!("{}.log", member.name()))
     }
 
-    /// Where clients reach node `number`.
+    /// The client-facing address of node `number`.
     pub fn query_addr(&self, number: u16) -> String {
         address(self.shape.base_port + number)
     }
 
-    /// Where clients reach the nodes.
+    /// The client-facing addresses of all nodes.
     pub fn query_addrs(&self) -> Vec<String> {
         (1..=self.shape.nodes).map(|number| self.query_addr(number)).collect()
     }

@@ -16,7 +16,7 @@ pub async fn look(cluster: &Cluster) -> Result<v1::Cluster, docent_types::Error>
     cluster.call(Repeat::Safe, |mut client| async move { client.get_cluster(v1::GetClusterRequest {}).await }).await
 }
 
-/// What is still missing, for a person.
+/// Explains why the cluster is not ready yet.
 pub fn missing(state: &v1::Cluster) -> String {
     if let Some(worst) = state.problems.first().filter(|problem| problem.trouble == "no_writes") {
         return worst.message.clone();

@@ -11,7 +11,7 @@ const GRID: RGBColor = RGBColor(0xd8, 0xde, 0xe4);
 /// By a curve's place in its figure; the style sheet's words for them are `page::KEYS`.
 const INKS: [RGBColor; 3] = [RGBColor(0x09, 0x69, 0xda), RGBColor(0xbc, 0x4c, 0x00), RGBColor(0xcf, 0x22, 0x2e)];
 
-/// What is inside of an `svg` element of [`SIZE`].
+/// Renders a figure as the contents of an `svg` element of [`SIZE`].
 ///
 /// # Errors
 /// The library's, in words.

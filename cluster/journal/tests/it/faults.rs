@@ -1,4 +1,4 @@
-//! What a caller is promised when the disk misbehaves.
+//! The journal's guarantees under disk faults.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use docent_runtime::disk::{Crash, Disk, MemDisk};
 
 use crate::{append, entries, open, options, segments, wait, waiting};
 
-/// Where `needle` starts in the file.
+/// The byte offset of `needle` in the file.
 fn find(disk: &MemDisk, path: &Path, needle: &[u8]) -> u64 {
     let file = disk.open(path).unwrap();
     let mut bytes = vec![0; file.size().unwrap() as usize];

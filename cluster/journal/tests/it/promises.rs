@@ -1,4 +1,4 @@
-//! What a caller is promised when nothing goes wrong but the power.
+//! The journal's guarantees on a healthy disk, including across power loss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -62,7 +62,7 @@ impl Cluster {
         zones.values().map(|n| n * (n - 1) / 2).sum()
     }
 
-    /// What a placement at rest makes least: shared zones, squares of loads per keyspace, squares of totals.
+    /// The objective that a stable placement minimizes: shared zones, squared loads per keyspace, squared total loads.
     fn unrest(&self) -> [i64; 3] {
         let squares = |keyspaces: &[Keyspace]| self.loads(keyspaces).into_iter().map(|n| n * n).sum::<i64>();
         let pairs = self.shards.iter().map(|placed| self.pairs(placed)).sum();

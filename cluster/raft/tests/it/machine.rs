@@ -44,7 +44,7 @@ impl Recorder {
         self.begun.subscribe().wait_for(|begun| *begun).await.unwrap();
     }
 
-    /// What a power loss leaves: the last flushed state.
+    /// Simulates a power loss by reverting to the last flushed state.
     pub(crate) fn lose_power(&self) {
         *self.live.lock().unwrap() = self.durable.lock().unwrap().clone();
     }

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 
 use crate::cluster::LONG;
 
-/// When a connection that nothing passes is known to be dead.
+/// The time that pings take to detect a dead connection.
 const PINGS: Duration = Duration::from_millis(600);
 
-/// What happens to a snapshot stream.
+/// A fault injected into a snapshot stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Damage {
     /// It ends early, as if whole.
@@ -27,7 +27,7 @@ pub(crate) enum Damage {
 
 #[derive(Default)]
 pub(crate) struct Net {
-    /// What happens to the next snapshot streams, last first.
+    /// Faults for the next snapshot streams, consumed from the end.
     pub(crate) damage: Mutex<Vec<Damage>>,
     hosts: Mutex<BTreeMap<u64, Host>>,
     cut: Mutex<BTreeSet<(u64, u64)>>,
@@ -36,7 +36,7 @@ pub(crate) struct Net {
     /// A node behind a slow line, and how many bytes of appends that takes in a second, one message after the other.
     slow: Mutex<Option<(u64, u64)>>,
     line: tokio::sync::Mutex<()>,
-    /// Who was told of how many ends of whose process: (told, ended).
+    /// Process exit notifications, counted by (notified node, exited node).
     deaths: watch::Sender<BTreeMap<(u64, u64), u64>>,
     /// Messages sent, by (sender node, kind); cut ones too.
     pub(crate) sent: watch::Sender<BTreeMap<(u64, u8), u64>>,

@@ -1,4 +1,4 @@
-//! What counts as evidence that another member's process has ended, over real sockets.
+//! Detection of another member's process exit, over real sockets.
 
 use crate::{PATIENCE, SERVER, serve_at};
 use docent_raft::{Member, Transport};

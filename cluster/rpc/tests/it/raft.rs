@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// What a connection takes before it is full.
+/// The buffer capacity of a connection.
 const ROOM_BYTES: usize = 64 << 10;
 
 /// TCP on which every connection takes so many bytes and no more, and says when one is full.

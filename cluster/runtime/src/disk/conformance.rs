@@ -1,4 +1,4 @@
-//! What every [`Disk`] must do, the real one and the fake alike; and what the fake alone must do.
+//! Conformance tests for every [`Disk`], real or fake, and tests specific to the fake.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, process};

@@ -11,7 +11,7 @@ use super::{Disk, DiskFile, DiskLock, Space};
 /// Unit in which a torn write is kept or lost, as a device would (512-byte sectors).
 const SECTOR_BYTES: usize = 512;
 
-/// What a crash takes away.
+/// The kind of simulated crash, which determines the data lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
     /// The process died, the machine did not: everything written stays.
@@ -23,7 +23,7 @@ pub enum Crash {
     Tear(u64),
 }
 
-/// What a disk holds at some moment, to be put back later.
+/// A snapshot of a disk's contents, to be restored later.
 #[derive(Debug, Clone, Default)]
 pub struct Files(BTreeMap<PathBuf, Vec<u8>>);
 

@@ -17,18 +17,18 @@ use super::{Disk, DiskFile, DiskLock, Space};
 
 /// On a small disk the reserve is this part of it.
 const SHARE_OF_DISK: u64 = 8;
-/// How often somebody who waits for room looks again.
+/// The polling interval while waiting for free space.
 const LOOK: Duration = Duration::from_millis(100);
 const BALLAST: &str = "ballast";
 
-/// How much room there is.
+/// Free space relative to the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
     /// Less than half of the reserve: nothing is taken.
     Out,
     /// Less than the reserve: nothing is taken from others, and leaderships are given away.
     Low,
-    /// More.
+    /// At least the reserve.
     Enough,
 }
 
@@ -75,7 +75,7 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// What is kept back.
+    /// The size of the reserve.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes
     }

@@ -2,10 +2,10 @@
 
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 
-/// What kind of number a metric is.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// Increases monotonically.
     Counter,
     /// Goes up and down.
     Gauge,

@@ -1,5 +1,5 @@
-//! What the operating system knows of this process, under the names that every Prometheus client uses. Written by hand, as the library's counters have no
-//! fractions of a second.
+//! Process metrics from the operating system, under the standard Prometheus names. Hand-written, because the library's
+//! counters cannot hold fractional seconds.
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeVal;

@@ -48,10 +48,10 @@ pub struct Shared {
         default_value = "127.0.0.1:7501"
     )]
     pub nodes: Vec<String>,
-    /// Tables for people or JSON for scripts
+    /// Output format
     #[arg(long, global = true, env = "DOCENT_OUTPUT", value_enum, default_value_t)]
     pub output: Output,
-    /// How long one call may take
+    /// Timeout for each request
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 30.0)]
     pub timeout: f64,
 }
@@ -75,75 +75,75 @@ impl Shared {
 enum Command {
     /// Run a local cluster of separate processes in the foreground
     Up(up::Args),
-    /// Show it all: start a cluster, import, train, recommend, stop
+    /// Run an end-to-end demo: start a cluster, import, train, recommend, stop
     Demo(demo::Args),
     /// Run one coordinator
     Coordinator(member::Args),
     /// Run one node
     Node(member::Args),
-    /// The cluster's secret
+    /// Create the cluster secret
     #[command(subcommand)]
     Secret(secret::Secret),
-    /// Join tokens of nodes
+    /// Create join tokens for nodes
     #[command(subcommand)]
     Token(secret::Token),
-    /// Members, shards, live model, readiness
+    /// Show members, shards, the live model and readiness
     Status(status::Args),
-    /// Nodes: drain, resume, remove
+    /// List, drain, resume or remove nodes
     #[command(subcommand)]
     Nodes(placement::Nodes),
-    /// Shards: where their replicas are, and moving them
+    /// List shards and move their replicas
     #[command(subcommand)]
     Shards(placement::Shards),
-    /// Shards that lost their majority for good: look, and go on from a survivor
+    /// Inspect shards that permanently lost quorum, and recover them from a surviving replica
     Recover(recover::Args),
     /// Compare the replicas of every shard by digest
     Verify(verify::Args),
-    /// Backups: create, list, show, restore
+    /// Create, list, show or restore backups
     #[command(subcommand)]
     Backup(backup::Backup),
     /// Recommend items to a user
     Recommend(recommend::RecommendArgs),
-    /// Items like an item
+    /// List items similar to an item
     Similar(recommend::SimilarArgs),
-    /// The most popular items
+    /// List the most popular items
     Popular(recommend::PopularArgs),
     /// Train a model and make it live
     Train(train::TrainArgs),
-    /// How good a model is on what was held out: of a version, or of settings that are tried
+    /// Evaluate a model version, or trial settings, on held-out data
     Evaluate(evaluate::EvaluateArgs),
-    /// Training jobs
+    /// List training jobs
     Jobs,
-    /// Search for settings: training jobs tried on held-out data, and the best of them
+    /// Search for the best hyperparameters on held-out data
     #[command(subcommand)]
     Tune(tune::Tune),
-    /// A training job as a page: how good its model is, and how the job went
+    /// Write an HTML report on a training job and the quality of its model
     Report(report::ReportArgs),
     /// Cancel a training job
     Cancel(train::CancelArgs),
-    /// Training that begins by itself: every so often, or after so many new events
+    /// Schedule training at an interval or after a number of new events
     #[command(subcommand)]
     Schedule(schedule::Schedule),
-    /// What events mean: which ones are likes, and which hide their item
+    /// Show or change the schema of event types and attributes
     #[command(subcommand)]
     Schema(schema::Schema),
-    /// Model versions
+    /// List, activate or roll back model versions
     #[command(subcommand)]
     Models(models::Models),
-    /// Users: profile, consent, blocks, erasure
+    /// Manage users: profile, events, consent, blocked items, erasure
     #[command(subcommand)]
     Users(users::Users),
-    /// Items: metadata, take-down
+    /// Show, take down, restore or delete items
     #[command(subcommand)]
     Items(items::Items),
-    /// Data out
+    /// Export events, items, users, vectors or recommendations
     Export(export::Args),
-    /// Data in
+    /// Import events, items or users
     Import(import::Args),
-    /// Imports that came in: list them, or take one back
+    /// List past imports or undo one
     #[command(subcommand)]
     Imports(imports::Imports),
-    /// Generate a data set
+    /// Generate a synthetic data set
     Generate(generate::Args),
 }
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
-    /// Tables.
+    /// Human-readable tables.
     #[default]
     Table,
     /// One JSON document on stdout; everything else on stderr.

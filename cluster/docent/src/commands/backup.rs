@@ -12,31 +12,32 @@ use std::path::{Path, PathBuf};
 /// Backups in directories: each shard exact at a position of its own log. Models are not in them: train after a restore.
 #[derive(Debug, clap::Subcommand)]
 pub enum Backup {
-    /// Back up every shard into DIR/NAME. User data and the placement key are in it: keep it as you keep the cluster
+    /// Back up every shard into DIR/NAME. The backup contains user data and the placement key: protect it like the
+    /// cluster itself
     Create {
-        /// Where backups are kept; created with mode 0700
+        /// Directory that holds backups; created with mode 0700
         dir: PathBuf,
-        /// The backup's name [default: the time in UTC]
+        /// Name of the backup [default: the current time in UTC]
         #[arg(long)]
         name: Option<String>,
     },
     /// Verify every backup in DIR against its manifest and list them
     List {
-        /// Where backups are kept, or one backup
+        /// Directory that holds backups, or a single backup
         dir: PathBuf,
     },
     /// Show a backup's manifest
     Show {
-        /// The backup
+        /// Directory of the backup
         dir: PathBuf,
-        /// Print the settings of the coordinators that a cluster for this backup needs
+        /// Print the coordinator settings that a cluster needs to restore this backup
         #[arg(long)]
         settings: bool,
     },
-    /// Restore into a new, empty cluster of any number of nodes with the backup's placement key and shards. Run it again after an
-    /// interruption: it goes on. Erasures and opt-outs made after the backup are not in it: make them again
+    /// Restore into a new, empty cluster of any size that has the backup's placement key and shards. If interrupted,
+    /// run it again to resume. Erasures and opt-outs made after the backup are not included and must be repeated
     Restore {
-        /// The backup
+        /// Directory of the backup
         dir: PathBuf,
     },
 }

@@ -29,22 +29,22 @@ const CANDIDATES: u64 = 50;
 /// Flags of `docent demo`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A MovieLens directory; a generated data set if left out
+    /// MovieLens directory to import [default: a generated data set]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Leave the cluster running (in the foreground) and its directory in place
     #[arg(long)]
     keep: bool,
-    /// Where the cluster is kept [default: a temporary directory, removed at the end]
+    /// Directory for the cluster's data [default: a temporary directory, removed at the end]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// As for `docent up`
+    /// Base port, as in `docent up`
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
-    /// Dimensions of the model
+    /// Number of embedding dimensions
     #[arg(long)]
     dim: Option<u32>,
-    /// For whom to recommend [default: one with a history]
+    /// User to recommend for [default: a user with a history]
     #[arg(long)]
     user: Option<String>,
     #[command(flatten)]

@@ -12,7 +12,8 @@ use docent_proto::v1;
 /// Flags of `docent evaluate`.
 #[derive(Debug, clap::Args)]
 pub struct EvaluateArgs {
-    /// A version, as it was measured when it was trained; without one, a model is trained with the settings below, measured and not made live
+    /// Model version whose training-time metrics to show. If omitted, a model is trained with the settings below and
+    /// evaluated, but not made live
     #[arg(conflicts_with = MODEL)]
     version: Option<u64>,
     #[command(flatten)]

@@ -30,37 +30,37 @@ pub const SCHEMA: &str = "schema.toml";
 pub struct Args {
     #[command(subcommand)]
     what: What,
-    /// The file to write, complete or not at all; stdout if left out. For `all`: the directory to make
+    /// Output file, written atomically [default: stdout]. For `all`, the directory to create
     #[arg(long, global = true, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Everything that `docent import all` carries into another cluster: users, items, events and what these mean, a file each
+    /// Export users, items, events and the schema, one file each, for `docent import all`
     All,
-    /// Every kept event, in the form that `docent import jsonl` (or csv) reads
+    /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {
-        /// Form of a line [default: by the file's extension, else jsonl]
+        /// File format [default: from the file extension, otherwise jsonl]
         #[arg(long, value_enum)]
         format: Option<Format>,
     },
-    /// Every item, taken-down ones marked, in the form that `docent import items` reads
+    /// Export all items, with take-downs marked, in the format that `docent import items` reads
     Items,
-    /// Every user with attributes, consent and blocks, in the form that `docent import users` reads
+    /// Export all users with attributes, consent and blocks, in the format that `docent import users` reads
     Users,
-    /// Vectors of a model version, a line each: {"id": ..., "values": [...]}; every value reads back as the same f32
+    /// Export a model version's vectors, one per line: {"id": ..., "values": [...]}; values round-trip exactly as f32
     Vectors {
-        /// Whose
+        /// Kind of vectors to export
         #[arg(long, value_enum, default_value_t)]
         of: Keyspace,
         /// The model version [default: the live one]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         version: u64,
     },
-    /// The top n of every user that the model knows, a line each: user<TAB>item item ...
+    /// Export the top n items for every user in the model, one user per line: user<TAB>item item ...
     Recommendations {
-        /// Items a user, 1 to 1000
+        /// Items per user, 1 to 1000
         #[arg(short, default_value_t = 20)]
         n: u32,
     },
@@ -68,9 +68,9 @@ enum What {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Keyspace {
-    /// Users' vectors
+    /// One vector per user
     Users,
-    /// Items' vectors
+    /// One vector per item
     #[default]
     Items,
 }

@@ -61,7 +61,7 @@ impl ModelArgs {
 pub struct JobArgs {
     #[command(flatten)]
     model: ModelArgs,
-    /// Do not train again on everything after the evaluation
+    /// Do not retrain on the full data after evaluation
     #[arg(long)]
     no_refit: bool,
     /// Do not make the version live

@@ -16,16 +16,16 @@ use std::sync::Arc;
 /// The size and seed of a generated data set.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Size {
-    /// Users
+    /// Number of users
     #[arg(long, default_value_t = 2_000)]
     pub users: u64,
-    /// Items
+    /// Number of items
     #[arg(long, default_value_t = 1_000)]
     pub items: u64,
-    /// Events
+    /// Number of events
     #[arg(long, default_value_t = 60_000)]
     pub events: u64,
-    /// Another seed is another data set
+    /// Random seed; each seed gives a different data set
     #[arg(long, default_value_t = 42)]
     pub seed: u64,
 }
@@ -43,10 +43,10 @@ impl Size {
 pub struct Args {
     #[command(flatten)]
     size: Size,
-    /// Where to write events, items and users; without it events go to stdout
+    /// Output directory for events, items and users [default: events only, to stdout]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Form of the events
+    /// File format of the events
     #[arg(long, value_enum, default_value_t)]
     format: Format,
 }

@@ -41,77 +41,79 @@ use std::time::Duration;
 pub struct Args {
     #[command(subcommand)]
     source: Source,
-    /// Rejected lines that do not spoil the exit code
+    /// Number of rejected lines to tolerate without a failing exit code
     #[arg(long, global = true, default_value_t = 0)]
     max_errors: u64,
     /// Write every rejected line as file:line: field: reason
     #[arg(long, global = true, value_name = "FILE")]
     rejects: Option<PathBuf>,
-    /// Records of a batch, 1 to 10000
+    /// Records per batch, 1 to 10000
     #[arg(long, global = true, default_value_t = 5_000)]
     batch: usize,
     /// Batches in flight, 1 to 64
     #[arg(long, global = true, default_value_t = 4)]
     parallel: usize,
-    /// How long a batch is tried again while the cluster does not take it
+    /// Time limit for retrying a batch that the cluster does not accept
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 120)]
     patience: u64,
-    /// Bring back deleted items and erased users that are in the file; without it they are counted and left out
+    /// Restore deleted items and erased users found in the file; by default they are counted and skipped
     #[arg(long, global = true)]
     restore_deleted: bool,
-    /// Say what would be made of the source and read it to its end, but send nothing
+    /// Read the whole source and show how it would be imported, but send nothing
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Take back the events that the file has, read with the same flags: also those that came in another way
+    /// Remove the file's events from the cluster, even those that arrived another way; use the same flags as for the
+    /// import
     #[arg(long, global = true)]
     undo: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Source {
-    /// A directory of `docent export all`, into a new cluster: users, items and events
+    /// Import the users, items and events from `docent export all` into a new cluster
     All {
-        /// The directory
+        /// Directory written by `docent export all`
         dir: PathBuf,
     },
-    /// A known data set as its publisher packs it; `docent import dataset` without a name lists them
+    /// Import a known data set in its published layout; omit the name to list the known data sets
     Dataset {
-        /// Which one
+        /// Name of the data set
         name: Option<String>,
-        /// Where its files are
+        /// Directory that holds the data set's files
         #[arg(requires = "name")]
         dir: Option<PathBuf>,
-        /// More data sets, in the form of docs/importing.md
+        /// File with additional data set definitions; see docs/importing.md
         #[arg(long, value_name = "FILE")]
         forms: Option<PathBuf>,
     },
-    /// A MovieLens directory: movies.csv as items, ratings.csv as events
+    /// Import a MovieLens directory: movies.csv as items, ratings.csv as events
     Movielens {
-        /// The directory
+        /// Directory that holds movies.csv and ratings.csv
         dir: PathBuf,
     },
-    /// Events of a delimited file: user_id, item_id and optionally event_id, timestamp, type, value, session_id, ...
+    /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
+    /// session_id, ...
     Csv {
-        /// The files
+        /// Files to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
         form: Form,
-        /// Columns to keep as context of the event
+        /// Columns to store as event context
         #[arg(long, value_delimiter = ',', value_name = "COLUMN,...")]
         context: Vec<String>,
-        /// What divides the items of a cell that has several
+        /// Separator for cells that hold several items
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         several: String,
-        /// Endings of items that say the type of the event and are no part of the id: --endings=-1=click,-0=impression
+        /// Item suffixes that give the event type and are stripped from the id: --endings=-1=click,-0=impression
         #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "ENDING=TYPE,...")]
         endings: Vec<(String, String)>,
         #[command(flatten)]
         events: EventFlags,
     },
-    /// Events of an adjacency list: lines `user item item ...`
+    /// Import events from adjacency lists, with lines of the form `user item item ...`
     Adjacency {
-        /// The files
+        /// Files to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -119,12 +121,13 @@ enum Source {
         #[command(flatten)]
         events: EventFlags,
     },
-    /// Events of a file with a JSON object a line, as in POST /v1/events or in others' words; fields that mean nothing are counted and left out
+    /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms; unknown fields are
+    /// counted and skipped
     Jsonl {
-        /// The files
+        /// Files to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// Which key is which field; a dot leads into an object: --map user_id=who.id,item_id=sku
+        /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
         #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
         map: Vec<(String, String)>,
         #[command(flatten)]
@@ -132,24 +135,25 @@ enum Source {
         #[command(flatten)]
         events: EventFlags,
     },
-    /// Users: CSV (user_id, every other column an attribute) or JSON lines, also with consent and blocks
+    /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
+    /// blocks
     Users {
-        /// The files; .jsonl, .ndjson and .json are JSON lines, the rest CSV
+        /// Files to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
         form: Form,
     },
-    /// Items: CSV (item_id, title, categories separated by |, description, published, others attributes; or a line a property) or JSON lines; what
-    /// is marked as taken down is taken down
+    /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
+    /// columns as attributes; or one property per line). Take-down marks are applied
     Items {
-        /// The files; .jsonl, .ndjson and .json are JSON lines, the rest CSV
+        /// Files to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
         form: Form,
     },
-    /// A generated data set, as `docent generate` writes it
+    /// Import a synthetic data set, the same that `docent generate` writes
     Generated(Size),
 }
 
@@ -175,16 +179,17 @@ impl fmt::Display for Source {
 /// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
 struct Form {
-    /// Which column is which field, by name or by number from 1: --map user_id=uid,item_id=3
+    /// Map fields to columns, by name or 1-based number: --map user_id=uid,item_id=3
     #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=COLUMN,...")]
     map: Vec<(String, String)>,
-    /// Between fields, one character or several; "\t" is a tab [default: what divides the first line: , ; | :: or a tab]
+    /// Field delimiter of one or more characters; "\t" is a tab [default: detected from the first line: , ; | :: or
+    /// tab]
     #[arg(long, default_value = "", hide_default_value = true)]
     delimiter: String,
-    /// What a double quote means
+    /// Handling of double quotes
     #[arg(long, value_enum, default_value_t)]
     quotes: Quotes,
-    /// The first line is data; --map gives column numbers
+    /// Treat the first line as data; use column numbers in --map
     #[arg(long)]
     no_header: bool,
     #[command(flatten)]
@@ -194,13 +199,14 @@ struct Form {
 /// Flags for a file's encoding and time formats.
 #[derive(Debug, clap::Args)]
 struct TextFlags {
-    /// How its letters are written, such as latin1 or windows-1251 [default: utf-8, or utf-16 where the file begins so]
+    /// Character encoding, such as latin1 or windows-1251 [default: utf-8, or utf-16 if the file has its byte order
+    /// mark]
     #[arg(long, value_parser = file::parse_encoding)]
     encoding: Option<&'static encoding_rs::Encoding>,
-    /// Unit of numeric times; auto goes by their size
+    /// Unit of numeric timestamps
     #[arg(long, value_enum, default_value_t)]
     timestamp_unit: Unit,
-    /// Form of times that have several meanings, as for strptime: '%d/%m/%Y %H:%M'; may be repeated
+    /// Format of ambiguous timestamps, in strptime syntax: '%d/%m/%Y %H:%M'; may be repeated
     #[arg(long, value_name = "FORM", value_parser = time::parse_form)]
     time_format: Vec<String>,
 }
@@ -219,13 +225,14 @@ impl TextFlags {
 /// Defaults for every event of a file.
 #[derive(Debug, clap::Args)]
 struct EventFlags {
-    /// Type of events that have none [default: rating where the value is an opinion, else interaction]
+    /// Type for events without one [default: rating if the value is a rating, otherwise interaction]
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     event_type: String,
-    /// Time of events that have none, RFC 3339 or a number as in the file [default: when the file was last written]
+    /// Timestamp for events without one: RFC 3339, or a number in the file's unit [default: the file's modification
+    /// time]
     #[arg(long)]
     timestamp: Option<String>,
-    /// The value of what was not rated, such as 0 where ratings go from 1 to 10
+    /// Value that means "not rated", such as 0 on a scale of 1 to 10
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     unrated: Option<f32>,
 }

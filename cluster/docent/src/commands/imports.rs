@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 /// Imports that came in: list them, or take one back.
 #[derive(Debug, clap::Subcommand)]
 pub enum Imports {
-    /// List the newest 100
+    /// List the 100 most recent imports
     List,
-    /// Take back the events that an import brought, without its file. Users, items and events that were there before it stay
+    /// Remove the events that an import added; its file is not needed. Users, items and pre-existing events are kept
     Undo {
         /// The import's number, as `docent imports list` shows it
         number: u32,
-        /// Count the events, but take none back
+        /// Count the events without removing them
         #[arg(long)]
         dry_run: bool,
     },

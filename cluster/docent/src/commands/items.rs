@@ -17,19 +17,20 @@ pub enum Items {
         #[arg(allow_negative_numbers = true)]
         item: String,
     },
-    /// Show an item to nobody; holds on every node when the command returns
+    /// Hide an item from all users; in effect on every node when the command returns
     TakeDown {
         /// The item's id
         #[arg(allow_negative_numbers = true)]
         item: String,
     },
-    /// Show a taken-down item again
+    /// Make a taken-down item visible again
     Restore {
         /// The item's id
         #[arg(allow_negative_numbers = true)]
         item: String,
     },
-    /// Delete an item: no list has it any more, and only a new `docent import items` or PUT brings it back
+    /// Delete an item and drop it from all results; only `docent import items --restore-deleted` or a PUT brings it
+    /// back
     Delete {
         /// The item's id
         #[arg(allow_negative_numbers = true)]

@@ -21,10 +21,10 @@ const COORDINATOR_SHUTDOWN: Duration = Duration::from_secs(10);
 /// Flags of a member.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The member's settings
+    /// Path to the settings file
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Override one setting of the file, e.g. --set raft.heartbeat_interval_ms=100; the environment does the same:
+    /// Override a setting, e.g. --set raft.heartbeat_interval_ms=100. Environment variables also work:
     /// DOCENT_NODE__RAFT__HEARTBEAT_INTERVAL_MS=100 (DOCENT_COORDINATOR__... for a coordinator)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,

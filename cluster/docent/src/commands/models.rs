@@ -19,11 +19,11 @@ pub enum Models {
     Activate {
         /// The version's number
         version: u64,
-        /// Also where it is worse than the live version
+        /// Activate the version even if it is worse than the live one
         #[arg(long)]
         force: bool,
     },
-    /// Make the version live that was live before
+    /// Reactivate the previous live version
     Rollback,
 }
 

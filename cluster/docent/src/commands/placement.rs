@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(300);
 pub enum Nodes {
     /// List the members with their replicas and leaderships
     List,
-    /// Give a node's leaderships and replicas away, so that it can be removed
+    /// Move all leaderships and replicas off a node so that it can be removed
     Drain {
         /// The node's id, from `docent nodes list`
         #[arg(value_name = "NODE")]
@@ -29,7 +29,7 @@ pub enum Nodes {
         #[command(flatten)]
         how: How,
     },
-    /// Take a draining node back
+    /// Return a draining node to service
     Resume {
         /// The node's id
         #[arg(value_name = "NODE")]
@@ -37,7 +37,7 @@ pub enum Nodes {
         #[command(flatten)]
         how: How,
     },
-    /// A drained or dead node will not come back: forget it, make its replicas anew on the others
+    /// Permanently remove a drained or dead node and rebuild its replicas on other nodes
     Remove {
         /// The node's id
         #[arg(value_name = "NODE")]
@@ -52,20 +52,20 @@ pub enum Nodes {
 pub enum Shards {
     /// List the shards with their replicas
     List,
-    /// Move a replica; with `auto_balance` on, the cluster evens the load again afterwards
+    /// Move a replica; with `auto_balance` on, the cluster rebalances afterwards
     Move {
         /// The shard, such as users/3
         shard: String,
-        /// The node that gives its replica
+        /// Node to move the replica from
         #[arg(long, value_name = "NODE")]
         from: u64,
-        /// The node that gets it
+        /// Node to move the replica to
         #[arg(long, value_name = "NODE")]
         to: u64,
         #[command(flatten)]
         how: How,
     },
-    /// Give up the move of a shard that is under way
+    /// Cancel a shard's move in progress
     Cancel {
         /// The shard, such as users/3
         shard: String,
@@ -75,13 +75,13 @@ pub enum Shards {
 /// Flags shared by placement changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct How {
-    /// Show the moves that it would lead to and change nothing
+    /// Show the resulting moves without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Wait until every replica is where it should be
+    /// Wait until all replica moves have finished
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
-    /// How long to wait
+    /// Time limit for --wait
     #[arg(long, value_name = "SECONDS", default_value_t = 3600, requires = "wait")]
     wait_timeout: u64,
 }

@@ -13,13 +13,13 @@ pub struct RecommendArgs {
     /// The user's id
     #[arg(allow_negative_numbers = true)]
     user: String,
-    /// How many items, 1 to 1000
+    /// Number of items, 1 to 1000
     #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     n: u32,
-    /// Say which items of the user's history contributed most
+    /// Show which items in the user's history contributed most
     #[arg(long)]
     explain: bool,
-    /// An item not to return; may be repeated
+    /// Item to exclude; may be repeated
     #[arg(long, value_name = "ITEM")]
     exclude: Vec<String>,
 }
@@ -30,7 +30,7 @@ pub struct SimilarArgs {
     /// The item's id
     #[arg(allow_negative_numbers = true)]
     item: String,
-    /// How many items, 1 to 1000
+    /// Number of items, 1 to 1000
     #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     n: u32,
 }
@@ -38,10 +38,10 @@ pub struct SimilarArgs {
 /// Flags of `docent popular`.
 #[derive(Debug, clap::Args)]
 pub struct PopularArgs {
-    /// How many items, 1 to 1000
+    /// Number of items, 1 to 1000
     #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     n: u32,
-    /// Only what people liked in the last days or weeks, as in 7d or 2w
+    /// Count only likes from the last days or weeks, such as 7d or 2w
     #[arg(long, value_parser = |text: &str| docent_proto::convert::query::window(text).map_err(|error| error.message))]
     window: Option<u32>,
     /// Only items of this category

@@ -18,16 +18,18 @@ pub struct Args {
     /// The shard to recover, such as users/3
     #[arg(long, value_name = "SHARD", requires = "from", requires = "last", requires = "accept_loss")]
     shard: Option<String>,
-    /// The node whose replica survives
+    /// Node that holds the surviving replica
     #[arg(long, value_name = "NODE", requires = "shard")]
     from: Option<u64>,
-    /// Where that replica's log ends, as `docent recover` shows it
+    /// Last log index of that replica, as shown by `docent recover`
     #[arg(long, value_name = "INDEX", requires = "shard")]
     last: Option<u64>,
-    /// What the lost majority had acknowledged beyond that index is gone, and the lost nodes are never started again
+    /// Confirm that acknowledged writes beyond the survivor's log are lost, and that the lost nodes will never be
+    /// restarted
     #[arg(long)]
     accept_loss: bool,
-    /// The settings file of the only coordinator that still has its directory. Run it on that machine, while that coordinator is stopped
+    /// Settings file of the only coordinator that still has its data directory. Run the command on that machine while
+    /// the coordinator is stopped
     #[arg(long, value_name = "FILE", requires = "accept_loss", conflicts_with = "shard")]
     coordinator: Option<PathBuf>,
 }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 pub struct ReportArgs {
     /// The job's number, from `docent jobs`
     job: u64,
-    /// Where the page goes; stdout without it
+    /// Output HTML file [default: stdout]
     #[arg(long)]
     out: Option<PathBuf>,
 }

@@ -16,9 +16,9 @@ use serde_json::json;
 pub enum Schedule {
     /// List the schedules
     List,
-    /// Set a schedule, or replace what it does: needs --every, --after-events or both, and then goes by whichever comes first
+    /// Create or replace a schedule. Requires --every, --after-events or both; whichever comes first starts a job
     Set(Box<SetArgs>),
-    /// Remove a schedule; jobs that it has queued go on
+    /// Remove a schedule; jobs that it already queued continue
     Remove {
         /// The schedule's name
         name: String,
@@ -29,12 +29,12 @@ pub enum Schedule {
 #[derive(Debug, clap::Args)]
 #[group(id = "due", required = true, multiple = true, args = ["every", "after_events"])]
 pub struct SetArgs {
-    /// Names the schedule: 1 to 64 of a-z, 0-9, - and _
+    /// Name of the schedule: 1 to 64 characters from a-z, 0-9, - and _
     name: String,
-    /// Time from one job to the next: 6h, 90m, 36h30m. The next one waits for the end of the last
+    /// Interval between jobs, such as 6h, 90m or 36h30m. A job waits for the previous one to finish
     #[arg(long, value_parser = milliseconds)]
     every: Option<u64>,
-    /// Events that came since the last job was queued
+    /// Start a job once this many events have arrived since the last job was queued
     #[arg(long)]
     after_events: Option<u64>,
     #[command(flatten)]

@@ -12,13 +12,15 @@ use std::path::PathBuf;
 /// Subcommands of `docent schema`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Schema {
-    /// Print the schema, in the form that `apply` takes
+    /// Print the schema in the format that `apply` reads
     Show,
-    /// Replace the schema by that of a file, at once for queries and from the next training job on; no import is needed
+    /// Replace the schema from a file. Affects queries immediately and training from the next job; no re-import is
+    /// needed
     Apply {
-        /// A TOML file as `docent schema show` prints it. It is the whole schema: what it leaves out is no longer declared
+        /// TOML file in the format of `docent schema show`. It replaces the whole schema: anything omitted becomes
+        /// undeclared
         file: PathBuf,
-        /// Say what would change, and for how many events and users, but change nothing
+        /// Show the changes and the number of events and users affected, without applying them
         #[arg(long)]
         dry_run: bool,
     },

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 /// The cluster's secret.
 #[derive(Debug, clap::Subcommand)]
 pub enum Secret {
-    /// Draw a secret for a new cluster into a file of mode 0600; every coordinator needs a copy
+    /// Generate a secret for a new cluster and write it to a file with mode 0600; every coordinator needs a copy
     Create {
-        /// The file; must not exist
+        /// File to create; must not exist
         file: PathBuf,
     },
 }
@@ -20,7 +20,7 @@ pub enum Secret {
 pub enum Token {
     /// Print a token that admits one node; keep it in a file of mode 0600 (`umask 077; docent token create ... > token`)
     Create {
-        /// The cluster's secret
+        /// File that holds the cluster secret
         #[arg(long, value_name = "FILE")]
         secret_file: PathBuf,
     },

@@ -16,7 +16,7 @@ pub struct Args {
     /// Wait until the cluster is ready
     #[arg(long)]
     wait: bool,
-    /// How long to wait
+    /// Time limit for --wait
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     wait_timeout: u64,
 }

@@ -22,10 +22,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub struct TrainArgs {
     #[command(flatten)]
     job: JobArgs,
-    /// Wait until the version is live (or staged, with --no-activate), with progress
+    /// Show progress and wait until the version is live (or staged, with --no-activate)
     #[arg(long)]
     wait: bool,
-    /// Make it live also where it is worse than the live version
+    /// Activate the version even if it is worse than the live one
     #[arg(long, requires = "wait", conflicts_with = "no_activate")]
     force: bool,
 }

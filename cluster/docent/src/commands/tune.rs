@@ -19,16 +19,16 @@ const POLL: Duration = Duration::from_millis(500);
 /// A search for settings, tried on held-out training data.
 #[derive(Debug, clap::Subcommand)]
 pub enum Tune {
-    /// Begin a search; unless --no-activate and --no-refit are both given, it ends with a job of the best settings
+    /// Start a search. It ends by training with the best settings, unless both --no-activate and --no-refit are given
     Start(Box<StartArgs>),
     /// List the searches
     List,
-    /// What a search has tried, the best first
+    /// Show a search's trials, best first
     Show {
         /// The search's name
         name: String,
     },
-    /// Forget a search and end its trial; the job with its best settings goes on
+    /// Remove a search and cancel its running trial; the final job with its best settings continues
     Remove {
         /// The search's name
         name: String,
@@ -38,18 +38,18 @@ pub enum Tune {
 /// Flags of `docent tune start`.
 #[derive(Debug, clap::Args)]
 pub struct StartArgs {
-    /// Names the search: 1 to 64 of a-z, 0-9, - and _
+    /// Name of the search: 1 to 64 characters from a-z, 0-9, - and _
     name: String,
-    /// A setting and where to search it: regularization=0.001..0.1:log, power=0.5..2, dim=32,64,128. Repeat it for more
+    /// Setting and its range or values: regularization=0.001..0.1:log, power=0.5..2, dim=32,64,128; may be repeated
     #[arg(long = "search", required = true, value_name = "SETTING=VALUES", value_parser = dimension)]
     space: Vec<v1::Dimension>,
-    /// How many to try, 1 to 100; the first are the settings as given
+    /// Number of trials, 1 to 100; the first uses the settings as given
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100))]
     trials: u32,
-    /// What is best: ndcg, recall, hr, mrr or map, @10 or @20
+    /// Metric to maximize: ndcg, recall, hr, mrr or map, followed by @10 or @20
     #[arg(long, default_value = "ndcg@20")]
     metric: String,
-    /// Wait until everything is tried, with progress
+    /// Show progress and wait until all trials have finished
     #[arg(long)]
     wait: bool,
     #[command(flatten)]

@@ -19,28 +19,29 @@ pub const STOP_WITHIN: Duration = Duration::from_secs(15);
 /// Flags of `docent up`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Nodes, 1 to 99 [default: 3, or what the directory has]
+    /// Number of nodes, 1 to 99 [default: 3, or that of the existing cluster]
     #[arg(long = "nodes", id = "node_count")]
     nodes: Option<u16>,
-    /// Coordinators, 1 to 9; odd numbers make sense [default: 3, or what the directory has]
+    /// Number of coordinators, 1 to 9, preferably odd [default: 3, or that of the existing cluster]
     #[arg(long)]
     coordinators: Option<u16>,
-    /// Where everything is kept; a cluster that is there is started again
+    /// Directory for the cluster's data; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "docent-data")]
     data_dir: PathBuf,
-    /// Nodes answer at 127.0.0.1, ports P+1, P+2, ...; members talk at P+101..., P-99... [default: 7500]
+    /// Base port on 127.0.0.1: nodes serve clients on P+1, P+2, ...; internal ports start at P+101 and P-99 [default:
+    /// 7500]
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
     /// Replicas of each shard [default: 3, at most the number of nodes]
     #[arg(long)]
     replication: Option<u16>,
-    /// The key of the slot hash, 32 hexadecimal digits: the same key places the same ids alike [default: drawn]
+    /// Key of the slot hash, 32 hexadecimal digits; the same key maps ids to the same slots [default: random]
     #[arg(long, value_name = "HEX")]
     placement_key: Option<String>,
-    /// Take the placement key and the shards of a backup, to restore it: then run `docent backup restore DIR`
+    /// Use a backup's placement key and shards, in preparation for `docent backup restore DIR`
     #[arg(long, value_name = "DIR", conflicts_with = "placement_key")]
     from_backup: Option<PathBuf>,
-    /// How long the cluster may take to become ready
+    /// Time limit for the cluster to become ready
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     wait_timeout: u64,
 }

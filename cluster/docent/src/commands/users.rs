@@ -11,53 +11,52 @@ use docent_types::{Error, Kind};
 /// Subcommands of `docent users`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Users {
-    /// Show what is kept about a user
+    /// Show the data stored about a user
     Get {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
-    /// Erase everything kept about a user
+    /// Erase all data stored about a user
     Delete {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
-    /// Show or change what a user allows; holds on every node when the command returns
+    /// Show or change a user's consent; in effect on every node when the command returns
     Consent {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
-        /// Keep this user's events
+        /// Store this user's events
         #[arg(long, value_enum)]
         collect: Option<Switch>,
-        /// Use what is kept in answers to this user
+        /// Use the stored data to personalize this user's recommendations
         #[arg(long, value_enum)]
         recommend: Option<Switch>,
         /// Train models on this user's events
         #[arg(long, value_enum)]
         train: Option<Switch>,
     },
-    /// The events that are kept of a user, as JSON lines
+    /// Print a user's stored events as JSON Lines
     Events {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
-    /// Take events of a user back: gone from the next answer, from counts and from the next training
+    /// Remove some of a user's events; they no longer affect recommendations, counts or future training
     Forget {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
-        /// Events' ids, as `docent users events` shows them
+        /// Event ids, as shown by `docent users events`
         #[arg(required_unless_present = "item", conflicts_with = "item")]
         events: Vec<String>,
-        /// All events of the user with this item
+        /// Remove all of the user's events for this item
         #[arg(long, allow_negative_numbers = true)]
         item: Option<String>,
     },
-    /// A visitor turned out to be a user: what is kept of the visitor is the user's from then on, and the visitor's id another name.
-    /// That is final
+    /// Merge a visitor's data into a user and make the visitor's id an alias. This cannot be undone
     Merge {
         /// The visitor's id
         #[arg(allow_negative_numbers = true)]
@@ -66,18 +65,18 @@ pub enum Users {
         #[arg(long, allow_negative_numbers = true)]
         into: String,
     },
-    /// Never show items to a user (or show them again)
+    /// Block or unblock items for a user
     Block {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
-        /// Items' ids
+        /// Ids of the items to block or unblock
         #[arg(allow_negative_numbers = true)]
         items: Vec<String>,
-        /// Take the items off the list
+        /// Unblock the items instead
         #[arg(long)]
         remove: bool,
-        /// Empty the list first
+        /// Clear the block list first
         #[arg(long)]
         clear: bool,
     },

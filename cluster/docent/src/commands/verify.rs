@@ -11,10 +11,10 @@ use std::time::Duration;
 /// Flags of `docent verify`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only this shard, such as users/3; may be repeated
+    /// Verify only this shard, such as users/3; may be repeated
     #[arg(long = "shard", value_name = "SHARD")]
     shards: Vec<String>,
-    /// How long one shard may take; all of it is read
+    /// Time limit per shard; each shard is read in full
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     within: u32,
 }

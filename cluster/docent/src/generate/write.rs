@@ -7,7 +7,7 @@ use std::io::Write;
 /// The form of event files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// A JSON object a line.
+    /// One JSON object per line.
     #[default]
     Jsonl,
     /// Comma-separated with a header.

@@ -14,12 +14,12 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Quotes {
-    /// A quoted field may hold delimiters and line breaks; two quotes in it are one
+    /// Quoted fields may contain delimiters and line breaks; a doubled quote is a literal quote
     #[default]
     Doubled,
-    /// As doubled, and in a quoted field a backslash takes the next character as it is
+    /// Like doubled, but a backslash in a quoted field also escapes the next character
     Backslash,
-    /// Nothing: it is a character as others
+    /// Quotes are ordinary characters
     None,
 }
 

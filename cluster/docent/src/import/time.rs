@@ -17,7 +17,7 @@ const FORMS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y
 /// The unit of numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Unit {
-    /// By size; see the import's documentation.
+    /// Inferred from the magnitude of the number.
     #[default]
     Auto,
     /// Seconds since 1970.

@@ -16,10 +16,11 @@ use std::sync::atomic::Ordering;
 /// Payload of one page: with its frame it fits the 1 MiB of a chunk.
 const PAGE_BYTES: usize = (1 << 20) - 64;
 
-/// When to ask again.
+/// Retry delay suggested to clients during a restore.
 const RETRY_AFTER_MS: u32 = 1_000;
 
-/// What a write to a shard in restoration is told: it went through the log, so that no other replica knows better.
+/// The error for a write to a shard under restore. The write went through the log, so no other replica would answer
+/// differently.
 pub fn restoring(shard: ShardId) -> Error {
     let message = format!("shard {shard} is being restored from a backup and answers when all of it is in");
     Error::unavailable_for(message, RETRY_AFTER_MS)
@@ -40,12 +41,12 @@ pub fn check_whole(hosted: &Hosted) -> Result<()> {
     Ok(())
 }
 
-/// What is added to a log index of this shard to give the stamps of its records.
+/// The offset from this shard's log indexes to the stamps of its records.
 pub fn stamp_base(view: &dyn View, shard: ShardId) -> Result<u64> {
     Ok(restore::lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.base))
 }
 
-/// What the shard is to a restore; the leader knows.
+/// Reads the shard's restore status on the leader.
 pub async fn standing(hosted: &Hosted, deadline: Deadline) -> Result<Standing> {
     let read = |view: &dyn View| restore::standing(view, hosted.id.keyspace);
     let (standing, _) = hosted.read_leader(deadline, read).await?;
@@ -57,7 +58,7 @@ pub async fn standing(hosted: &Hosted, deadline: Deadline) -> Result<Standing> {
     })
 }
 
-/// Where a state is on its way out.
+/// The progress of streaming a shard's state.
 enum At {
     After(Option<Vec<u8>>, Digester),
     Last(Digester),

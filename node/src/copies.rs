@@ -12,9 +12,9 @@ use docent_types::{NodeId, ShardId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long one answer may take.
+/// Timeout for one request.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// How long a node waits until a shard that it led last has another leader: two elections.
+/// Maximum wait for a new leader of a shard that this node led last: two elections.
 const SETTLE_WITHIN: Duration = Duration::from_secs(6);
 /// Pause between questions.
 const PAUSE: Duration = Duration::from_millis(250);

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long the comparison of one shard may take.
+/// Timeout for comparing the replicas of one shard.
 const ROUND: Duration = Duration::from_secs(60);
-/// How often the task looks whether a shard is due.
+/// Interval between checks for shards that are due.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Takes digests, one at a time: each reads all of a shard.
@@ -59,8 +59,8 @@ fn ended(shard: ShardId) -> Error {
     Error::new(Kind::Unavailable, format!("shard {shard} is closing on this node"))
 }
 
-/// When each shard that this node leads is compared next. The first time lies somewhere in the interval, by the shard's number: shards
-/// of a cluster that started at once are not all read at once.
+/// The comparison schedule of the shards that this node leads. First runs are staggered by shard number, so that a
+/// freshly started cluster does not read all shards at once.
 #[derive(Debug, Default)]
 struct Rhythm {
     due: BTreeMap<ShardId, Duration>,

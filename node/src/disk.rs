@@ -1,5 +1,5 @@
-//! What a node does about its disk: gives leaderships away while there is little room, ends when its store has failed, and says what to
-//! do where a start cannot go on.
+//! Disk monitoring: transfers leadership while space is low, stops the node when its store fails, and advises the
+//! operator when startup cannot continue.
 
 use crate::identity::Identity;
 use crate::shards::{Hosted, Shards};
@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the room is looked at: what can be written in this time must be far less than the reserve.
+/// Interval between checks of free space. The data written in one interval must be far smaller than the reserve.
 const LOOK: Duration = Duration::from_millis(200);
-/// How long handing over one shard may take before it is tried again.
+/// Timeout for one leadership transfer, after which it is retried.
 const HAND_OVER: Duration = Duration::from_secs(2);
 /// Looks between two counts of what the store takes: five seconds.
 const LOOKS_A_COUNT: u64 = 25;
@@ -115,7 +115,7 @@ fn heir(status: &Status, has_room: impl Fn(u64) -> bool) -> Option<u64> {
     able.max_by_key(|replica| status.matched.get(replica).copied().flatten())
 }
 
-/// What to do about a data directory that has lost what cannot be rebuilt.
+/// Operator instructions for a data directory that has lost state that cannot be rebuilt.
 fn start_over(dir: &Path) -> String {
     let dir = dir.display();
     format!(

@@ -22,10 +22,9 @@ use std::time::Duration;
 const PAGE_BYTES: usize = 1 << 20;
 /// Users solved for one page of vectors.
 const PAGE_USERS: usize = 256;
-/// How long solving one page may take.
+/// Timeout for solving one page.
 const PAGE_TIME: Duration = Duration::from_secs(30);
 
-/// Serves exports.
 #[derive(Clone)]
 pub struct ExportService {
     shards: Arc<Shards>,
@@ -107,7 +106,7 @@ fn known_users(view: &dyn View, tenant: &TenantId, slots: SlotRange) -> Result<V
     Ok(ids)
 }
 
-/// Where an export of events is.
+/// The progress of an event export.
 enum At {
     Start,
     After(Cursor),

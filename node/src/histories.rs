@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 const EVENTS_MAX: usize = 1_000;
 /// Dislikes that count, the newest ones: each costs as much as a like.
 const DISLIKES_MAX: usize = 100;
-/// How long a query waits for a schema that its gateway has and this node has not.
+/// Maximum time a query waits for this node to catch up with its gateway's schema.
 const SCHEMA_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A user as queries need one.
@@ -34,18 +34,17 @@ pub struct Summary {
     person: Person,
     /// Items that are hidden now, by item shard.
     pub hidden: Vec<(ShardId, Fingerprints)>,
-    /// When that is no longer so, milliseconds since 1970.
+    /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     hidden_until_ms: i64,
-    /// What the user likes and dislikes.
+    /// The user's likes and dislikes.
     pub said: Said,
 }
 
-/// What counts whatever the history is.
+/// User state that applies regardless of the history.
 #[derive(Clone, Debug, Default)]
 pub struct Person {
-    /// What the user allows.
     pub consent: Consent,
-    /// Whom to ask about instead.
+    /// The user to query instead of this one.
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
@@ -70,7 +69,7 @@ impl Weigh for Summary {
     }
 }
 
-/// What is known of a user.
+/// A user's state and history summary.
 pub struct Known {
     /// All but the history.
     pub person: Person,
@@ -78,7 +77,6 @@ pub struct Known {
     pub history: Result<Arc<Summary>>,
 }
 
-/// Reads histories.
 #[derive(Clone)]
 pub struct Histories {
     rows: ItemRows,
@@ -122,7 +120,7 @@ impl Histories {
         kept.filter(|kept| self.clock.now_ms() < kept.hidden_until_ms)
     }
 
-    /// What is known of a user, and the log index that it reflects; behind a read barrier of the leader.
+    /// Reads a user behind the leader's read barrier. Also returns the log index that the result reflects.
     pub async fn read(
         &self,
         hosted: &Hosted,
@@ -206,12 +204,12 @@ impl Histories {
         Ok(Summary { person, hidden, hidden_until_ms, said: self.said(history.positives, history.negatives) })
     }
 
-    /// What counts of a user's opinions.
+    /// Keeps the newest likes and dislikes, up to their limits.
     pub fn said(&self, positives: Vec<Opinion>, negatives: Vec<Opinion>) -> Said {
         Said { liked: newest(positives, self.history_max), disliked: newest(negatives, DISLIKES_MAX) }
     }
 
-    /// How events are read now.
+    /// The context for interpreting events at the current time.
     pub fn reading<'a>(&self, schema: &'a Schema) -> Reading<'a> {
         Reading { schema, now_ms: self.clock.now_ms() }
     }

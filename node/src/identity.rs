@@ -1,4 +1,4 @@
-//! Who this node is, kept in its data directory: a directory without it is a new node, and gets a new id.
+//! The node's identity, stored in its data directory. A directory without one is a new node and gets a new id.
 
 use docent_meta::Meta;
 use docent_runtime::entropy;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 const KEY: &str = "identity";
 
-/// What is kept.
+/// The identity as stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Drawn once; makes a repeated join harmless.
@@ -20,7 +20,6 @@ pub struct Record {
 /// The identity record and the process-wide identity that it feeds.
 #[derive(Debug)]
 pub struct Identity {
-    /// What is kept.
     pub record: Record,
     meta: Meta,
     process: Arc<docent_rpc::Identity>,

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 /// Pause between rounds over the coordinators.
 const ROUND: Duration = Duration::from_millis(250);
-/// How long one attempt at one coordinator may take.
+/// Timeout for one attempt at one coordinator.
 const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// The coordinator as a node sees it: asks any, follows the hint to its leader.
@@ -251,7 +251,7 @@ pub async fn follow(coordinators: Coordinators, meta: Meta, catalog: watch::Send
     Ok(())
 }
 
-/// How long a watch may lag behind what the leader told before another coordinator is watched.
+/// Maximum time a watch may lag behind the leader's reports before switching to another coordinator.
 const LAG: Duration = Duration::from_secs(2);
 
 /// Ends when the leader has told of a newer catalog and the watch has not brought it within [`LAG`].
@@ -306,7 +306,7 @@ fn same_placement(a: &Catalog, b: &Catalog) -> bool {
         && a.schema == b.schema
 }
 
-/// What this node has staged, as heartbeats tell it.
+/// The models staged on this node, as reported in heartbeats.
 pub type Staged = watch::Receiver<StagedModels>;
 
 /// Versions that this node's replicas hold, and versions that they cannot.

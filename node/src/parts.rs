@@ -20,7 +20,7 @@ use tokio::time::Instant;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Bytes of the largest part.
 const PART_BYTES_MAX: u64 = 4 << 30;
-/// How long a stream of chunks may stall.
+/// Maximum wait for the next chunk of a stream.
 const STALL: Duration = Duration::from_secs(10);
 
 /// The parts of one node. Clones share them.
@@ -29,7 +29,7 @@ pub struct Parts {
     disk: Arc<dyn Disk>,
     threads: Threads,
     dir: PathBuf,
-    /// When a part came in; what is not there was found at the start.
+    /// The arrival time of each part. Parts found at startup have no entry.
     came: Arc<Mutex<BTreeMap<String, Instant>>>,
     opened: Instant,
 }

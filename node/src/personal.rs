@@ -1,4 +1,4 @@
-//! What a user's home shard answers to a query: consent, blocks, hidden items, what to look for, and reasons.
+//! The user shard's part of a query: consent, blocks, hidden items, the retrieval query, and reasons.
 
 use crate::histories::Histories;
 use crate::rows::ItemRows;
@@ -29,7 +29,8 @@ impl Personal {
         Personal { models, rows, histories }
     }
 
-    /// What a query needs of its user. Nothing personal leaves the shard where `recommend` is off, blocks excepted: they protect.
+    /// Reads the user state that a query needs. If `recommend` is off, no personal data leaves the shard except blocks,
+    /// which protect the user.
     pub async fn state(
         &self,
         hosted: &Hosted,
@@ -89,7 +90,7 @@ impl Personal {
         }
     }
 
-    /// What a version makes of a history.
+    /// Builds a version's retrieval query from a history.
     async fn query(&self, said: &Said, tenant: &TenantId, version: u64, deadline: Deadline) -> Result<Option<Query>> {
         let version = self.models.get(version)?;
         version.model.query(said, &self.rows(said, tenant, &version, deadline).await?)
@@ -158,7 +159,7 @@ impl Personal {
         self.histories.schema()
     }
 
-    /// How events are read now.
+    /// The context for interpreting events at the current time.
     pub fn reading<'a>(&self, schema: &'a Schema) -> Reading<'a> {
         self.histories.reading(schema)
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a user shard may take to answer. One that counts longer has the result at the next round.
+/// Timeout for a user shard's answer. A count that takes longer is picked up in the next round.
 const WITHIN: Duration = Duration::from_secs(2);
 /// Time between rounds while a replica here knows nothing yet: until then others answer for it.
 const AT_FIRST: Duration = Duration::from_millis(100);
@@ -20,13 +20,13 @@ const STUBS_MAX: usize = 10_000;
 
 type Items = (Arc<Hosted>, Arc<ItemsRole>);
 
-/// What a round needs.
+/// The task that refreshes popularity.
 pub(crate) struct Popular {
     /// This node's replicas.
     pub(crate) shards: Arc<Shards>,
     /// Finds the leaders of user shards.
     pub(crate) gateway: Gateway,
-    /// Which user shards there are.
+    /// Lists the user shards.
     pub(crate) catalog: watch::Receiver<Arc<Catalog>>,
     /// Says what time it is: old likes count less, and items may have a time of their own.
     pub(crate) clock: Arc<dyn Clock>,

@@ -1,4 +1,4 @@
-//! When this node is ready: everything that the catalog places here is open, has caught up, and can answer with the live model.
+//! Readiness: every replica that the catalog places here is open, has caught up, and can serve the live model.
 //!
 //! A rolling restart stops the next node as soon as this one is ready: a group of three would be without a quorum if its replica here
 //! were still behind. Later a node is not ready while one of its shards has had no leader for as long as its replica refuses to answer:

@@ -30,20 +30,18 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Users of a shard whose changes are remembered one by one.
 const CHANGED_USERS_MAX: usize = 100_000;
 
-/// What is needed to open a replica.
+/// Opens and closes this node's replicas.
 #[derive(Clone)]
 pub(crate) struct Replicas {
-    /// This node.
     pub(crate) node: NodeId,
-    /// Which replicas had a log here, and which were destroyed.
+    /// Records the replicas that had a log here and those that were destroyed.
     pub(crate) meta: Meta,
-    /// Their logs.
     pub(crate) journal: Journal,
     /// The raft groups.
     pub(crate) host: Host,
     /// The materialised states.
     pub(crate) store: Store,
-    /// Where opened replicas are entered.
+    /// The registry of open replicas.
     pub(crate) shards: Arc<Shards>,
     /// The cluster's slot hash.
     pub(crate) hasher: SlotHasher,
@@ -53,7 +51,7 @@ pub(crate) struct Replicas {
     pub(crate) gateway: Gateway,
     /// Runs the stewards.
     pub(crate) supervisor: Supervisor,
-    /// Where blocking work is done.
+    /// Runs blocking work.
     pub(crate) threads: Threads,
     /// Says which items are shown by now.
     pub(crate) clock: Arc<dyn Clock>,
@@ -63,7 +61,7 @@ pub(crate) struct Replicas {
     pub(crate) buried: watch::Sender<BTreeSet<ReplicaId>>,
 }
 
-/// Why a replica is not open.
+/// The reason a replica failed to open.
 enum NotOpen {
     /// It never will be.
     Lost(String),

@@ -1,4 +1,4 @@
-//! What a model version keeps of items, wherever they are: from this node's own indexes, and one call a node for the rest.
+//! Fetches a model version's item data: from local indexes where possible, otherwise with one call per node.
 
 use crate::shards::Shards;
 use docent_placement::SlotHasher;
@@ -36,7 +36,8 @@ impl ItemRows {
         ItemRows { shards, caller, catalog, hasher }
     }
 
-    /// What `version` keeps of `ids`. Fails unless every shard answered: a vector from half a history would be another user's.
+    /// Fetches the data that `version` stores for `ids`. Fails unless every shard answers: a vector from half a history
+    /// would describe a different user.
     pub async fn get(
         &self,
         tenant: &TenantId,

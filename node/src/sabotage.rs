@@ -13,12 +13,12 @@ use docent_types::{Position, UserId, codec};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long [`Bug::AckBeforeQuorum`] keeps to itself what it has acknowledged.
+/// Delay before [`Bug::AckBeforeQuorum`] proposes a write that it has already acknowledged.
 const BEHIND: Duration = Duration::from_millis(200);
-/// How long it then tries to make it true.
+/// Timeout for that delayed proposal.
 const PROPOSAL: Duration = Duration::from_secs(5);
 
-/// What a leader with a bug answers to a write without having made it.
+/// The response of a sabotaged leader to a write that it has not committed.
 pub(crate) fn ack_early(hosted: &Arc<Hosted>, command: &UserCommand) -> Option<Response> {
     let status = hosted.group.status();
     if !status.is_leader() {

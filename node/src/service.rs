@@ -58,7 +58,7 @@ pub struct ShardService {
     tallies: Tallies,
 }
 
-/// When a replica is too far behind to answer.
+/// Lag thresholds at which a replica marks its answers stale or refuses to answer.
 #[derive(Clone, Copy, Debug)]
 pub struct Staleness {
     /// Flag answers from here on.
@@ -240,14 +240,15 @@ impl ShardService {
         })
     }
 
-    /// How far a replica is that may still show its items; one that refuses to show them says so here too.
+    /// The replica's applied log index. Fails if the replica is too stale to serve its items.
     fn applied(&self, id: ShardId) -> Result<u64> {
         let hosted = self.shards.get(id)?;
         self.staleness.check(&hosted)?;
         Ok(hosted.group.applied())
     }
 
-    /// What each of some searches of model versions finds in each shard that it asks; those that ask a shard for the same read its rows together.
+    /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
+    /// pass over its rows.
     fn scan(&self, searches: &[Search]) -> Vec<PerShard<ShardHits>> {
         let mut parts: Vec<(usize, Asked<'_>)> = Vec::new();
         for (at, search) in searches.iter().enumerate() {
@@ -290,7 +291,8 @@ impl ShardService {
         items.serving.index(version)
     }
 
-    /// What `find` finds in a shard, if that may answer, with the rest of its answer. `find` gives how many items there are, too.
+    /// Runs `find` on a shard that is fit to answer, and fills in the rest of its answer. `find` also returns the item
+    /// count.
     fn found<T>(&self, shard: ShardId, find: impl FnOnce(&ItemsRole) -> Result<(T, u64)>) -> Result<(T, ShardHits)> {
         let (hosted, items) = self.shards.items(shard)?;
         check_whole(&hosted)?;
@@ -323,7 +325,7 @@ impl ShardService {
     }
 }
 
-/// What a search asks of one shard.
+/// The part of a search that addresses one shard.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     shard: ShardId,

@@ -9,15 +9,15 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Where everything of this node is kept; created with mode 0700.
+    /// Directory for all of this node's state; created with mode 0700.
     pub data_dir: PathBuf,
-    /// Where other members connect, `host:port`.
+    /// Listen address for other members, `host:port`.
     pub internal_listen: String,
-    /// Where clients connect, gRPC and HTTP, `host:port`.
+    /// Listen address for gRPC and HTTP clients, `host:port`.
     pub query_listen: String,
-    /// What other members are told instead of `internal_listen`.
+    /// Address advertised to other members instead of `internal_listen`.
     pub advertise_internal: Option<String>,
-    /// What clients are told instead of `query_listen`.
+    /// Address advertised to clients instead of `query_listen`.
     pub advertise_query: Option<String>,
     /// The failure zone; replicas of a shard spread over zones.
     pub zone: String,
@@ -27,29 +27,26 @@ pub struct Settings {
     pub token_file: Option<PathBuf>,
     /// Allows listening on other than loopback addresses although there is no access control yet.
     pub insecure: bool,
-    /// How often the coordinator hears of this node.
+    /// Interval between heartbeats to the coordinator.
     pub heartbeat_interval_ms: u64,
-    /// How long a shutdown may take.
+    /// Timeout for a graceful shutdown.
     pub shutdown_ms: u64,
     /// Room kept back on the disk of `data_dir`, an eighth of the disk at most: with less this node takes no writes and goes on reading.
     pub disk_reserve_bytes: u64,
-    /// How often the replicas of each shard are compared by digest, which reads all of it; 0 for never.
+    /// Interval between digest comparisons of each shard's replicas, which read the whole shard; 0 disables them.
     pub verify_interval_s: u64,
     /// Raft's timers and limits.
     pub raft: docent_raft::Options,
     /// The journal; its directory is always `data_dir/journal`.
     pub journal: Journal,
-    /// Materialised state.
+    /// Storage of the shards' materialised state.
     pub store: docent_store::StoreOptions,
     /// The query port.
     pub gateway: docent_gateway::GatewaySettings,
-    /// Vector search.
+    /// Vector search engines.
     pub index: docent_index::Settings,
-    /// Shard serving.
     pub serving: Serving,
-    /// Training.
     pub train: Train,
-    /// Logs.
     pub telemetry: docent_runtime::telemetry::Settings,
 }
 
@@ -71,7 +68,7 @@ impl Default for Journal {
     }
 }
 
-/// How shards answer.
+/// Settings for answering queries from shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Serving {
@@ -87,7 +84,7 @@ pub struct Serving {
     pub refuse_after_ms: u64,
     /// `auto`, `exact` or `hnsw`: what scans the items.
     pub engine: docent_index::EngineChoice,
-    /// How often item counts are published to the item shards.
+    /// Interval at which item shards refresh their popularity counts from the user shards.
     pub counts_interval_ms: u64,
 }
 
@@ -105,13 +102,14 @@ impl Default for Serving {
     }
 }
 
-/// How a node trains.
+/// Settings for training on this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Train {
     /// Compute threads; 0 means one a core.
     pub threads: usize,
-    /// How far they step back behind serving, 0 (not at all) to 19, see nice(2); 20: they run while nothing else wants a processor.
+    /// Niceness of the training threads, from 0 (same priority as serving) to 19; see nice(2). At 20 they run only on
+    /// an otherwise idle processor.
     pub niceness: u8,
     /// Least milliseconds between two checkpoints of a job; 0: one wherever there can be one.
     pub checkpoint_interval_ms: u64,

@@ -25,17 +25,13 @@ use tokio::time::Instant;
 
 /// One replica of one shard.
 pub struct Hosted {
-    /// Which shard.
     pub id: ShardId,
-    /// Which replica.
     pub replica: ReplicaId,
-    /// What it owns.
     pub slots: SlotRange,
     /// Its raft group.
     pub group: Group,
     /// Its materialised state.
     pub store: ShardStore,
-    /// What it is for.
     pub role: Role,
     /// Nodes whose replicas the group has left out lately.
     pub departed: Departed,
@@ -43,7 +39,7 @@ pub struct Hosted {
     pub is_alive: AtomicBool,
 }
 
-/// How long a replica that was left out may still show what it has: it refuses when it has not heard from a leader for six seconds.
+/// Upper bound on the time a removed replica keeps serving: it refuses after six seconds without hearing from a leader.
 const DEPARTED: Duration = Duration::from_secs(10);
 
 /// Nodes whose replicas a group has left out lately, as its steward saw it.
@@ -64,17 +60,15 @@ impl Departed {
     }
 }
 
-/// What a replica is for, with what it keeps in memory.
+/// The kind of a replica, with its in-memory state.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// Users.
     Users(Arc<Users>),
-    /// Items.
     Items(Arc<ItemsRole>),
 }
 
 impl Role {
-    /// What changed, and when.
+    /// The replica's change tracker.
     pub fn changes(&self) -> &Arc<Changes> {
         match self {
             Role::Users(users) => &users.changes,
@@ -88,11 +82,11 @@ impl Role {
 pub struct Users {
     /// The state machine.
     pub machine: UserShard,
-    /// When users changed.
+    /// Tracks changes to users.
     pub changes: Arc<Changes>,
-    /// What versions look for, for users who were asked for.
+    /// Cached retrieval queries of recently requested users.
     pub queries: Queries,
-    /// What users like, as last counted.
+    /// The latest popularity tallies of these users.
     pub counted: Arc<Counted>,
     /// Histories that were asked for.
     pub histories: Cache<Arc<Summary>>,
@@ -105,7 +99,7 @@ pub struct Users {
 pub struct ItemsRole {
     /// The state machine.
     pub machine: ItemShard,
-    /// When an item came, went or got other metadata; how many events it has is no part of that.
+    /// Tracks item creation, removal and metadata changes, but not event counts.
     pub changes: Arc<Changes>,
     /// Items that were asked for.
     pub records: Records,
@@ -119,7 +113,7 @@ impl Hosted {
         Ok(Arc::new(self.store.view()?))
     }
 
-    /// How far the log goes, for an operator who must choose a survivor.
+    /// The extent of the log, for an operator who must choose a survivor.
     pub fn log(&self) -> ReplicaLog {
         let status = self.group.status();
         let last = self.group.last_entry();
@@ -213,7 +207,8 @@ pub struct Shards {
     lost: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
     /// Counts changes that the coordinator wants to hear of.
     pulse: watch::Sender<u64>,
-    /// What operators ask of the task that opens and closes replicas, and that task's end of it until it starts.
+    /// Sends operators' requests to the task that opens and closes replicas. The receiver is kept here until that task
+    /// starts.
     orders: mpsc::Sender<Recovery>,
     taken: Mutex<Option<mpsc::Receiver<Recovery>>>,
 }
@@ -221,11 +216,9 @@ pub struct Shards {
 /// An operator's order to make a replica its shard's only one.
 #[derive(Debug)]
 pub struct Recovery {
-    /// Which shard.
     pub shard: ShardId,
-    /// Which replica.
     pub replica: ReplicaId,
-    /// Where its log ended when the operator looked.
+    /// The replica's last log index as seen by the operator.
     pub last: u64,
     /// Takes the outcome: the index from which on it is alone.
     pub done: oneshot::Sender<Result<u64>>,

@@ -16,9 +16,10 @@ use tokio::sync::watch;
 
 /// Pause before a failed staging is tried again.
 const RETRY: Duration = Duration::from_millis(500);
-/// How often a complete staging is looked at again: a snapshot drops a shard's indexes, and changes make them want a rebuild.
+/// Interval between rechecks of a staged version: a snapshot drops a shard's indexes, and accumulated changes call for
+/// a rebuild.
 const LOOK: Duration = Duration::from_secs(2);
-/// How long a part that no model names is kept.
+/// Retention of a part that no model references.
 const GRACE: Duration = Duration::from_secs(600);
 /// Attempts before a version that is damaged is refused on this node.
 const ATTEMPTS_MAX: u32 = 3;
@@ -29,17 +30,15 @@ pub struct Staging {
     pub families: Vec<&'static dyn Servable>,
     /// The node's replicas.
     pub shards: Arc<Shards>,
-    /// Loaded versions.
     pub models: Arc<Models>,
     /// Parts on disk.
     pub parts: Arc<Parts>,
-    /// Other nodes.
     pub caller: Arc<dyn Caller>,
-    /// What the heartbeat tells.
+    /// Publishes the staged models to the heartbeat.
     pub staged: watch::Sender<StagedModels>,
     /// This node.
     pub node: NodeId,
-    /// Where parts are read and indexes built.
+    /// Threads for reading parts and building indexes.
     pub threads: Threads,
 }
 

@@ -65,23 +65,22 @@ fn trainables() -> Trainables {
     FAMILIES.iter().map(|family| *family as _).collect()
 }
 
-/// How long a new node waits for its cluster.
+/// Maximum time a new node waits to join its cluster.
 const JOIN_NEW: Duration = Duration::from_secs(120);
-/// How long a known node waits before it goes on with the catalog that it kept.
+/// Maximum time an existing member waits before it continues with its stored catalog.
 const JOIN_KNOWN: Duration = Duration::from_secs(3);
 
-/// How long one leadership may take to go elsewhere.
+/// Timeout for one leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// Descriptors for everything but the store's tables and the clients: segments of the journal, parts, snapshots, and several connections a member.
 const KEPT_DESCRIPTORS: usize = 256;
-/// How often a node that ends tries that.
+/// Maximum rounds of leadership transfers at shutdown.
 const HAND_OVER_ROUNDS: usize = 3;
 
 /// A running node.
 pub struct Node {
-    /// Its id.
     pub id: NodeId,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub query_addr: std::net::SocketAddr,
     settings: Arc<Settings>,
     supervisor: Supervisor,
@@ -93,7 +92,7 @@ pub struct Node {
     reserve: Reserve,
 }
 
-/// What the parts of a node share while it is put together.
+/// Dependencies shared by a node's components during startup.
 struct Ground {
     settings: Arc<Settings>,
     supervisor: Supervisor,
@@ -107,7 +106,7 @@ struct Ground {
     is_heard: bool,
 }
 
-/// What is on this node's disk.
+/// The node's on-disk components.
 struct Disk {
     reserve: Reserve,
     journal: Journal,
@@ -416,7 +415,7 @@ impl Ground {
         self.supervisor.spawn_cancellable("replicas", OnExit::Fatal, follow);
     }
 
-    /// What is done once in a while.
+    /// Spawns the periodic tasks.
     fn spawn_rounds(&self, shards: &Arc<Shards>, gateway: &Gateway, catalog: &watch::Receiver<Arc<Catalog>>) {
         let (settings, supervisor) = (&self.settings, &self.supervisor);
         let every = Duration::from_millis(settings.serving.counts_interval_ms);

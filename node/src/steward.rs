@@ -23,14 +23,14 @@ use tokio::time::Instant;
 
 /// A new replica is caught up when it lacks at most so many entries: it gets the rest while it already votes.
 const LAG_MAX: u64 = 64;
-/// How long one step may take.
+/// Timeout for one step.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
 /// Pause after a step that failed.
 const RETRY: Duration = Duration::from_millis(250);
 /// A leader stays for so long before it hands over only to even the load: after a restart leaderships must not go to and fro.
 const TENURE: Duration = Duration::from_secs(10);
 
-/// What a leader does next.
+/// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Nothing, or something that has to become true first.
@@ -117,7 +117,7 @@ fn is_near(status: &Status, replica: u64) -> bool {
     matched.is_some_and(|matched| status.last_log.unwrap_or(0).saturating_sub(matched) <= LAG_MAX)
 }
 
-/// Which node should lead each shard, by the newest catalog; worked out once for all stewards of a node.
+/// The preferred leader of each shard under the newest catalog, computed once for all stewards of a node.
 #[derive(Default)]
 pub(crate) struct Wished {
     by_catalog: Mutex<(u64, Arc<BTreeMap<ShardId, NodeId>>)>,
@@ -149,7 +149,6 @@ fn has_live(catalog: &Catalog, shard: ShardId, node: NodeId) -> bool {
     catalog.live_model().is_none_or(|model| model.staged.contains(&(shard, node)))
 }
 
-/// What a steward needs.
 pub(crate) struct Steward {
     pub(crate) hosted: Arc<Hosted>,
     pub(crate) catalog: watch::Receiver<Arc<Catalog>>,

@@ -5,7 +5,7 @@ use docent_serving::table::ItemTable;
 use docent_types::ItemId;
 use docent_types::command::ItemCommand;
 
-/// What is left of a command for the log, by what this replica knows; `None` where nothing is.
+/// Drops the items that this replica already knows from a command; `None` if nothing is left to propose.
 pub(crate) fn lacking(items: &ItemTable, command: ItemCommand) -> Option<ItemCommand> {
     let unknown =
         |ids: &mut dyn Iterator<Item = &ItemId>| Some(items.unknown(ids)).filter(|unknown| !unknown.is_empty());

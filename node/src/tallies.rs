@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 /// Counting may take one part in so many of a core's time while events keep coming.
 const REST: u32 = 50;
-/// How far ahead of that share counting may be: what is quickly counted does not wait.
+/// Burst allowance on top of that share, so that quick counts do not wait.
 const AHEAD: Duration = Duration::from_secs(10);
 /// Bytes of an answer, about: whoever asks asks again for the rest.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -168,7 +168,7 @@ fn digest(bytes: &[u8]) -> u64 {
     blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |eight| u64::from_le_bytes(*eight))
 }
 
-/// What differs, an empty part for one that is no more; some of it where it is much.
+/// The parts whose digests differ from `known`, with an empty part for each that is gone. Large results are truncated.
 fn differing(parts: &[TallyPart], known: &[(u16, u64)]) -> Vec<TallyPart> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     for &(worker, digest) in known {

@@ -26,26 +26,25 @@ pub struct ClusterStatus {
     pub leaders: BTreeMap<ShardId, NodeId>,
     /// Whether this node is ready, as `/readyz` says, and every shard takes writes.
     pub is_ready: bool,
-    /// What a person should look after, the worst first.
+    /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<Problem>,
 }
 
 /// A model version with what speaks for and against it.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// The version.
     pub model: Model,
-    /// Why it does not become live by itself although it was to.
+    /// The reason automatic activation was withheld.
     pub held_back: Option<String>,
-    /// What was found of it beside the version that was live before it.
+    /// The result of comparing this version with the previously live one.
     pub compared: Option<String>,
 }
 
-/// How long a look for unknown leaders takes at most.
+/// Timeout for discovering unknown leaders.
 const PROBE: Duration = Duration::from_millis(1_000);
-/// How long the coordinators may take to say what is wrong.
+/// Timeout for fetching the list of problems from the coordinators.
 const LOOK: Duration = Duration::from_millis(1_000);
-/// How long a change waits to be seen in this node's own catalog, so that the next read shows it.
+/// Maximum wait for a change to reach this node's catalog, so that the next read reflects it.
 pub(crate) const SEEN: Duration = Duration::from_millis(2_000);
 
 impl Gateway {
@@ -65,7 +64,7 @@ impl Gateway {
         self.admit("get_cluster", work).await
     }
 
-    /// What is wrong, as the coordinators know it.
+    /// Fetches the current problems from the coordinators.
     async fn problems(&self) -> Vec<Problem> {
         match self.shared.coordinators.call(Ask::Problems, Deadline::after(LOOK)).await {
             Ok(Told::Problems(problems)) => problems,
@@ -76,8 +75,8 @@ impl Gateway {
         }
     }
 
-    /// Why this node should get no requests now, `None` where it is ready: it does not drain, its own replicas take part, and every
-    /// shard has a leader that it knows.
+    /// The reason this node should get no requests, or `None` if it is ready. A ready node is not draining, its
+    /// replicas take part in their groups, and it knows a leader for every shard.
     pub async fn unready(&self) -> Option<String> {
         if self.is_draining() {
             return Some("draining".to_owned());

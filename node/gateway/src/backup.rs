@@ -31,7 +31,6 @@ pub enum StatePage {
 /// One step of a shard's restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Records.
     Part(RestorePart),
     /// All parts are in.
     End(RestoreEnd),
@@ -78,7 +77,7 @@ impl Gateway {
         Ok(pages.boxed())
     }
 
-    /// What a shard is to a restore.
+    /// Asks a shard's leader for its restore status.
     ///
     /// # Errors
     /// `Invalid` for a shard that is not there; `Unavailable` without a leader.

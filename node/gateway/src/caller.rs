@@ -17,7 +17,7 @@ pub struct Caller {
 pub enum Right {
     /// Queries, single objects, and the state of the cluster.
     Read,
-    /// Any change.
+    /// Permission to make any change.
     Write,
     /// Whole shards: exports, backups and their comparison.
     Export,

@@ -18,7 +18,7 @@ use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long an answer waits for the stubs of new items.
+/// Maximum time a response waits for the stubs of new items.
 const ENSURE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// An event as a client sends it: what may be left out is `None`.
@@ -26,13 +26,11 @@ const ENSURE_WAIT_MAX: Duration = Duration::from_secs(1);
 pub struct Draft {
     /// Made by the gateway when absent; a repeat cannot be recognised then.
     pub event_id: Option<String>,
-    /// Who.
     pub user_id: String,
-    /// With what.
     pub item_id: String,
     /// `view` when absent.
     pub event_type: Option<String>,
-    /// Finite.
+    /// Must be finite.
     pub value: Option<f32>,
     /// The node's clock when absent.
     pub timestamp_ms: Option<i64>,
@@ -40,33 +38,31 @@ pub struct Draft {
     pub session_id: Option<String>,
     /// The answer that showed the item.
     pub recommendation_id: Option<String>,
-    /// Where in that answer, from 0.
+    /// The item's zero-based position in that answer.
     pub position: Option<u32>,
-    /// Free context.
+    /// Free-form key-value pairs.
     pub context: BTreeMap<String, String>,
     /// The import that it is of.
     pub import: Option<u32>,
 }
 
-/// What became of one event, as its client sees it.
+/// The result of ingesting one event, as reported to the client.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventResult {
-    /// The outcome.
     pub outcome: Outcome,
-    /// Where in which log it was settled.
+    /// The shard and log index at which the outcome was decided.
     pub position: Option<Position>,
 }
 
-/// What became of a batch.
+/// The result of ingesting a batch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ingested {
     /// One an event, in order.
     pub results: Vec<EventResult>,
-    /// What its client should know of events that were kept.
+    /// Warnings about events that were stored.
     pub warnings: Vec<Warning>,
 }
 
-/// See [`EventResult`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// Durable on a quorum, counted once.
@@ -96,7 +92,7 @@ impl Outcome {
         }
     }
 
-    /// Why, where it went wrong.
+    /// The error of a rejected or unknown outcome.
     pub fn error(&self) -> Option<&Error> {
         match self {
             Outcome::Rejected(error) | Outcome::Unknown(error) => Some(error),
@@ -144,7 +140,7 @@ impl Draft {
     }
 }
 
-/// What a batch is.
+/// The ingestion mode of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Intake {
     New,
@@ -154,7 +150,7 @@ enum Intake {
     Export,
 }
 
-/// How a batch is written.
+/// Parameters shared by all writes of a batch.
 #[derive(Clone, Copy)]
 struct Writing {
     intake: Intake,
@@ -176,7 +172,7 @@ fn all_as(places: &[usize], error: &Error) -> Settled {
     places.iter().map(|place| (*place, result(*place))).collect()
 }
 
-/// What `apply` said of the events at `places`.
+/// Converts the outcomes of `apply` into results for the events at `places`.
 fn settled(places: &[usize], outcomes: Vec<EventOutcome>, position: Position) -> Settled {
     let result = |place: usize, outcome: EventOutcome| EventResult {
         outcome: match Outcome::from(outcome) {
@@ -439,7 +435,8 @@ fn renewed(request: &Request, ids: &Ids) -> Request {
     renewed
 }
 
-/// Where every event met the same lack of capacity or leader, the whole request did: the client backs off as a whole.
+/// Returns an error for the whole request if every event met the same overload or missing leader, so that the client
+/// backs off.
 fn refused_as_a_whole(results: &[EventResult]) -> Option<Error> {
     let kind = |result: &EventResult| match &result.outcome {
         Outcome::Rejected(error) if matches!(error.kind, Kind::Overloaded | Kind::Unavailable) => Some(error.kind),

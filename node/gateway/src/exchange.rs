@@ -18,12 +18,12 @@ use std::task::{Context, Poll, ready};
 use tonic::Status;
 use tower::ServiceExt;
 
-/// What a body may bring before it is a large one, and [`Queued`].
+/// Size above which a body counts as large and is [`Queued`].
 const BYTES_ALONE: usize = 128 << 10;
 
-/// What a request takes in memory before anything of its body has come, besides its headers.
+/// Fixed memory overhead of a request, excluding its headers and body.
 const REQUEST_BYTES: usize = 4 << 10;
-/// What a header takes besides its text.
+/// Memory overhead of a header, excluding its text.
 const HEADER_BYTES: usize = 128;
 
 /// Serves the requests of one connection.
@@ -76,7 +76,7 @@ fn head_bytes(headers: &HeaderMap) -> usize {
     REQUEST_BYTES + texts.sum::<usize>()
 }
 
-/// What a request holds until it is answered.
+/// Resources that a request holds until it is answered.
 struct Turn {
     held: Held,
     /// Once everything has come.
@@ -146,7 +146,7 @@ impl HttpBody for Arriving {
     }
 }
 
-/// Why a body could not be read, where that was our own doing.
+/// Extracts the gateway's own error, if any, from a failed read of a body.
 pub(crate) fn refusal(error: axum::Error) -> Option<docent_types::Error> {
     let status = error.into_inner().downcast::<Status>().ok()?;
     Some(docent_proto::convert::error::from_status(&status))

@@ -22,7 +22,6 @@ pub type Pages<T> = BoxStream<'static, Result<T>>;
 /// Rows of one version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VectorPage {
-    /// The version.
     pub version: u64,
     /// Ids and their rows, all of one length.
     pub vectors: Vec<(String, Vec<f32>)>,
@@ -69,7 +68,7 @@ impl Gateway {
             .boxed())
     }
 
-    /// Every item.
+    /// Streams all items in pages.
     ///
     /// # Errors
     /// As [`Gateway::export_events`].

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 
-/// What an item is expected to have before the first one was read: much, or hundreds of large answers could be begun at once.
+/// Initial estimate of an item's size. It is deliberately high, or hundreds of large answers could start at once.
 const ITEM_BYTES_FIRST: usize = 64 << 10;
 
 /// Items of a list that is made at once, whatever others ask for.
@@ -57,7 +57,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory: Memory,
     pub(crate) hits: Hits,
-    /// What an item of an answer has on average: what the next ones are expected to have.
+    /// Average size of an item in an answer, used to estimate the next answers.
     pub(crate) item_bytes: AtomicUsize,
     queries: Semaphore,
     long_lists: Semaphore,
@@ -129,12 +129,12 @@ impl Gateway {
         self.shared.is_draining.store(true, Ordering::Relaxed);
     }
 
-    /// What the node itself still lacks before it is ready, for a person.
+    /// Records a human-readable reason why the node itself is not ready yet.
     pub fn note_lack(&self, lack: Option<String>) {
         *self.shared.lack.lock().unwrap_or_else(PoisonError::into_inner) = lack;
     }
 
-    /// See [`Gateway::note_lack`].
+    /// The reason last passed to [`Gateway::note_lack`].
     pub fn lack(&self) -> Option<String> {
         self.shared.lack.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

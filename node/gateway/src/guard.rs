@@ -12,7 +12,7 @@ use docent_types::user::{Consent, User, UserChange};
 use docent_types::{ItemId, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What becomes of an item.
+/// A write to one item.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ItemWrite {
     /// It has this metadata.
@@ -23,7 +23,7 @@ pub enum ItemWrite {
     Delete,
 }
 
-/// What a user is to be like.
+/// The desired state of a user.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Wanted {
     /// All of them.
@@ -35,7 +35,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// What has to change of `user`.
+    /// Computes the change that brings `user` to this state.
     fn change(self, user: User) -> UserChange {
         let gone = user.attributes.into_keys().map(|name| (name, None));
         let new = self.attributes.into_iter().map(|(name, value)| (name, Some(value)));

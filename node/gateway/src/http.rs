@@ -40,7 +40,7 @@ use std::sync::Arc;
 /// Gives the process's metrics in Prometheus' text form.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// What handlers share.
+/// State shared by the handlers.
 #[derive(Clone)]
 struct App {
     gateway: Gateway,

@@ -313,7 +313,8 @@ impl Gateway {
         }
     }
 
-    /// What people like by the events of a user shard, as far as it differs from what is `known`: virtual workers of items with the digest of each.
+    /// Fetches the popularity tallies of a user shard that differ from `known`, which holds a digest for each virtual
+    /// worker of items.
     ///
     /// # Errors
     /// `Unavailable` where the shard has no leader; `DeadlineExceeded` while it is counting.

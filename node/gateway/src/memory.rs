@@ -19,9 +19,9 @@ const SMALL_ANSWER: usize = 64;
 const WAITING_MAX: usize = 32;
 /// Clients that are waited for keep their room for so long, whoever needs it: an honest one on a fast line is done by then.
 const GRACE: Duration = Duration::from_secs(1);
-/// What a client has to send or take on average, bytes a second, beyond the patience that it has anyway.
+/// Minimum average rate, in bytes per second, at which a client must send or receive after its grace period.
 const RATE: usize = 64 << 10;
-/// How often who waits for room looks by itself.
+/// Polling interval while waiting for free memory.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The id of no entry.
@@ -51,7 +51,7 @@ struct Ledger {
 struct Entry {
     bytes: usize,
     since: Instant,
-    /// Whose turn it is, where that is the client's.
+    /// The client's connection, if the server is waiting on the client.
     client: Option<Connection>,
 }
 
@@ -61,7 +61,8 @@ pub(crate) struct Held {
     id: u64,
 }
 
-/// What one request's answer was made from: held until the answer itself is counted, or many could be made before the first is read.
+/// Memory reserved for the data behind one answer. It is held until the answer itself is counted, or many answers could
+/// be built before the first is read.
 #[derive(Clone, Default)]
 pub(crate) struct Kept(Arc<Mutex<Vec<Held>>>);
 
@@ -138,7 +139,7 @@ impl Memory {
         Ok(self.enter(bytes, None))
     }
 
-    /// What may be in use once a request holds `bytes`.
+    /// The limit on total memory use that applies to a request of size `bytes`.
     fn bytes_max(&self, bytes: usize) -> usize {
         if bytes <= SMALL_BYTES { self.0.bytes_max } else { self.0.bytes_max / 4 * 3 }
     }

@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 pub(crate) const MERGES_MAX: usize = 4;
 /// Events that are moved at a time.
 const PAGE: u32 = 1_000;
-/// What the ids of events begin with that came from a visitor.
+/// ID prefix of events moved from a visitor.
 const MOVED: &str = "merged:";
 
-/// What became of a visitor's events.
+/// The result of merging a visitor's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Merged {
     /// The user has them now, or had them before.

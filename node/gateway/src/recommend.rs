@@ -38,9 +38,8 @@ use std::time::Duration;
 /// A request for the items nearest to one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Similar {
-    /// To which.
     pub item_id: ItemId,
-    /// How many, 1 to 1,000.
+    /// Number of items to return, 1 to 1,000.
     pub n: u32,
     /// Items not to return.
     pub exclude_ids: Vec<ItemId>,
@@ -51,9 +50,9 @@ pub struct Similar {
 /// A request for what is popular.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Popular {
-    /// How many, 1 to 1,000.
+    /// Number of items to return, 1 to 1,000.
     pub n: u32,
-    /// Among what.
+    /// Restricts the items to rank.
     pub among: Among,
     /// Items not to return.
     pub exclude_ids: Vec<ItemId>,
@@ -61,7 +60,7 @@ pub struct Popular {
     pub deadline_ms: u32,
 }
 
-/// How much of an answer is made: exports need neither titles nor reasons.
+/// An answer's level of detail: exports need neither titles nor reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Detail {
     Ids,
@@ -72,7 +71,7 @@ pub(crate) enum Detail {
 struct Draft {
     view: View,
     session: Session,
-    /// How many items the answer is to have.
+    /// Number of items to return.
     n: usize,
     tally: Tally,
     items: Vec<(ScoredItem, Source)>,
@@ -86,12 +85,13 @@ const SLACK: u32 = 8;
 /// A node that hears from the coordinators hears of an activation much sooner; one that does not should answer, not wait.
 const SESSION_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How many items to look for where `n` are asked for. Shards return [`limits::ANSWER_ITEMS_MAX`] each at most.
+/// Number of candidates to retrieve for an answer of `n` items. Each shard returns at most
+/// [`limits::ANSWER_ITEMS_MAX`].
 fn with_slack(n: u32) -> u32 {
     n.saturating_add(SLACK).min(limits::ANSWER_ITEMS_MAX).max(n)
 }
 
-/// How long a query waits for the activation that its session has seen.
+/// Maximum time a query waits for the activation that its session has seen.
 fn session_wait(deadline: Deadline) -> Duration {
     (deadline.remaining() / 4).min(SESSION_WAIT_MAX)
 }
@@ -189,7 +189,7 @@ impl Gateway {
         self.finish(draft, None, Detail::Full, deadline).await
     }
 
-    /// What is popular with everybody.
+    /// Returns the most popular items across all users.
     ///
     /// # Errors
     /// `Unavailable` when no item shard answered at all.
@@ -223,7 +223,7 @@ impl Gateway {
         Ok(Draft { view, session, n: n as usize, tally, items, user: None, blocks, started })
     }
 
-    /// What is known of a user; of one who was merged into another, that one's, and `user` is that one then.
+    /// Reads a user's state, following merges and updating `user` to the merge target.
     async fn user_state(&self, user: &mut (ShardId, UserId), view: &View, deadline: Deadline) -> Result<UserState> {
         for _ in 0..=MERGES_MAX {
             let state = self.state_of(user.0, &user.1, view, deadline).await?;
@@ -242,7 +242,7 @@ impl Gateway {
         }
     }
 
-    /// What finds items like one; `None` where the version has nothing to look for.
+    /// Fetches the query for items similar to `item_id`; `None` if the version has none for it.
     async fn alike(&self, view: &View, item_id: &ItemId, version: u64, deadline: Deadline) -> Result<Option<Query>> {
         let tenant = self.tenant();
         let shard = view.item_shard(&tenant, item_id)?;

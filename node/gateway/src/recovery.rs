@@ -1,4 +1,4 @@
-//! What an operator can know and do about shards that lost their majority.
+//! Inspection and recovery of shards that lost their majority.
 
 use crate::caller::Right;
 use crate::gateway::Gateway;
@@ -9,7 +9,7 @@ use docent_types::{Error, Kind, NodeId, Result, ShardId, codec};
 use futures::future::join_all;
 use std::time::Duration;
 
-/// How long one replica may take to say where its log ends.
+/// Timeout for one replica to report the end of its log.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// A replica of the catalog, with what it says of its log.

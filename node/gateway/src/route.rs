@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What may be done when it is not known whether a request was carried out.
+/// The retry policy for a request whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
     /// A read: ask again anywhere.
@@ -61,7 +61,7 @@ pub(crate) struct Route {
     pub(crate) health: Health,
 }
 
-/// What one search for a leader has met so far.
+/// The state of one search for a leader.
 struct Search {
     shard: ShardId,
     repeat: Repeat,

@@ -1,4 +1,4 @@
-//! What events mean: read from the catalog, changed through the coordinator, and tried on the events that are there.
+//! The event schema: read from the catalog, changed through the coordinator, and dry-run against stored events.
 
 use crate::admin::{SEEN, unfitting};
 use crate::gateway::Gateway;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What comes or would come of a new schema.
+/// The result of a schema change or its dry run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaChange {
     /// The revision that there is now.
@@ -27,7 +27,6 @@ pub struct SchemaChange {
 /// Events that would say something else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effect {
-    /// How many.
     pub events: u64,
     /// Users who have any.
     pub users: u64,
@@ -35,9 +34,9 @@ pub struct Effect {
     pub is_complete: bool,
 }
 
-/// How long a dry run reads events.
+/// Time budget for scanning events in a dry run.
 const SCAN: Duration = Duration::from_secs(15);
-/// How often a change is tried that came between this node's catalog and the coordinators'.
+/// Maximum attempts at a change that conflicts because this node's catalog lags behind the coordinators'.
 const ATTEMPTS: usize = 5;
 
 impl Gateway {

@@ -32,7 +32,7 @@ const STREAMS_MAX: u32 = 128;
 const SEND_BYTES_MAX: usize = 256 << 10;
 /// An HTTP/2 connection is asked after so much silence whether it lives, and has as long to answer.
 const KEEPALIVE: Duration = Duration::from_secs(20);
-/// How often clients are looked at that keep the server waiting.
+/// Interval between checks for stalled clients.
 const SWEEP: Duration = Duration::from_secs(1);
 
 /// Routes of both protocols. `render_metrics` gives the text of `/metrics`.
@@ -47,7 +47,7 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: Hosts) ->
         .layer(middleware::from_fn_with_state(hosts, origin::check))
 }
 
-/// What the clients of a query port may do that has `connections_max` of them.
+/// Connection limits for a query port with room for `connections_max` clients.
 pub fn limits(settings: &GatewaySettings, connections_max: usize) -> Limits {
     Limits {
         guests_max: settings.connections_max.min(connections_max),

@@ -15,9 +15,9 @@ pub struct GatewaySettings {
     pub deadline_ms_default: u64,
     /// The longest deadline of a query, whatever the client sets: while a shard has no leader, each waits as long and holds a place.
     pub deadline_ms_max: u64,
-    /// How long a write waits for its commit; spans an election.
+    /// Maximum time a write waits for its commit; long enough to span an election.
     pub write_deadline_ms: u64,
-    /// How long an export may take in all.
+    /// Maximum total duration of an export.
     pub export_deadline_ms: u64,
     /// Queries at work at once; one more is refused with a retry hint.
     pub in_flight_max: usize,
@@ -36,7 +36,7 @@ pub struct GatewaySettings {
     pub hedge_after_ms: u64,
     /// After this, it is asked of another replica whatever the budget, and the slow node is avoided for a while.
     pub late_after_ms: u64,
-    /// How long a node that was late or unreachable is asked last.
+    /// Period during which a slow or unreachable node is tried last.
     pub suspect_ms: u64,
     /// After this much time a replica that cannot be reached refuses to show its items by itself: a take-down waits no longer for it.
     /// At least the nodes' `serving.refuse_after_ms`, or an acknowledged take-down could still be shown.
@@ -52,11 +52,11 @@ pub struct GatewaySettings {
     /// Bytes of all requests and answers that are being received, worked on and sent. Beyond, who keeps the server waiting is cut off, then requests are
     /// refused with a retry hint.
     pub memory_bytes_max: usize,
-    /// How long a new connection may take to its first request.
+    /// Timeout for the first request on a new connection.
     pub begin_ms: u64,
-    /// How long a connection may stay without a request.
+    /// Timeout for a connection without requests.
     pub idle_ms: u64,
-    /// How long a client may send nothing of a body, or read nothing of an answer.
+    /// Maximum time a client may stall while sending a body or reading an answer.
     pub patience_ms: u64,
     /// Names by which clients call a loopback port, besides addresses and `localhost`: those that a proxy on this machine hands on.
     pub hosts: Vec<String>,

@@ -114,7 +114,7 @@ impl Gateway {
         }
     }
 
-    /// Whose id it is by now: of one who was merged into another, that one.
+    /// Reads a user, following merges to their final target.
     ///
     /// # Errors
     /// `NotFound`.

@@ -13,15 +13,14 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use std::time::Duration;
 
-/// How long one shard may take where the caller does not say.
+/// Default timeout for verifying one shard.
 const WITHIN: Duration = Duration::from_secs(60);
 /// Shards compared at once: each replica reads one at a time anyway.
 const AT_ONCE: usize = 2;
 
-/// What the replicas of a shard said of their state at one log index.
+/// The state digests of a shard's replicas at one log index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Verdict {
-    /// Which shard.
     pub shard: ShardId,
     /// The log index.
     pub index: u64,
@@ -32,13 +31,13 @@ pub struct Verdict {
 /// Replicas that have another state than most: what is to be quarantined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disagreement {
-    /// Which shard.
     pub shard: ShardId,
     /// At which log index.
     pub index: u64,
-    /// What most replicas of the catalog have; `None` where no digest has a majority, and then nobody can say who is right.
+    /// The digest shared by a majority of the replicas in the catalog. If `None`, there is no telling which replica is
+    /// right.
     pub majority: Option<StateDigest>,
-    /// Who has another.
+    /// Replicas outside the majority.
     pub replicas: Vec<Replica>,
 }
 
@@ -58,7 +57,7 @@ impl Verdict {
         first.is_some() && digests.all(|digest| digest == first)
     }
 
-    /// Who disagrees; `None` while those who answered agree.
+    /// Finds the diverging replicas; `None` if all that answered agree.
     pub fn disagreement(&self) -> Option<Disagreement> {
         let majority = self.majority();
         let mut answered = self.replicas.iter().filter_map(|(_, digest)| digest.as_ref().ok());

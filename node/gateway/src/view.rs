@@ -9,7 +9,6 @@ use std::sync::Arc;
 /// A catalog and the hash of its cluster. Fixed for a request, so that its version and its map are of one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    /// The catalog.
     pub(crate) catalog: Arc<Catalog>,
     hasher: SlotHasher,
 }
@@ -61,7 +60,7 @@ impl View {
         self.catalog.shards_of(keyspace).map(|shard| shard.id).collect()
     }
 
-    /// Where the shard's replicas are, by the catalog.
+    /// Nodes that host the shard, according to the catalog.
     pub(crate) fn replicas(&self, shard: ShardId) -> Vec<NodeId> {
         let nodes = |shard: &Shard| shard.replicas.iter().map(|replica| replica.node).collect();
         self.catalog.shards.get(&shard).map(nodes).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! What a client should know of events that were kept and yet say nothing, or something else than they seem to.
+//! Warnings about events that were stored but carry no signal, or a different one than they appear to.
 
 use crate::events::{EventResult, Outcome};
 use docent_types::event::Event;
@@ -9,7 +9,6 @@ use std::sync::Arc;
 /// One thing about the events of one type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// The type.
     pub event_type: String,
     /// Events of the batch that it is about.
     pub events: u64,
@@ -20,7 +19,7 @@ pub struct Warning {
 /// Warnings of one answer: each event of a batch may have a type of its own.
 const WARNINGS_MAX: usize = 50;
 
-/// Why an event says less than its client may think.
+/// A reason why an event carries less signal than its client may expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Doubt {
     Undeclared,

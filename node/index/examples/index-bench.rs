@@ -84,7 +84,7 @@ fn report_hnsw(_rows: &[Vec<f32>], _queries: &[Vec<f32>], _filters: &[Bitmap]) -
     Ok(())
 }
 
-/// What an item costs while it waits in the overlay.
+/// Measures the cost of an item in the overlay.
 fn report_overlay(rows: &[Vec<f32>], queries: &[Vec<f32>]) -> Result<(), Failure> {
     let index = ItemIndex::build(EngineChoice::Exact, &Settings::default(), DIM, Vec::new())?;
     let start = Instant::now();

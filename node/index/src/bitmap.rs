@@ -1,4 +1,4 @@
-//! Which positions of a segment a query may return: one bit each, 64 to a word.
+//! A bitmap of the segment positions that a query may return, 64 to a word.
 
 /// A fixed-length set of positions. Bits at and beyond `len` are always clear, so whole words may be trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Bitmap {
         bitmap
     }
 
-    /// How many positions there are, set or not.
+    /// Number of positions, set or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -71,7 +71,7 @@ impl Bitmap {
         }
     }
 
-    /// How many positions are set.
+    /// Number of set positions.
     #[must_use]
     pub fn count(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()

@@ -1,4 +1,4 @@
-//! What every engine must do, checked against brute force. A new engine calls [`check`] in a test.
+//! The conformance suite for engines, checked against brute force. A new engine calls [`check`] in a test.
 
 use crate::bitmap::Bitmap;
 use crate::error::Error;
@@ -10,7 +10,7 @@ use crate::top::Hit;
 /// Makes the engine under test from `dim` and rows.
 pub type Build<'a> = &'a dyn Fn(usize, &[Vec<f32>]) -> Result<Box<dyn Segment>, Error>;
 
-/// What an approximate engine must find of the true answers over the whole suite (most of its cases are small).
+/// Minimum recall of an approximate engine over the whole suite (most of its cases are small).
 const RECALL_MIN: f64 = 0.9;
 
 /// Runs the whole suite; panics with the case that failed.

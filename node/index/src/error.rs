@@ -1,4 +1,4 @@
-//! What building or searching an index can refuse, one enum for the crate.
+//! Errors from building or searching an index.
 
 use crate::score::{COMPONENT_MAX, DIM_MAX};
 

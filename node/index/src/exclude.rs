@@ -8,7 +8,7 @@ use crate::ids::Ids;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// What an answer must not hold; unknown ids and fingerprints are ignored.
+/// Items to leave out of the results; unknown ids and fingerprints are ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Exclude<'a> {
     /// Ids, in any order.
@@ -60,7 +60,8 @@ pub(crate) struct Prints {
     of: fn(&str) -> u64,
     /// With their positions, ascending.
     sorted: Vec<(u64, u32)>,
-    /// Where the fingerprints of each bucket start, and the end. They spread evenly, so a bucket holds one or two.
+    /// The start offset of each bucket, then the end of the last. Fingerprints are uniform, so a bucket holds one or
+    /// two.
     buckets: Vec<u32>,
     /// Of a fingerprint, those above so many bits are its bucket.
     shift: u32,

@@ -9,7 +9,7 @@ pub(crate) const ID_BYTES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     text: String,
-    /// Where each id ends in `text`.
+    /// The end offset of each id in `text`.
     ends: Vec<u32>,
 }
 

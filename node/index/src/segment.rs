@@ -11,7 +11,7 @@ pub const ROWS_MAX: usize = i32::MAX as usize;
 /// One query of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe<'a> {
-    /// `dim` components.
+    /// Must have `dim` components.
     pub query: &'a [f32],
     /// As long as the segment.
     pub allowed: &'a Bitmap,

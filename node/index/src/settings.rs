@@ -1,10 +1,10 @@
-//! Which engine a segment gets, and its numbers.
+//! Engine selection and tuning parameters.
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Which engine searches a segment.
+/// The engine that searches a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EngineChoice {
@@ -24,8 +24,8 @@ pub struct Settings {
     /// From how many rows on `auto` chooses HNSW. The exact scan of 500,000 x 64 takes about 6 ms of one core (study/vector-search.md:
     /// 12.5 ms at 1 M, the limit of the RAM); below, exactness is worth more than the milliseconds.
     pub hnsw_rows_min: usize,
-    /// How many items may wait in the overlay for the next segment. An overlay item costs a query about 70 ns at 64 components,
-    /// ten times what a segment row does (`examples/index-bench.rs`), so the owner rebuilds long before this bound.
+    /// Maximum number of items in the overlay. Each costs a query about 70 ns at 64 components, ten times as much as a
+    /// segment row (`examples/index-bench.rs`). The owner therefore rebuilds long before this limit.
     pub overlay_items_max: usize,
     pub hnsw: HnswSettings,
 }
@@ -48,7 +48,7 @@ pub struct HnswSettings {
     pub ef_search: u32,
     /// The least recall@10 that a built index may have on its own sample of queries, 0..=1.
     pub recall_floor: f64,
-    /// How many sample queries measure it, 1..=10,000.
+    /// Number of sample queries used to measure recall, 1..=10,000.
     pub recall_probes: u32,
     /// Above this k the exact engine answers: measured recall@100 of HNSW is 0.6 to 0.87 where recall@10 is 0.95 to 0.99.
     pub k_max: usize,

@@ -64,7 +64,7 @@ impl TopK {
         }
     }
 
-    /// Best first.
+    /// Returns the hits, best first.
     #[must_use]
     pub fn into_hits(self) -> Vec<Hit> {
         self.heap.into_sorted_vec()

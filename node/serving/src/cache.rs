@@ -1,4 +1,5 @@
-//! What was solved or read for a user or an item, kept until that, the schema or the version changes. Derived: never replicated, never in a snapshot.
+//! Values solved or read for a user or item, cached until that user or item, the schema or the version changes. Derived
+//! state: never replicated, never in a snapshot.
 
 use crate::changes::Changes;
 use docent_proto::internal::query::Query;
@@ -7,7 +8,7 @@ use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What versions look for, for users; `None` where it is known that there is nothing.
+/// Cached retrieval queries by user; `None` records that the user has no query.
 pub type Queries = Cache<Option<Query>>;
 /// Items as they are stored; `None` where it is known that there is none.
 pub type Records = Cache<Option<Arc<ItemState>>>;
@@ -15,9 +16,9 @@ pub type Records = Cache<Option<Arc<ItemState>>>;
 /// By what something was made: of a user's events the schema's revision, and the model version; 0 for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct By {
-    /// What events meant.
+    /// The schema revision.
     pub schema: u64,
-    /// The model.
+    /// The model version.
     pub version: u64,
 }
 
@@ -51,7 +52,7 @@ impl Weigh for Option<Arc<ItemState>> {
 /// A cache bounded by its bytes, with one entry an id: those that are asked for least leave it first.
 #[derive(Debug)]
 pub struct Cache<V> {
-    /// When ids changed: what was made from an older read of its id is not entered.
+    /// Used to reject values computed from a read that predates the id's last change.
     changes: Arc<Changes>,
     /// Rises when everything is forgotten: what was made from older reads is not entered. Held while anything is entered or forgotten.
     round: Mutex<u64>,
@@ -67,7 +68,7 @@ struct Made<V> {
 #[derive(Clone, Debug)]
 struct ByBytes;
 
-/// What the cache itself needs for an entry, with the allocations of an id and a value.
+/// Overhead of an entry, including the allocations of its id and value.
 const ENTRY_BYTES: usize = 160;
 
 impl<V: Weigh> Weighter<Arc<str>, Made<V>> for ByBytes {
@@ -109,12 +110,12 @@ impl<V: Clone + Weigh> Cache<V> {
         Begun { round: *self.round(), index: self.changes.last() }
     }
 
-    /// What is kept of an id, made by the same.
+    /// Returns the cached value if its schema and version match `by`.
     pub fn get(&self, id: &Arc<str>, by: By) -> Option<V> {
         self.made.get(id).filter(|made| made.by == by).map(|made| made.value)
     }
 
-    /// What is kept of an id, for [`docent_types::sabotage::Bug::MixedVersions`].
+    /// Returns the cached value regardless of schema and version, for [`docent_types::sabotage::Bug::MixedVersions`].
     pub fn get_any(&self, id: &Arc<str>) -> Option<V> {
         self.made.get(id).map(|made| made.value)
     }

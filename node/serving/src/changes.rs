@@ -1,4 +1,4 @@
-//! Which users or items of a shard changed, and when: what was read or solved before need not be read again for all others.
+//! Tracks changes to a shard's users or items, so that values read or solved for unchanged ones can be reused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

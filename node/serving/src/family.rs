@@ -35,13 +35,14 @@ pub trait Model: Debug + Send + Sync {
     /// Items of a history whose rows the other functions need.
     fn reads(&self, said: &Said) -> Vec<ItemId>;
 
-    /// What to look for; `None` where the version can say nothing of such a history.
+    /// Builds the retrieval query for a history; `None` if the version can infer nothing from it.
     fn query(&self, said: &Said, rows: &Rows) -> Result<Option<Query>>;
 
-    /// What must be known of candidates to say why they were chosen.
+    /// The candidate data needed to explain a recommendation.
     fn asks(&self, said: &Said) -> Vec<Kept>;
 
-    /// What history items add to the score of each candidate, given what is `kept` of them for each of [`Model::asks`].
+    /// The contributions of history items to each candidate's score. `kept` holds the candidates' data for each entry
+    /// of [`Model::asks`].
     fn shares(&self, said: &Said, rows: &Rows, candidates: &[ItemId], kept: &[Rows]) -> Result<Vec<Shares>>;
 
     /// A user's vector, for exports.
@@ -53,7 +54,7 @@ pub trait Model: Debug + Send + Sync {
         Err(no_vectors())
     }
 
-    /// What searches the items of a shard, from the parts that overlap it.
+    /// Builds a shard's retriever from the parts that overlap it.
     fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>>;
 }
 
@@ -62,10 +63,10 @@ pub trait Retriever: Debug + Send + Sync {
     /// The best `n` items for each of some searches: what they have one by one.
     fn search(&self, searches: &[Search<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
 
-    /// What finds items like this one; `None` where the version has nothing to look for.
+    /// The query for items similar to this one; `None` if the version has none for it.
     fn alike(&self, id: &str) -> Option<Query>;
 
-    /// What is kept of each item, taken down or not; `None` where the version does not have it.
+    /// The stored data of each item, even if taken down; `None` for items that the version lacks.
     fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>>;
 
     /// The vectors of everything that can be found, for exports.
@@ -76,7 +77,7 @@ pub trait Retriever: Debug + Send + Sync {
         Err(no_vectors())
     }
 
-    /// How many items can be found.
+    /// Number of searchable items.
     fn len(&self) -> usize;
 
     /// Whether nothing can be found.
@@ -93,7 +94,7 @@ pub trait Retriever: Debug + Send + Sync {
     /// Every item that may be found.
     fn ids(&self) -> Vec<String>;
 
-    /// What an item is now, be it shown or not.
+    /// Records an item's current metadata, whether or not it is visible.
     fn enter(&self, item: &Item);
 
     /// Shows an item, if the version has it.
@@ -109,9 +110,8 @@ pub trait Retriever: Debug + Send + Sync {
 /// One of several searches.
 #[derive(Clone, Copy, Debug)]
 pub struct Search<'a> {
-    /// What is looked for.
     pub query: &'a Query,
-    /// What must not be found.
+    /// Items to leave out of the results.
     pub exclude: &'a [ItemId],
     /// Nor the items of these fingerprints, which ascend.
     pub seen: &'a [u64],
@@ -120,13 +120,13 @@ pub struct Search<'a> {
 /// Something that a version keeps of an item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Kept {
-    /// Its row.
+    /// The item's row in the model.
     Row,
     /// The weights that the items of these fingerprints have for it, in their order.
     Weights(Vec<u64>),
 }
 
-/// What history items add to a candidate's score.
+/// The contribution of each history item to a candidate's score.
 pub type Shares = BTreeMap<ItemId, f32>;
 
 /// A part of a version as it was stored.
@@ -137,16 +137,15 @@ pub struct Part {
     pub bytes: Vec<u8>,
 }
 
-/// Visits items.
+/// Calls a visitor for each item.
 pub type EachItem<'a> = dyn Fn(&mut dyn FnMut(&ItemState)) -> Result<()> + 'a;
 
 /// A shard's items, and how they are to be searched.
 pub struct Catalogue<'a> {
-    /// Which slots are the shard's.
+    /// The shard's slots.
     pub slots: SlotRange,
-    /// What scans rows.
+    /// The vector search engine.
     pub engine: EngineChoice,
-    /// Its settings.
     pub settings: &'a Settings,
     /// Visits all items that there are.
     pub items: &'a EachItem<'a>,
@@ -157,7 +156,7 @@ pub fn ids_of<'s>(searches: &[Search<'s>]) -> Vec<Vec<&'s str>> {
     searches.iter().map(|search| search.exclude.iter().map(ItemId::as_str).collect()).collect()
 }
 
-/// What each search excludes, as indexes take it; `ids` are [`ids_of`] them.
+/// Converts each search's exclusions to the form that indexes take. `ids` comes from [`ids_of`].
 pub fn excluded<'s>(searches: &[Search<'s>], ids: &'s [Vec<&'s str>]) -> Vec<Exclude<'s>> {
     searches.iter().zip(ids).map(|(search, ids)| Exclude { ids, prints: search.seen }).collect()
 }

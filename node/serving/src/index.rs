@@ -23,12 +23,11 @@ impl Index {
         self.0.search(searches, n)
     }
 
-    /// What is kept of each item; `None` where the version does not have it.
+    /// The stored data of each item; `None` for items that the version lacks.
     pub fn kept(&self, ids: &[ItemId], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
         self.0.kept(&ids.iter().map(ItemId::as_str).collect::<Vec<_>>(), kept)
     }
 
-    /// What searches it.
     pub fn retriever(&self) -> &dyn Retriever {
         &*self.0
     }

@@ -8,12 +8,11 @@ use docent_types::{Error, Kind, Result};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What every node needs of a version, whatever it hosts.
+/// The part of a model version that every node loads, whichever shards it hosts.
 #[derive(Debug)]
 pub struct Version {
-    /// Which.
     pub version: u64,
-    /// What its family makes of it.
+    /// The model as loaded by its family.
     pub model: Box<dyn Model>,
 }
 

@@ -112,7 +112,7 @@ impl Entry {
     }
 }
 
-/// Which items are wanted.
+/// The filters of a popularity query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted<'a> {
     /// Not these; sorted.
@@ -125,7 +125,7 @@ pub struct Wanted<'a> {
     pub category: Option<&'a str>,
 }
 
-/// What a day's words count today. Days that lie ahead, by somebody's clock, count as today.
+/// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
 fn score(days: &[Day], today: i32) -> i64 {
     let of = |day: &Day| {
         let age = i64::from(today).saturating_sub(day.day.into()).max(0);
@@ -277,7 +277,7 @@ impl Popularity {
         found.into_iter().take(n).map(|(people, key)| scored(&key.id, people.0 as f32)).collect()
     }
 
-    /// How many items may be shown.
+    /// Number of visible items.
     pub fn shown(&self) -> u64 {
         self.shown
     }

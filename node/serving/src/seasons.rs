@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Seasons {
     now_ms: i64,
     items: BTreeMap<ItemId, Season>,
-    /// When something changes next, and for which items.
+    /// Upcoming changes of availability, ordered by time.
     due: BTreeSet<(i64, ItemId)>,
 }
 
@@ -64,7 +64,7 @@ impl Seasons {
         }
     }
 
-    /// What the effects of a command mean at this time.
+    /// Adjusts a command's effects for the items' current availability.
     pub fn adjust<'a>(&mut self, effects: &'a Effects) -> Cow<'a, Effects> {
         effects.items_deleted.iter().for_each(|id| self.forget(id));
         let shown: Vec<bool> = effects.items_upserted.iter().map(|state| self.enter(state)).collect();

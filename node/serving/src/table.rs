@@ -1,4 +1,4 @@
-//! What a replica of an item shard keeps in memory: popularity, and an index a model version. Both follow the log.
+//! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 
 use crate::family::{Catalogue, Model, Part, Search};
 use crate::index::Index;
@@ -28,7 +28,7 @@ pub struct ItemTable {
     settings: Settings,
     engine: EngineChoice,
     popularity: RwLock<Popularity>,
-    /// What each user shard last said, by virtual worker of the items.
+    /// The latest tallies from each user shard, by virtual worker of the items.
     heard: Mutex<BTreeMap<(ShardId, u16), TallyPart>>,
     /// Rounds of asking user shards until all had answered; [`ROUNDS_MAX`] from then on.
     rounds: AtomicU32,
@@ -229,7 +229,7 @@ impl ItemTable {
         (self.slots.first / WORKER_SLOTS..self.slots.end / WORKER_SLOTS).contains(&worker)
     }
 
-    /// What is known of a user shard's tallies: the digest of each virtual worker's, 0 for none.
+    /// Digests of the tallies received from a user shard, one per virtual worker; 0 for none.
     pub fn heard(&self, from: ShardId) -> Vec<(u16, u64)> {
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         let digest = |worker| heard.get(&(from, worker)).map_or(0, |part| part.digest);

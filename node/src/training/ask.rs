@@ -15,28 +15,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the leaders may take to mark a cut; spans an election.
+/// Timeout for the leaders to mark a cut; long enough to span an election.
 const CUT: Duration = Duration::from_secs(20);
-/// How long a replica may lag behind a mark and still take part.
+/// Maximum time a replica may lag behind a mark and still take part.
 const LAG: Duration = Duration::from_secs(1);
 /// Pause before leaders that are missing are asked again.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What an attempt trains on, and where.
+/// The input of an attempt and its placement.
 pub(super) struct Input {
-    /// Who computes what: always where the events are, so that none crosses the network.
+    /// The assignment of work to hosts. Work runs where its events are, so that none crosses the network.
     pub(super) hosts: Hosts,
-    /// Who else holds the same input, or the host itself where nobody does.
+    /// Another node that holds the same input, or the host itself if there is none.
     pub(super) keepers: Hosts,
     /// Everybody who may have checkpoints.
     pub(super) nodes: Vec<u64>,
-    /// The cut.
+    /// The log position of the cut in each shard.
     pub(super) positions: Vec<Position>,
     /// Of the cut.
     pub(super) identity: [u8; 32],
 }
 
-/// Who holds the state of each shard at a position.
+/// Each shard's position and the nodes that hold its state at that position.
 type Holders = BTreeMap<ShardId, (Position, Vec<NodeId>)>;
 
 /// A driver's questions about one attempt.
@@ -44,7 +44,7 @@ pub(super) struct Asking<'a> {
     pub(super) caller: &'a dyn Caller,
     pub(super) job: &'a Job,
     pub(super) catalog: &'a watch::Receiver<Arc<Catalog>>,
-    /// What events mean to the job.
+    /// The job's event schema.
     pub(super) schema: Arc<Schema>,
 }
 
@@ -134,7 +134,7 @@ impl Asking<'_> {
         holders
     }
 
-    /// What each living node has pinned, by its answer to `request`; nothing for one that does not answer.
+    /// Sends `request` to each live node and collects its pinned positions; none for a node that does not answer.
     async fn ask_all(&self, request: &Request, within: Duration) -> Vec<(NodeId, Vec<Position>)> {
         let body = codec::encode(request);
         let asked = self.nodes().into_iter().map(|node| {
@@ -185,7 +185,7 @@ fn assign(catalog: &Catalog, leaders: &Holders, holders: &Holders) -> Result<(Ho
     Ok((Hosts { users, items }, Hosts { users: kept_users, items: kept_items }))
 }
 
-/// How many virtual workers each node has.
+/// Number of virtual workers per node.
 #[derive(Default)]
 struct Shares(BTreeMap<u64, usize>);
 

@@ -1,4 +1,4 @@
-//! Where this node's worker keeps checkpoints.
+//! Checkpoint storage for this node's worker.
 
 use crate::parts::name;
 use docent_runtime::Platform;

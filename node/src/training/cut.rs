@@ -16,23 +16,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// A pinned shard.
 #[derive(Clone)]
 pub struct Pinned {
-    /// What it owns.
     pub slots: SlotRange,
     /// Its state at the cut.
     pub view: Arc<dyn View>,
-    /// The cut.
+    /// The log position of the cut.
     pub position: Position,
-    /// What changed before and after it.
+    /// Tracks changes before and after the cut.
     pub changes: Arc<Changes>,
 }
 
-/// What one attempt reads on this node.
+/// The pinned shards that one attempt reads on this node.
 pub type Pins = BTreeMap<ShardId, Pinned>;
 
 /// A job, its attempt, and what events mean to it.
 pub type Attempt = (u64, u64, Arc<Schema>);
 
-/// What is held for a job.
+/// A job's pinned input.
 struct Held {
     /// The newest attempt.
     epoch: u64,
@@ -116,7 +115,7 @@ impl Cuts {
         jobs.get(&job).map_or_else(Vec::new, |held| held.pins.values().map(|pin| pin.position).collect())
     }
 
-    /// What an attempt reads, and what the events mean to it.
+    /// Returns an attempt's pinned shards and event schema.
     ///
     /// # Errors
     /// `NotFound` where nothing is pinned for it.

@@ -28,16 +28,16 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// How long the coordinator may take to hear of a job.
+/// Timeout for reporting on a job to the coordinator.
 const REPORT: Duration = Duration::from_secs(30);
-/// How long one phase may take on a host.
+/// Timeout for one phase on a host.
 const PHASE: Duration = Duration::from_secs(3_000);
 /// Users that a model is measured with, about: with as many the 95 % interval of its NDCG is some 3 % wide to either side, and in a large cluster measuring
 /// all would take longer than training.
 const MEASURED_MAX: u32 = 12_288;
-/// How often the worker is told to forget what it kept too long.
+/// Interval at which the worker is told to drop expired state.
 const FORGET: Duration = Duration::from_secs(60);
-/// How long one page between hosts may take.
+/// Timeout for transferring one page between hosts.
 const PAGE: Duration = Duration::from_secs(60);
 
 /// Drives jobs from this node.
@@ -47,11 +47,10 @@ pub struct Drive {
     pub families: Trainables,
     /// This node.
     pub node: NodeId,
-    /// Other nodes.
     pub caller: Arc<dyn Caller>,
-    /// Where jobs are reported.
+    /// Receives the job reports.
     pub coordinators: Coordinators,
-    /// Where the global part goes.
+    /// Stores the global part.
     pub parts: Arc<Parts>,
     /// Pins of this node, dropped when their job is over.
     pub cuts: Arc<Cuts>,
@@ -192,7 +191,7 @@ impl Drive {
     }
 }
 
-/// What events mean to a job: what they meant when it was queued, on all hosts and in all of its attempts.
+/// The schema in force when the job was queued. All hosts and attempts use it.
 fn schema(catalog: &Catalog, job: &Job) -> Result<Arc<Schema>> {
     let lacks = || Error::new(Kind::Internal, format!("the catalog has lost schema {} of job {}", job.schema, job.id));
     catalog.schema_of(job.schema).cloned().ok_or_else(lacks)

@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 /// The inputs of this node.
 pub struct NodeInputs {
-    /// What is pinned.
     pub cuts: Arc<Cuts>,
     /// The cluster's slot hash.
     pub hasher: SlotHasher,
@@ -159,9 +158,8 @@ impl ItemInput for Input {
 
 /// Parts of earlier versions, pulled first where they are not here.
 pub struct VersionParts {
-    /// This node's.
+    /// The local part store.
     pub parts: Arc<Parts>,
-    /// Other nodes.
     pub caller: Arc<dyn Caller>,
 }
 

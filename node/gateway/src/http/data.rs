@@ -21,7 +21,7 @@ use docent_types::schema::check_attributes;
 use docent_types::user::{self, Profile};
 use docent_types::{Error, EventId, ItemId, Kind, UserId};
 
-/// What a write without anything to tell answers.
+/// The response to a write that returns no data.
 type Done = Answer<Nothing>;
 
 /// Events of a page where the client does not say.

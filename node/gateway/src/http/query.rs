@@ -98,7 +98,7 @@ impl Params {
         Ok(params)
     }
 
-    /// How many items, 10 when not said.
+    /// The requested number of items, 10 by default.
     pub(crate) fn n(&self) -> Result<u32> {
         query::count(self.n.unwrap_or(query::ANSWER_ITEMS_DEFAULT))
     }

@@ -48,7 +48,7 @@ impl Tally {
         !self.asked.is_empty() && self.items.is_empty()
     }
 
-    /// What the answer says. A shard counts as answered only if it answered every phase that asked it.
+    /// Builds the answer's coverage. A shard counts as answered only if it answered every phase that asked it.
     pub(crate) fn finish(self) -> Coverage {
         let missing = self.missing.iter().map(|shard| Degraded::MissingShard { shard: *shard });
         let stale = self.stale.iter().map(|(shard, node)| Degraded::StaleItems { shard: *shard, node: *node });

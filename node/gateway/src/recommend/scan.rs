@@ -41,7 +41,7 @@ impl Excluded {
         Ok(())
     }
 
-    /// What a user has seen, as the user's shard tells it.
+    /// Sets the items that the user has seen, as reported by the user's shard.
     pub(crate) fn see(&mut self, seen: Vec<(ShardId, Fingerprints)>) {
         self.seen = seen.into_iter().collect();
     }

@@ -3,7 +3,8 @@
 use docent_types::{Error, Position, Result, codec};
 use serde::{Deserialize, Serialize};
 
-/// What a client has seen. Opaque to it: hexadecimal of a versioned record.
+/// The newest state that a client has observed. The client holds it as an opaque token: a hex-encoded, versioned
+/// record.
 ///
 /// The position is held without help, because user state is read linearizably at the leader; it is kept for later, weaker reads. The epoch
 /// makes a node that has not heard of an activation yet wait for it.
@@ -31,7 +32,7 @@ impl Session {
         codec::decode("session", &bytes.ok_or_else(bad)?).map_err(|_| bad())
     }
 
-    /// What the client has seen after an answer from these.
+    /// Advances the session past an answer served at this position and epoch.
     pub(crate) fn after(self, user: Option<Position>, epoch: u64) -> Session {
         let user = match (self.user, user) {
             (Some(old), Some(new)) if old.shard == new.shard => {
@@ -42,7 +43,7 @@ impl Session {
         Session { user, epoch: self.epoch.max(epoch) }
     }
 
-    /// The token.
+    /// Encodes the session as a hex token.
     pub(crate) fn token(self) -> String {
         codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()
     }

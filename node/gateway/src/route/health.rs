@@ -1,4 +1,4 @@
-//! What this node has seen of the others: how much it is asking of each, who was late, and how many hedges it may still spend.
+//! Peer health as seen from this node: requests in flight, slow peers, and the remaining hedge budget.
 
 use docent_types::NodeId;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ impl Health {
         self.locked().suspect_until.insert(node, until);
     }
 
-    /// `node` answered.
+    /// Clears the suspicion of `node` after it has answered.
     pub(crate) fn trust(&self, node: NodeId) {
         self.locked().suspect_until.remove(&node);
     }

@@ -1,4 +1,4 @@
-//! Which replica leads a shard, as far as this node knows: learnt from answers and hints, forgotten on failures.
+//! A cache of each shard's leader, filled from answers and hints and invalidated on failures.
 
 use docent_types::{NodeId, ShardId};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(crate) struct Leaders {
 #[derive(Debug, Default)]
 struct Known {
     leader: Option<NodeId>,
-    /// Who led last for certain, and how often that was news.
+    /// The last confirmed leader. `news` counts the times a leader was discovered.
     confirmed: Option<NodeId>,
     news: u64,
     /// Whether a search asks around for it; the others wait for what that one finds.
@@ -68,7 +68,7 @@ impl Leaders {
         }
     }
 
-    /// How often it was news who leads `shard`.
+    /// Number of times a leader of `shard` was discovered.
     pub(crate) fn news(&self, shard: ShardId) -> u64 {
         self.locked().get(&shard).map_or(0, |known| known.news)
     }

@@ -26,7 +26,7 @@ pub(crate) struct Part<T> {
     pub(crate) value: T,
 }
 
-/// What came together.
+/// The answers and errors of a scatter, by shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Gathered<T> {
     pub(crate) parts: BTreeMap<ShardId, Part<T>>,
@@ -38,7 +38,6 @@ pub(crate) type Parts<T> = Vec<(ShardId, Result<T>)>;
 
 /// A question to many shards.
 pub(crate) struct Question<'a, T> {
-    /// Which shards.
     pub(crate) shards: Vec<ShardId>,
     /// The request that covers some of them.
     pub(crate) request: &'a (dyn Fn(&[ShardId]) -> Request + Sync),
@@ -84,7 +83,7 @@ struct Scatter<'a, 'q, T> {
     running: FuturesUnordered<BoxFuture<'static, Event>>,
     asked: BTreeSet<(ShardId, NodeId)>,
     pending: BTreeSet<ShardId>,
-    /// What each replica that was asked said instead of an answer, in the order that it did.
+    /// Errors returned by each shard's replicas, in order of arrival.
     errors: BTreeMap<ShardId, Vec<(NodeId, Error)>>,
     parts: BTreeMap<ShardId, Part<T>>,
 }
@@ -251,7 +250,7 @@ impl<T> Scatter<'_, '_, T> {
     }
 }
 
-/// Why no replica of `shard` answered, from what each of them said; of the kind of the last.
+/// Combines the errors of the replicas of `shard` into one, which takes the kind of the last.
 fn unanswered(shard: ShardId, said: Vec<(NodeId, Error)>) -> Error {
     let reasons: Vec<String> = said.iter().map(|(node, error)| format!("node {node}: {}", error.message)).collect();
     match said.into_iter().next_back() {

@@ -24,7 +24,7 @@ async fn send(addr: &str, text: &str) -> Box<dyn Socket> {
     socket
 }
 
-/// What comes until the other side closes the connection.
+/// Reads until the peer closes the connection.
 async fn rest(mut socket: Box<dyn Socket>) -> String {
     let mut bytes = Vec::new();
     // A connection that is cut may end with a reset.

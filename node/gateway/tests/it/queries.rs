@@ -1,4 +1,4 @@
-//! What an answer holds: exactness, exclusions, fallbacks, coverage, reasons, sessions.
+//! The contents of answers: exactness, exclusions, fallbacks, coverage, reasons, sessions.
 
 use crate::world::*;
 use docent_gateway::recommend::{Popular, Similar};

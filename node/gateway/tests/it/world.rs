@@ -34,7 +34,7 @@ pub(crate) const KEY: [u8; 16] = [7; 16];
 /// The gateway's own node; it holds no replica of anything.
 pub(crate) const ME: NodeId = NodeId(9);
 pub(crate) const VERSION: u64 = 3;
-/// What a proposal may have at most; raft takes twice as much.
+/// Half of the size that Raft accepts.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
 
 /// An item of the fake catalogue.
@@ -47,9 +47,9 @@ pub(crate) struct Thing {
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) catalog: Catalog,
-    /// Who leads; absent: nobody.
+    /// Shards without an entry have no leader.
     pub(crate) leaders: BTreeMap<ShardId, NodeId>,
-    /// What a replica that does not lead hints at; absent: the leader.
+    /// Overrides a follower's leader hint, which otherwise names the real leader.
     pub(crate) false_hints: BTreeMap<(ShardId, NodeId), NodeId>,
     pub(crate) down: BTreeSet<NodeId>,
     pub(crate) hanging: BTreeSet<NodeId>,
@@ -59,7 +59,7 @@ pub(crate) struct World {
     pub(crate) things: BTreeMap<ItemId, Thing>,
     /// Deleted items, which the live model has still.
     pub(crate) deleted: BTreeMap<ItemId, Thing>,
-    /// When users were erased.
+    /// The erasure time of each erased user.
     pub(crate) erased: BTreeMap<UserId, i64>,
     pub(crate) users: BTreeMap<UserId, UserState>,
     /// Kept events: by user and event id.
@@ -67,7 +67,7 @@ pub(crate) struct World {
     pub(crate) refuse_writes: BTreeMap<ShardId, Error>,
     /// The next write to these shards is carried out, but its answer is lost.
     pub(crate) lose_answer: BTreeSet<ShardId>,
-    /// What became of writes that may come twice, by their number.
+    /// Outcomes of deduplicated writes, by their number.
     pub(crate) written: BTreeMap<u64, UserOutcome>,
     /// As `written`, of items.
     pub(crate) written_items: BTreeMap<u64, ItemOutcome>,
@@ -180,7 +180,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
     (user_id(id), state)
 }
 
-/// What a user's shard tells of items that were seen.
+/// Groups the fingerprints of seen items by item shard, as a user's shard reports them.
 pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, Fingerprints)> {
     let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
     ids.into_iter().for_each(|id| by_shard.entry(shard_of(Keyspace::Items, id)).or_default().push(fingerprint(id)));

@@ -19,7 +19,8 @@ use crate::top::{Hit, TopK};
 /// Rows that are scored side by side: each sum waits for its own last addition, and memory serves several rows at a time.
 const ABREAST: usize = 8;
 
-/// Where fewer than one in so many rows are allowed, all of them are scored: that is less work than a look at the coarse copy of every row.
+/// If fewer than one row in this many is allowed, the allowed rows are scored directly. That is cheaper than scanning
+/// the quantised copy of every row.
 const SPARSE: usize = 32;
 
 /// All rows: 4 bytes a component, and a fifth one for the coarse copy.

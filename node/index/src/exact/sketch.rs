@@ -27,18 +27,18 @@ pub(super) type Codes = [[u8; 4]; LANES];
 const ROW_MAX: f64 = 127.0;
 const QUERY_MAX: f64 = 63.0;
 const ZERO: i32 = 128;
-/// What arithmetic in 32 bits adds to the bounds, relative to what is added up: sixteen roundings.
+/// Slack in the bounds for `f32` rounding error, relative to the summed terms: sixteen roundings.
 const ROUNDINGS: f64 = 1e-6;
 
-/// What a block's rows have beside their codes.
+/// Per-row data of a block, apart from the codes.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 pub(super) struct Rows {
-    /// What a step of the codes is worth.
+    /// The quantisation step.
     pub(super) step: Lanes,
     /// |r - r'|, and what rounding may do to a score.
     pub(super) error: Lanes,
-    /// |r'|.
+    /// The norm of the quantised row, |r'|.
     pub(super) norm: Lanes,
     /// Their positions; [`NOBODY`] after the last.
     positions: [u32; LANES],
@@ -51,7 +51,7 @@ const NOBODY: u32 = u32::MAX;
 /// The coarse copy.
 #[derive(Debug)]
 pub(super) struct Sketch {
-    /// What each component is divided by.
+    /// The divisor of each component.
     units: Vec<f32>,
     /// As many as there are fours of components, block by block.
     codes: Vec<Codes>,
@@ -63,10 +63,10 @@ pub(super) struct Sketch {
 pub(super) struct Query {
     /// Four components each, the first one lowest.
     pub(super) codes: Vec<i32>,
-    /// What takes [`ZERO`] out of a sum of products.
+    /// Correction that cancels the [`ZERO`] offset in a dot product.
     pub(super) base: i32,
     pub(super) step: f32,
-    /// |q|.
+    /// The norm of the query, |q|.
     pub(super) norm: f32,
     /// |q - q'|, and what rounding may do to a bound.
     pub(super) error: f32,
@@ -144,7 +144,7 @@ impl Sketch {
         }
     }
 
-    /// How many blocks there are.
+    /// Number of blocks.
     pub(super) fn blocks(&self) -> usize {
         self.rows.len()
     }
@@ -202,7 +202,7 @@ struct Rounded {
     norm: f64,
     /// The norm of the rounded vector.
     rounded: f64,
-    /// How far the two lie apart.
+    /// The distance between the original and the rounded vector.
     error: f64,
 }
 

@@ -1,4 +1,4 @@
-//! What changed since the segment was built: new and replaced vectors, and items taken down.
+//! Changes since the segment was built: new and replaced vectors, and items taken down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::ScoredItem;
 struct Overlaid {
     /// `None`: the item has no vector any more.
     vector: Option<Arc<[f32]>>,
-    /// Its fingerprint.
+    /// The fingerprint of the item's id.
     print: u64,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Delta {
     removed: BTreeSet<Arc<str>>,
     /// Segment positions that are neither hidden by the overlay nor taken down.
     live: Bitmap,
-    /// How many items can be found: live rows and overlay items not taken down.
+    /// Number of searchable items: live rows and overlay items not taken down.
     visible: usize,
 }
 
@@ -101,7 +101,8 @@ impl Delta {
         self.overlay.get(id)?.vector.as_ref().filter(|_| !self.removed.contains(id))
     }
 
-    /// What the overlay says of an item's vector, taken down or not: a new one, none any more, or nothing.
+    /// An item's vector in the overlay, even if taken down. `Some(None)` if the vector was removed, `None` if the
+    /// overlay has no entry.
     pub(super) fn last_vector(&self, id: &str) -> Option<Option<&[f32]>> {
         self.overlay.get(id).map(|item| item.vector.as_deref())
     }

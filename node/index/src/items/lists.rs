@@ -15,10 +15,11 @@ pub(super) struct Entry {
 pub(super) struct Lists {
     /// Fingerprints, ascending.
     sources: Vec<u64>,
-    /// Where each source's entries start, and at the end where the last ones end.
+    /// The start offset of each source's entries, then the end of the last.
     starts: Vec<usize>,
     entries: Vec<Entry>,
-    /// Where the sources of each bucket start, and the end. Fingerprints spread evenly, so a bucket holds one or two.
+    /// The start offset of each bucket, then the end of the last. Fingerprints are uniform, so a bucket holds one or
+    /// two.
     buckets: Vec<u32>,
     /// Of a fingerprint, those above so many bits are its bucket.
     shift: u32,
@@ -57,7 +58,7 @@ impl Lists {
         &self.entries[self.starts[first + at]..self.starts[first + at + 1]]
     }
 
-    /// How many entries there are.
+    /// Number of entries.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }

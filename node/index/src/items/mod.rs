@@ -44,9 +44,9 @@ pub struct ScoredItem {
 /// One query of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
-    /// `dim` components.
+    /// Must have `dim` components.
     pub vector: &'a [f32],
-    /// What the answer must not hold.
+    /// Items to leave out of the results.
     pub exclude: Exclude<'a>,
 }
 
@@ -61,11 +61,11 @@ pub struct ItemIndex {
     overlay_items_max: usize,
 }
 
-/// What never changes.
+/// The immutable part of an index.
 struct Base {
     ids: Ids,
     segment: Box<dyn Segment>,
-    /// Why `auto` did not take HNSW though it wanted to.
+    /// The error that made `auto` fall back from HNSW.
     refused: Option<Error>,
 }
 
@@ -229,7 +229,7 @@ impl ItemIndex {
         }
     }
 
-    /// How many items can be found.
+    /// Number of searchable items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.snapshot().visible()
@@ -275,7 +275,7 @@ impl ItemIndex {
         self.base.segment.is_exact()
     }
 
-    /// Why [`EngineChoice::Auto`] fell back to exact, for the owner to log.
+    /// The error that made [`EngineChoice::Auto`] fall back to exact search, for the owner to log.
     #[must_use]
     pub fn refused(&self) -> Option<&Error> {
         self.base.refused.as_ref()
@@ -369,7 +369,7 @@ fn build_hnsw(_settings: &Settings, exact: Exact) -> Result<Box<dyn Segment>, (E
     Err((exact, Error::EngineMissing { engine: "hnsw" }))
 }
 
-/// See [`ItemIndex::iter`].
+/// The iterator returned by [`ItemIndex::iter`].
 pub struct Iter {
     base: Arc<Base>,
     delta: Arc<Delta>,

@@ -22,7 +22,7 @@ use crate::top::{Hit, TopK};
 pub struct Neighbour {
     /// The source's fingerprint.
     pub source: u64,
-    /// The target.
+    /// The target item's position.
     pub at: u32,
     /// Above 0 and finite.
     pub weight: f32,
@@ -135,7 +135,7 @@ impl NeighbourIndex {
         self.write(|delta, ids| delta.restore(ids, (id, self.prints.of(id)), None))
     }
 
-    /// How many items can be found.
+    /// Number of searchable items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.snapshot().visible()
@@ -168,15 +168,15 @@ impl NeighbourIndex {
     }
 }
 
-/// What a dislike takes from the score of an item, in parts of what a like adds. Measured in decision 0041.
+/// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
 const TAKEN_BACK: f32 = 0.25;
 
 /// A history: fingerprints of its items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sources<'a> {
-    /// What the user likes. An item scores the sum of the weights that they have for it.
+    /// Liked items. A candidate's score is the sum of their weights for it.
     pub liked: &'a [u64],
-    /// What the user dislikes: a part of their weights is taken from that, down to 0.
+    /// Disliked items. A fraction of their weights is subtracted from the score, down to 0.
     pub disliked: &'a [u64],
 }
 
@@ -190,7 +190,7 @@ impl std::fmt::Debug for NeighbourIndex {
 /// Scores of an index's items by one history.
 pub struct Scored<'a> {
     index: &'a NeighbourIndex,
-    /// By position.
+    /// Indexed by item position.
     scores: Vec<f32>,
     /// Positions that score above 0.
     reached: Vec<u32>,

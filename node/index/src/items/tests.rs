@@ -17,7 +17,7 @@ fn ids(items: &[ScoredItem]) -> Vec<&str> {
     items.iter().map(|item| &*item.id).collect()
 }
 
-/// What is true of an index, kept the slow way.
+/// A naive reference model of an index.
 #[derive(Default)]
 struct Oracle {
     vectors: BTreeMap<String, Vec<f32>>,

@@ -1,4 +1,4 @@
-//! What a measurement says beside the means: intervals, strata, and what is used of the catalogue.
+//! Evaluation beyond the means: confidence intervals, strata, and catalogue coverage.
 //!
 //! [`Sums`] of users add up field by field, so that a tree of virtual workers gives the same bits on any hosts. What is counted per item is
 //! whole numbers, which add up in any order. [`Report`] reads both.
@@ -19,7 +19,7 @@ const TAIL: f64 = 0.025;
 /// Numbers of one stratum of items: users with truth in it, and the sum of their recalls.
 const STRATUM: usize = 2;
 
-/// Which of [`CLASSES`] has `positives`.
+/// The index of the class in [`CLASSES`] that contains `positives`.
 #[must_use]
 pub fn class_of(positives: u32) -> usize {
     CLASSES.iter().rposition(|(first, _)| *first <= positives).unwrap_or(0)
@@ -36,7 +36,7 @@ pub struct Judged<'a> {
     pub truths: usize,
     /// Positives of the user in the training part.
     pub positives: u32,
-    /// How often the user counts in each resample, see [`weights`].
+    /// The user's multiplicity in each resample; see [`weights`].
     pub weights: &'a [u8; RESAMPLES],
 }
 
@@ -49,7 +49,7 @@ pub struct Catalogue<'a> {
     pub users: u64,
 }
 
-/// How often a user counts in each resample: Poisson(1), drawn from the user's lot.
+/// A user's multiplicity in each resample: Poisson(1), seeded by the user's lot.
 #[must_use]
 pub fn weights(lot: u64) -> [u8; RESAMPLES] {
     std::array::from_fn(|resample| poisson(mix(lot.wrapping_add((resample as u64 + 1).wrapping_mul(GOLDEN)))))
@@ -189,13 +189,13 @@ impl Sums {
 /// A measurement at one cut-off.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// How many of each list count.
+    /// Number of top items evaluated in each list.
     pub cutoff: u16,
     /// Means over users with something held out.
     pub means: Metrics,
     /// Lower ends of their 95 % intervals.
     pub low: Metrics,
-    /// Upper ends.
+    /// Upper bounds of the intervals.
     pub high: Metrics,
     /// Means over the users of each of [`CLASSES`], by their positives.
     pub by_user: [Metrics; CLASSES.len()],

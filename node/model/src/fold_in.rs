@@ -62,8 +62,8 @@ impl Folded {
         &self.vector
     }
 
-    /// What each entry of `history` (the one given to [`FoldIn::solve`]) adds to the score of `item`:
-    /// `c_h y_item^T M^-1 y_h`. They sum to the score, up to rounding.
+    /// The contribution of each entry of `history` (as passed to [`FoldIn::solve`]) to the score of `item`: `c_h
+    /// y_item^T M^-1 y_h`. They sum to the score, up to rounding.
     ///
     /// # Errors
     /// [`Error::Shape`] when a row has not `dim` values.

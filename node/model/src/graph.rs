@@ -57,23 +57,24 @@ pub struct Settings {
     pub target_mass_exponent: f32,
     /// Power g of a user's inverse frequency, [0, 8]; 0 leaves it out.
     pub idf_power: f32,
-    /// What b and c are exponents of.
+    /// The base of the exponents b and c.
     pub item_norm: ItemNorm,
 }
 
-/// How much of an item there is, which its exponents damp.
+/// The measure of an item's popularity that its exponents damp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemNorm {
-    /// Its positives.
+    /// The item's number of positives.
     #[default]
     Positives,
-    /// What its users add to a pair: the squared length of its column when pairs are products of columns, so that exponents of 1/2 are a cosine.
+    /// The summed pair weights of the item's users. With pairs as products of columns, this is the squared length of
+    /// its column, so exponents of 1/2 give a cosine.
     Weights,
     /// `1 - share + share d / mean(d)`: BM25's damping of long documents. A user likes an item or not, so its two constants are one,
     /// `share = k1 b / (k1 + 1)`.
     Length {
-        /// How far the length counts, [0, 1].
+        /// The influence of the length, [0, 1].
         share: f32,
     },
 }
@@ -126,7 +127,7 @@ impl Settings {
         Ok(())
     }
 
-    /// What the weights of a target are multiplied by, given all of them in the order of their sources: `(sum_k w_kj)^-f`.
+    /// The scaling factor `(sum_k w_kj)^-f` of a target's weights, given all of them in source order.
     #[must_use]
     pub fn target_factor(&self, weights: impl IntoIterator<Item = f32>) -> f64 {
         factor(weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight)), self.target_mass_exponent)
@@ -139,7 +140,8 @@ impl Settings {
         entries.retain(|(_, weight)| is_usable(*weight));
     }
 
-    /// What a user with so many positives of `items` adds to each of its pairs: `d^-a idf^g` in units of 2^-32, at least one unit.
+    /// The weight that a user with `positives` out of `items` adds to each pair: `d^-a idf^g` in units of 2^-32, at
+    /// least one unit.
     #[must_use]
     pub fn unit(&self, positives: usize, items: usize) -> u64 {
         let mut share = 1.0 / power(positives.max(1) as f64, f64::from(self.user_exponent));
@@ -174,7 +176,7 @@ impl Counter {
         self.touched.set(item as usize);
     }
 
-    /// What was added since the last time, ascending by item.
+    /// Drains the sums accumulated since the last call, ascending by item.
     pub fn take(&mut self) -> Vec<(u32, u64)> {
         let mut taken = Vec::new();
         self.touched.drain(|item| taken.push((item as u32, std::mem::take(&mut self.sums[item]))));
@@ -264,7 +266,7 @@ pub fn balance(settings: &Settings, by_source: &Adjacency, targets: usize) -> Ad
     balanced
 }
 
-/// What is no number above 0 in 32 bits would tell nothing.
+/// A weight carries information only if it is positive and finite as an `f32`.
 fn is_usable(weight: f32) -> bool {
     weight > 0.0 && weight.is_finite()
 }
@@ -277,7 +279,7 @@ pub struct Weights {
     damping: Vec<[f64; 2]>,
 }
 
-/// How far two sums may lie apart and still have weights that are the same number of 32 bits, with a power of 1; far more than they do.
+/// A generous bound on the gap between two sums whose weights round to the same `f32`, at a power of 1.
 const ALIKE: f64 = 1e-6;
 
 impl Weights {
@@ -429,7 +431,7 @@ mod tests {
         histories.iter().map(|items| settings.unit(items.len(), ITEMS as usize)).collect()
     }
 
-    /// What the users of each item add to a pair.
+    /// The summed pair weights of each item's users.
     fn item_units(settings: &Settings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
         let units = units_of(settings, histories);
         let of =

@@ -46,7 +46,7 @@ pub use fold_in::FoldIn;
 pub use kernel::Kernel;
 pub use settings::Settings;
 
-/// What can be wrong with the input of an algorithm.
+/// Invalid input to an algorithm.
 #[derive(Debug, thiserror::Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
@@ -61,17 +61,16 @@ pub enum Error {
     /// Two inputs that belong together have different sizes.
     #[error("shape of {what}: expected {expected} values, found {found}")]
     Shape {
-        /// Which input.
+        /// The name of the input.
         what: &'static str,
         /// Its length as the other inputs imply it.
         expected: usize,
-        /// Its length.
         found: usize,
     },
     /// A value is NaN or infinite, or a weight is not positive.
     #[error("{what} holds a value that is not usable: weights must be finite and above 0, rows finite")]
     Value {
-        /// Which input.
+        /// The name of the input.
         what: &'static str,
     },
     /// The computation was stopped by its caller's flag.

@@ -50,7 +50,7 @@ fn step_aside() {
     std::thread::yield_now();
 }
 
-/// What `work` makes of every task, in the order of the tasks; see [`for_each`].
+/// Applies `work` to every task and returns the results in task order; see [`for_each`].
 ///
 /// # Panics
 /// As [`for_each`].

@@ -15,11 +15,10 @@ pub struct Node<T> {
     pub level: u8,
     /// Position among the nodes of its level.
     pub index: u16,
-    /// The sum.
     pub value: T,
 }
 
-/// What can be added up by the tree. `add` must be a pure function of its operands' bits.
+/// A value that the tree can sum. `add` must be a pure function of its operands' bits.
 pub trait Sum {
     /// `self = self + right`.
     fn add(&mut self, right: Self);

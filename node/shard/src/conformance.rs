@@ -1,4 +1,4 @@
-//! What every [`View`] must do, and a [`Tx`] over it: called by the tests of the fake and of the store.
+//! The conformance suite for a [`View`] and a [`Tx`] over it, run by the tests of the fake and of the store.
 
 use crate::view::{Batch, MemView, Tx, View};
 use bytes::Bytes;

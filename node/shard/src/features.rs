@@ -1,4 +1,4 @@
-//! How much a user likes an item, from what the events of both say. What each says is the schema's to tell.
+//! A user's preference for an item, aggregated from their events. The schema defines each event's signal.
 
 /// The confidence of a pair from the words ([`docent_types::schema::Schema::word`]) and times of its events, and the newest time of a like; `None` where
 /// nothing was said, or it was taken back: the newest word counts, and at the same moment the no.

@@ -14,23 +14,22 @@ use docent_types::user::{Consent, User};
 use docent_types::{EventId, ItemId, Slot, SlotRange, TenantId, UserId};
 use std::ops::ControlFlow;
 
-/// What a user's events say of one item.
+/// The aggregate of a user's events on one item.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Opinion {
-    /// The item.
     pub item_id: ItemId,
     /// The weight of the heaviest event that says it, above 0.
     pub confidence: f32,
-    /// When the newest of them happened, milliseconds since 1970.
+    /// The time of the newest event, in milliseconds since the Unix epoch.
     pub last_ms: i64,
 }
 
-/// What recommendations and fold-in need of a user.
+/// The user data needed for recommendations and fold-in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
-    /// What the user allows. The caller obeys it: the rest is here whatever it says.
+    /// The caller must enforce this: the other fields are filled in regardless of consent.
     pub consent: Consent,
-    /// Whose history counts instead.
+    /// The user whose history replaces this one.
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
@@ -38,9 +37,9 @@ pub struct History {
     pub hidden: Vec<ItemId>,
     /// The moment at which the first of them is hidden no more, milliseconds since 1970; `i64::MAX` where none is known.
     pub hidden_until_ms: i64,
-    /// What the user likes, sorted by item.
+    /// Likes, sorted by item.
     pub positives: Vec<Opinion>,
-    /// What the user dislikes, sorted by item.
+    /// Dislikes, sorted by item.
     pub negatives: Vec<Opinion>,
     /// False where there are more events than were asked for: then `hidden`, `positives` and `negatives` are empty.
     pub is_whole: bool,
@@ -64,7 +63,7 @@ impl Default for History {
 /// By what events are read.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading<'a> {
-    /// What they mean.
+    /// Defines the meaning of events.
     pub schema: &'a Schema,
     /// The reader's clock, milliseconds since 1970: an event may hide its item for a time.
     pub now_ms: i64,
@@ -75,11 +74,10 @@ pub struct Reading<'a> {
 pub struct Kept {
     /// Rises with the log.
     pub at: Sequence,
-    /// The event.
     pub event: Event,
 }
 
-/// Where an export goes on.
+/// The position at which an export resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
     slot: u16,
@@ -122,7 +120,7 @@ impl UserShard {
         }))
     }
 
-    /// What a query needs of its user; `None` where nothing is kept. One scan of the user's history.
+    /// Reads the user data that a query needs, in one scan of the history; `None` if nothing is stored.
     pub fn history(
         &self,
         view: &dyn View,

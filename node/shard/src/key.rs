@@ -16,7 +16,7 @@ const ZERO: [u8; 2] = [0x00, 0xff];
 /// Stands in the slot's place for records of the shard as a whole.
 pub const SHARD_WIDE: Slot = Slot(SLOTS);
 
-/// What a record is; the numbers are part of the format and never reused.
+/// The type of a record. The numbers are part of the format and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
@@ -111,11 +111,10 @@ fn numbered(kind: Kind, number: u64) -> Vec<u8> {
 /// A key taken apart, up to the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parts<'a> {
-    /// Where it belongs; [`SHARD_WIDE`] for records of the shard as a whole.
+    /// [`SHARD_WIDE`] for records of the shard as a whole.
     pub slot: Slot,
-    /// Whose; empty for a lineage.
+    /// Empty for a lineage.
     pub tenant: &'a str,
-    /// What.
     pub kind: Kind,
     /// The id, and what follows it.
     pub rest: &'a [u8],
@@ -144,7 +143,7 @@ pub fn prefix(slot: Slot, tenant: &TenantId, kind: Kind) -> Vec<u8> {
     key
 }
 
-/// Where the records of `slots` begin, of every tenant and kind, and where they end.
+/// The start and end keys of the records in `slots`, across all tenants and kinds.
 pub fn of_slots(keyspace: Keyspace, slots: SlotRange) -> (Vec<u8>, Vec<u8>) {
     let start = |slot: u16| {
         let [high, low] = slot.to_be_bytes();

@@ -47,10 +47,10 @@ use docent_types::command::RestoreOutcome;
 use docent_types::item::ItemState;
 use docent_types::{ItemId, TenantId, UserId};
 
-/// What one command changed, for caches and indexes outside the state machine. Valid once the batch is committed.
+/// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
+/// committed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Effects {
-    /// Whose.
     pub tenant: TenantId,
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
@@ -60,7 +60,6 @@ pub struct Effects {
     pub items_taken_down: Vec<ItemId>,
     /// Items shown again.
     pub items_restored: Vec<ItemId>,
-    /// Items removed.
     pub items_deleted: Vec<ItemId>,
     /// The state came out of a backup and is whole now: whatever was derived from it starts anew.
     pub is_restored: bool,

@@ -18,7 +18,7 @@ fn refused(tenant: TenantId, message: &str) -> (UserOutcome, Effects) {
 }
 
 impl UserShard {
-    /// Why a command is refused whose user was merged into another: what it says would hold for nobody.
+    /// Refuses a command whose user was merged into another, because it would apply to nobody.
     pub(crate) fn elsewhere(&self, tx: &Tx<'_>, command: &UserCommand) -> Result<Option<UserOutcome>> {
         let (UserCommand::SetConsent { tenant, user_id, .. }
         | UserCommand::SetBlocks { tenant, user_id, .. }

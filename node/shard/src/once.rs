@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 /// Log entries after which a number may be forgotten. Part of the replicated behaviour.
 const REMEMBERED: u64 = 1 << 16;
 
-/// What became of the write with this number, if it was applied.
+/// The outcome of the write with this number, if it was applied.
 pub(crate) fn outcome<T: DeserializeOwned>(tx: &Tx<'_>, keyspace: Keyspace, write: u64) -> Result<Option<T>> {
     tx.get(&key::written(keyspace, write))?.map(|bytes| decode("outcome of a write", &bytes)).transpose()
 }

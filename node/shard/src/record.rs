@@ -12,21 +12,20 @@ use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Where in the shard's log an event was kept: later is newer, whatever the clocks said.
+/// An event's position in the shard's log. Later means newer, regardless of timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sequence {
     /// The log index of the command.
     pub index: u64,
-    /// Where in the command.
+    /// The event's index within the command.
     pub offset: u32,
 }
 
 /// A user's attributes and consent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UserRecord {
-    /// What the user allows.
     pub consent: Consent,
-    /// Free attributes.
+    /// Free-form key-value pairs.
     pub attributes: BTreeMap<String, String>,
     /// Whether the user was erased and came back: there is an [`ErasedRecord`] then.
     pub was_erased: bool,
@@ -38,12 +37,12 @@ pub struct UserRecord {
     pub moved: Vec<[u8; 4]>,
 }
 
-/// What stays of an erased user, under a key that does not have the id.
+/// The tombstone of an erased user, stored under a key that does not contain the id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasedRecord {
     /// Events up to this time are refused.
     pub erased_ms: i64,
-    /// What the user allowed: an opt-out is not lifted by an erasure.
+    /// Retained so that an erasure does not lift an opt-out.
     pub consent: Consent,
     /// Hashes of the newest erased events' ids, newest first: clients that send no times are refused by them.
     pub event_ids: Vec<[u8; 4]>,
@@ -52,13 +51,11 @@ pub struct ErasedRecord {
 /// An event without what its key says.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord<'a> {
-    /// Where in the log.
+    /// The event's position in the log.
     pub at: Sequence,
-    /// When it happened, milliseconds since 1970.
+    /// The event time, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
-    /// With what.
     pub item_id: &'a str,
-    /// The type.
     pub event_type: &'a str,
     /// Stars, price, seconds.
     pub value: Option<f32>,
@@ -68,7 +65,7 @@ pub struct EventRecord<'a> {
     /// The answer that showed the item.
     #[serde(borrow)]
     pub recommendation_id: Option<&'a str>,
-    /// Where in that answer.
+    /// The item's position in that answer.
     pub position: Option<u32>,
     /// Free context, sorted by key.
     #[serde(borrow)]
@@ -117,11 +114,10 @@ impl<'a> EventRecord<'a> {
 pub struct ItemRecord {
     /// Never shown while set.
     pub is_taken_down: bool,
-    /// The metadata.
     pub item: Item,
 }
 
-/// What stays of a deleted item, besides its counts.
+/// The tombstone of a deleted item; its counts remain too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRecord {
     /// Whether it was taken down, which a deletion does not lift.
@@ -149,7 +145,7 @@ pub fn decode<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<T> 
     }
 }
 
-/// What follows a record's first field, which is a `T`.
+/// Skips a record's first field, of type `T`, and returns the remaining bytes.
 pub(crate) fn decode_head<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
     let split = bytes.split_first().filter(|(version, _)| **version == VERSION);
     let (_, body) = split.ok_or_else(|| corrupt(format!("a stored {what} has an unknown format")))?;

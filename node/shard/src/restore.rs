@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 /// `[key length u16 LE][value length u32 LE]` before each record of a page.
 const HEAD_BYTES: usize = 6;
 
-/// Which backup a shard was restored from, and how far that is.
+/// The backup that a shard was restored from, and the progress of the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// Of which backup.
@@ -28,7 +28,7 @@ pub struct Lineage {
     pub next: u64,
     /// Whether all parts are in and the shard is alive.
     pub is_whole: bool,
-    /// What is added to a log index to give a stamp.
+    /// The offset from log indexes to stamps.
     pub base: u64,
     /// Records of content so far, and their digest.
     records: u64,
@@ -37,7 +37,7 @@ pub struct Lineage {
     last_key: Vec<u8>,
 }
 
-/// What a shard is, to whoever wants to restore it.
+/// A shard's restore status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Nothing was ever written.
@@ -55,7 +55,7 @@ pub fn lineage(view: &dyn View, keyspace: Keyspace) -> Result<Option<Lineage>> {
     view.get(&key::lineage(keyspace))?.map(|bytes| decode("lineage", &bytes)).transpose()
 }
 
-/// What the shard is.
+/// Reads the shard's restore status.
 pub fn standing(view: &dyn View, keyspace: Keyspace) -> Result<Standing> {
     Ok(match lineage(view, keyspace)? {
         Some(lineage) if lineage.is_whole => Standing::Restored(lineage.backup),
@@ -82,7 +82,7 @@ pub type See<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 pub struct Page {
     /// Framed records.
     pub records: Vec<u8>,
-    /// Where to go on; `None` after the last.
+    /// The key to resume after; `None` on the last page.
     pub last_key: Option<Vec<u8>>,
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn part(
     Ok(RestoreOutcome::Next(now.next))
 }
 
-/// Where a restore stands that may take part `seq` now; else what to answer.
+/// The lineage of the restore if it can accept part `seq` now, otherwise the outcome to report.
 fn begun(
     view: &dyn View,
     known: Option<Lineage>,

@@ -1,4 +1,4 @@
-//! How many users said what of an item, and when: the raw material of popularity.
+//! Daily counts of the users who liked or disliked each item: the input to popularity.
 //!
 //! A user counts once an item, on the day of the newest word, so that the sum over any last days is a number of people. Tallies are counted from the events
 //! themselves whenever they are needed: nothing is kept beside the events that could disagree with them.
@@ -29,7 +29,7 @@ pub struct Day {
     pub dislikes: u32,
 }
 
-/// What users said of one item.
+/// The counts of one item over all users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     /// Kept events of every type.
@@ -81,7 +81,7 @@ impl Tally {
     }
 }
 
-/// What one user said of one item.
+/// One user's event count and newest signal for one item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Said {
     /// Kept events of every type.

@@ -21,7 +21,7 @@ pub struct Pair {
     pub item: u32,
     /// The weight of the heaviest, above 0.
     pub confidence: f32,
-    /// When the newest of them happened, milliseconds since 1970.
+    /// The time of the newest event, in milliseconds since the Unix epoch.
     pub last_ms: i64,
     /// The log index at which the first of them was kept. It says what an earlier cut had; no model depends on it.
     pub since: u64,
@@ -32,7 +32,6 @@ pub struct Pair {
 pub struct TrainingUser {
     /// The user's slot.
     pub slot: Slot,
-    /// Who.
     pub user_id: UserId,
     /// One for each item, sorted by number; not empty.
     pub positives: Vec<Pair>,
@@ -92,7 +91,7 @@ pub fn training_users(
 }
 
 impl UserShard {
-    /// What [`training_users`] says of one user; `None` where it does not visit this one.
+    /// The entry that [`training_users`] yields for one user; `None` if it skips that user.
     pub fn training_user(
         &self,
         view: &dyn View,
@@ -130,7 +129,7 @@ struct Current {
 }
 
 struct Row {
-    /// Where the id stands in the text.
+    /// The id's byte range in the text.
     id: Range<usize>,
     /// Its number, once it has one.
     item: u32,

@@ -24,12 +24,12 @@ pub struct UserShard {
     hasher: SlotHasher,
 }
 
-/// What an append knows about one of its users.
+/// Per-user state during an append.
 struct Writer {
     /// The prefix of the user's events.
     events: Vec<u8>,
     user: UserRecord,
-    /// What an erasure left.
+    /// The user's tombstone, if any.
     erased: Option<ErasedRecord>,
     /// The key of the user's record, while there is none.
     missing: Option<Vec<u8>>,
@@ -38,14 +38,14 @@ struct Writer {
     is_changed: bool,
 }
 
-/// What becomes of events that are there already, and of those that a user does not allow by now.
+/// The policy for duplicate events and for events that the user no longer consents to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Intake {
     /// Neither is kept.
     New,
     /// One with another value is replaced.
     Correcting,
-    /// What was allowed then is kept.
+    /// Keeps events that were allowed when first collected.
     Export,
 }
 
@@ -450,7 +450,7 @@ fn differs(old: &EventRecord<'_>, event: &Event) -> bool {
     old.value != event.value && old.item_id == event.item_id.as_str() && *old.event_type == *event.event_type
 }
 
-/// What becomes of an event that is there already, at `key`. A corrected one keeps its place in the log: it is not new.
+/// Handles an event that already exists at `key`. A corrected event is not new, so it keeps its position in the log.
 fn again(tx: &mut Tx<'_>, key: Vec<u8>, event: &Event, (intake, collects): (Intake, bool)) -> Result<EventOutcome> {
     let Some(old) = tx.get(&key)?.filter(|_| intake != Intake::Export) else { return Ok(EventOutcome::Duplicate) };
     let old: EventRecord<'_> = decode("event", &old)?;

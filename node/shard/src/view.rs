@@ -39,7 +39,6 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Sets `key`.
     pub fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.writes.insert(key, Some(value));
     }
@@ -49,7 +48,7 @@ impl Batch {
         self.writes.insert(key, None);
     }
 
-    /// How many keys are written.
+    /// Number of keys written.
     pub fn len(&self) -> usize {
         self.writes.len()
     }
@@ -104,7 +103,6 @@ impl<'v> Tx<'v> {
         }
     }
 
-    /// Sets `key`.
     pub fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.batch.put(key, value);
     }
@@ -146,7 +144,6 @@ impl<'v> Tx<'v> {
         Ok(())
     }
 
-    /// The writes.
     pub fn into_batch(self) -> Batch {
         self.batch
     }
@@ -173,9 +170,8 @@ impl View for Tx<'_> {
 /// A view with writes on top of it.
 #[derive(Clone, Copy)]
 pub struct Overlay<'a> {
-    /// What is below.
     pub base: &'a dyn View,
-    /// What was written since.
+    /// Writes that shadow `base`.
     pub batch: &'a Batch,
 }
 
@@ -246,7 +242,7 @@ impl MemView {
         }
     }
 
-    /// How many keys there are.
+    /// Number of keys.
     pub fn len(&self) -> usize {
         self.records.len()
     }

@@ -1,4 +1,5 @@
-//! What applying and storing events costs: `cargo run --release -p docent-store --example store-bench -- ../shared/data/gowalla/train.txt`.
+//! Measures the cost of applying and storing events: `cargo run --release -p docent-store --example store-bench --
+//! ../shared/data/gowalla/train.txt`.
 //!
 //! Reads `user item item ...` lines, cuts them into batches of 10,000 as an import does, routes each to 8 user shards, and
 //! prints microseconds of CPU (user and system, background threads included) and of wall clock an event.

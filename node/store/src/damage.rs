@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Bytes of a note that are read.
 const REASON_BYTES: usize = 4_096;
 
-/// What a failure says about the files of a store.
+/// The condition of a store's files implied by a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doubt {
     /// They are not as they were written.
@@ -34,7 +34,7 @@ pub(crate) fn note(dir: &Path, doubt: Doubt, reason: &str) {
     }
 }
 
-/// Why there is a doubt about the store in `dir`, if there is.
+/// Reads the recorded reason for this doubt about the store in `dir`, if any.
 pub(crate) fn noted(dir: &Path, doubt: Doubt) -> Result<Option<String>> {
     let bytes = match fs::read(note_of(dir, doubt)) {
         Ok(bytes) => bytes,

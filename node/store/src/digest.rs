@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 /// Pins and results kept of a shard: as many as askers that overlap.
 const KEPT: usize = 4;
 
-/// What is known of the state at one index.
+/// The state at one log index: pinned, or already digested.
 #[derive(Clone)]
 enum At {
     Pinned {

@@ -1,4 +1,4 @@
-//! What can go wrong with stored state, and what to do about it.
+//! Storage errors and their remedies.
 
 use docent_runtime::disk::is_damage;
 use docent_types::codec::other_format;
@@ -27,7 +27,7 @@ pub enum Error {
     Io {
         /// The store's directory.
         dir: PathBuf,
-        /// What the system said.
+        /// The underlying error message.
         message: String,
     },
     /// An earlier write failed.
@@ -45,9 +45,8 @@ pub enum Error {
     /// Written in another format than ours.
     #[error("{}", other_format(.what, *.found).message)]
     OtherFormat {
-        /// What was read.
+        /// A description of the data being read.
         what: String,
-        /// Its format.
         found: u32,
     },
     /// Written by a version of fjall that this binary does not read.
@@ -55,15 +54,14 @@ pub enum Error {
     Foreign {
         /// The store's directory.
         dir: PathBuf,
-        /// What fjall said.
+        /// The format as reported by fjall.
         found: String,
     },
     /// Bytes that are not as they were written.
     #[error("{what} is corrupt: {message}")]
     Corrupt {
-        /// What was read.
+        /// A description of the data being read.
         what: String,
-        /// What is wrong with it.
         message: String,
     },
     /// The source of an installation failed; the old state stands.
@@ -75,7 +73,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What a caller can do.
+    /// Classifies the error, so that a caller can decide how to react.
     pub fn kind(&self) -> Kind {
         match self {
             Error::Option(_) => Kind::Invalid,
@@ -89,8 +87,8 @@ impl Error {
         }
     }
 
-    /// What fjall said about the database in `dir`. `Corrupt` is proven damage; a failed operation alone is none: there may have been too many open
-    /// files, or no memory.
+    /// Converts a fjall error from the database in `dir`. `Corrupt` means proven damage. A failed operation alone is no
+    /// proof: the process may have run out of file descriptors or memory.
     pub(crate) fn of(dir: &Path, error: fjall::Error) -> Error {
         let dir = dir.to_owned();
         let corrupt = |message: String| Error::Corrupt { what: format!("the state in {}", dir.display()), message };

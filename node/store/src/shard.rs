@@ -31,7 +31,7 @@ struct Inner {
     digests: Digests,
 }
 
-/// What is current.
+/// The shard's current key range and its applied and flushed positions.
 #[derive(Clone)]
 pub(crate) struct Live {
     store_id: StoreId,
@@ -61,7 +61,6 @@ impl ShardStore {
         Ok(ShardStore { inner: Arc::new(inner) })
     }
 
-    /// Which shard.
     pub fn id(&self) -> ShardId {
         self.inner.id
     }

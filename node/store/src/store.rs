@@ -37,7 +37,7 @@ pub struct Store {
     flushing: Arc<Mutex<()>>,
 }
 
-/// How much memory and disk the state takes.
+/// Memory and disk usage of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// Tables and journals on disk.
@@ -123,7 +123,7 @@ impl Store {
         let _second = self.database.reserve.set(reserve);
     }
 
-    /// Why the store is not to be used any more, if so: the process has to end, and its next start looks at what there is.
+    /// The failure that made the store unusable, if any. The process must exit, and its next start inspects the files.
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.database.failure.get().map(String::as_str)
@@ -179,7 +179,7 @@ impl Store {
         Ok(())
     }
 
-    /// How much memory and disk the state takes.
+    /// Memory and disk usage of the state.
     pub fn usage(&self) -> Result<Usage> {
         self.database.engine.usage().map_err(|error| self.database.error(error))
     }
@@ -259,7 +259,7 @@ impl Database {
         Ok(database)
     }
 
-    /// What the engine said; what it means for the next start is noted.
+    /// Converts an engine error, and records possible damage for the next start.
     pub(crate) fn error(&self, error: fjall::Error) -> Error {
         let error = Error::of(&self.dir, error);
         let doubt = match &error {

@@ -23,7 +23,7 @@ impl StoreId {
         next.checked_add((next ^ parity) & 1).map(StoreId)
     }
 
-    /// Where the range lies: items have odd numbers.
+    /// The table that holds this range: item ranges have odd numbers.
     pub(crate) fn table(self) -> Table {
         if self.0 & 1 == 0 { Table::Users } else { Table::Items }
     }

@@ -10,15 +10,15 @@ use zerocopy::IntoBytes;
 
 /// Largest blob that a host accepts from another: 16 GiB, far beyond what fits a training host.
 const BLOB_BYTES_MAX: u64 = 16 << 30;
-/// What a host believes of a length before it sees the bytes: 64 MiB.
+/// Maximum allocation for an announced length before the bytes arrive: 64 MiB.
 pub const BELIEVED_BYTES: usize = 64 << 20;
 const ATTEMPTS: u32 = 4;
 
 /// Appends some of a blob's rows.
 type Pack = Box<dyn Fn(Range<usize>, &mut Vec<u8>) -> Result<(), Error> + Send + Sync>;
 
-/// What a blob is read from: bytes that are there, in one part or several, rows that are packed a page at a time as they are sent, or listed rows of a
-/// table, which are sent from where they lie.
+/// The source of a blob: bytes in one or more parts, rows packed a page at a time as they are sent, or selected rows of
+/// a table sent in place.
 pub enum Content {
     Parts(Vec<Bytes>),
     Rows { count: usize, row_bytes: usize, pack: Pack },
@@ -110,7 +110,8 @@ impl Content {
         }
     }
 
-    /// What is there from `offset` on, page by page. Never holds more than a page beside what it reads from, and lets go of that with the last one.
+    /// Streams pages from `offset`. Holds at most one page besides the source, and releases the source with the last
+    /// page.
     pub(crate) fn read(self, offset: u64) -> Result<Reading, Error> {
         let len = self.len();
         let start = usize::try_from(offset).ok().filter(|start| *start <= len);
@@ -322,7 +323,7 @@ mod tests {
         Reading { bytes: bytes as u64, pages: stream::iter(pages).boxed() }
     }
 
-    /// What is taken of units of two bytes, and from where streams were opened.
+    /// Reads a blob in two-byte units. Returns the bytes and the offsets at which streams were opened.
     async fn taken(open: impl Fn(usize) -> Result<Reading, Error>) -> (Result<Vec<u8>, Error>, Vec<u64>) {
         let (asked, mut got) = (RefCell::new(Vec::new()), Vec::new());
         let call = |offset: u64| {

@@ -1,4 +1,4 @@
-//! What can go wrong in a job; travels between hosts as it is.
+//! Training errors, sent between hosts unchanged.
 use serde::{Deserialize, Serialize};
 
 /// An error of a worker, a peer or a driver.
@@ -8,7 +8,6 @@ pub enum Error {
     /// The request belongs to an older epoch or run of the job: its sender is a zombie and must stop.
     #[error("training job {job} is at epoch {epoch} run {run} here; the request's is older")]
     Stale {
-        /// The job.
         job: u64,
         /// The newest epoch seen here.
         epoch: u64,
@@ -17,16 +16,12 @@ pub enum Error {
     },
     /// This host has no session for the job (it restarted or closed it); the job must be opened again under a new epoch.
     #[error("training job {job} is not open on this node; run it again under a new epoch")]
-    NotOpen {
-        /// The job.
-        job: u64,
-    },
+    NotOpen { job: u64 },
     /// The request came before the phase that it needs.
     #[error("training request {request} came out of turn: {reason}")]
     OutOfTurn {
-        /// The request.
         request: String,
-        /// What is missing.
+        /// The unmet precondition.
         reason: String,
     },
     /// A field of a request, plan or setting is out of range.
@@ -38,9 +33,8 @@ pub enum Error {
     /// A peer sent bytes that do not fit what was asked for.
     #[error("node {node} sent malformed training data: {reason}")]
     Malformed {
-        /// Sender.
+        /// The sending node.
         node: u64,
-        /// What is wrong.
         reason: String,
     },
     /// A peer could not be reached or did not answer in time; the call may be repeated.
@@ -48,7 +42,7 @@ pub enum Error {
     Peer {
         /// The node that was called.
         node: u64,
-        /// What the transport said.
+        /// The transport's error message.
         reason: String,
     },
     /// The host has as much training work queued as it takes; the call may be repeated later.
@@ -75,7 +69,7 @@ impl Error {
         matches!(self, Self::Peer { .. } | Self::Overloaded)
     }
 
-    /// [`Error::OutOfTurn`].
+    /// Creates an [`Error::OutOfTurn`].
     pub fn out_of_turn(request: &str, reason: &str) -> Self {
         Self::OutOfTurn { request: request.to_owned(), reason: reason.to_owned() }
     }

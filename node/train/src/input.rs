@@ -34,14 +34,13 @@ impl UserHistory {
     }
 }
 
-/// What the item shard knows about an item at the cut.
+/// An item's metadata at the cut.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ItemInfo {
     /// The item's slot, 0..4096.
     pub slot: u16,
     /// External id.
     pub id: Arc<str>,
-    /// Its categories.
     pub categories: Vec<Arc<str>>,
     /// False for an item that was taken down: it keeps its row (users are described by it) but no category mean counts it.
     pub live: bool,
@@ -106,7 +105,7 @@ pub trait ItemInput: Send + Sync {
     fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, Error>;
 }
 
-/// Where a worker puts finished parts.
+/// The destination of a worker's finished parts.
 pub trait PartSink: Send + Sync {
     /// Stores immutable files, each under its hash, as they come; all are durable when this returns. Storing the same one again succeeds. May
     /// block.
@@ -125,14 +124,14 @@ pub trait PartSource: Send + Sync {
     fn get<'a>(&'a self, part: &'a Earlier) -> BoxFuture<'a, Result<Vec<u8>, Error>>;
 }
 
-/// Where a worker keeps checkpoints. Called on the compute thread; may block. Nothing in it need outlive the process.
+/// A worker's checkpoint storage. Called on the compute thread; may block. Its contents need not outlive the process.
 pub trait CheckpointStore: Send + Sync {
     /// Keeps `bytes` and gives their blake3. Keeping the same ones again succeeds.
     ///
     /// # Errors
     /// [`Error::Sink`].
     fn put(&self, bytes: &[u8]) -> Result<[u8; 32], Error>;
-    /// What was kept under this hash, verified.
+    /// Reads and verifies the bytes stored under this hash.
     ///
     /// # Errors
     /// [`Error::Sink`], also where there is nothing.

@@ -38,7 +38,7 @@ pub(crate) fn encode(side: &UserSide, vworker: u16) -> Vec<u8> {
     bytes
 }
 
-/// What a user host wrote about one item virtual worker.
+/// A user host's report on the touched items of one virtual worker.
 struct Touches<'a> {
     /// The host's virtual workers, and where the rows of each end.
     ends: Vec<(u16, u32)>,
@@ -218,13 +218,13 @@ struct Columns {
     vworkers: Vec<u16>,
 }
 
-/// Which rows of a user host are columns here.
+/// The rows of a user host that are columns on this owner.
 struct Readers {
     /// Column of the first one.
     first: usize,
     /// A bit a row.
     rows: Vec<u64>,
-    /// How many come before the rows of each word.
+    /// Number of set bits before each word of `rows`.
     before: Vec<u32>,
 }
 

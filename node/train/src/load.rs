@@ -31,7 +31,7 @@ pub struct UserSide {
     pub touched: Arc<Vec<ItemKey>>,
 }
 
-/// What one thread read: users of some virtual workers, and the numbers of their items.
+/// One thread's output: the users of some virtual workers, and the numbers of their items.
 pub(crate) struct Read {
     pub(crate) items: ItemNumbers,
     pub(crate) loaded: Vec<Loaded>,
@@ -59,7 +59,7 @@ pub(crate) fn vworker(vworker: u16, mut users: Vec<UserHistory>) -> Result<Loade
     Ok(Loaded(vworker, users))
 }
 
-/// How users' positives are split.
+/// Parameters for splitting users' positives.
 #[derive(Clone, Copy)]
 pub(crate) struct Splitting<'a> {
     pub(crate) hold_out: Option<HoldOut>,
@@ -207,7 +207,7 @@ impl Lots {
     }
 }
 
-/// Which of the `earlier` items anybody has, by number.
+/// Flags the `earlier` items that any user has, by item number.
 fn used(earlier: usize, read: &[Read]) -> Vec<bool> {
     let mut is_used = vec![false; earlier];
     let users = read.iter().flat_map(|read| &read.loaded).flat_map(|Loaded(_, users)| users);

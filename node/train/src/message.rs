@@ -1,4 +1,4 @@
-//! What hosts and drivers say to one another. Messages are serde enums; the carrier (the node's RPC) encodes them.
+//! The protocol between hosts and drivers. Messages are serde enums, encoded by the transport (the node's RPC).
 //!
 //! Anything large is a *blob*, a byte string that a host can make again at any time within a phase. It is read as a stream ([`Peers::read`]), which is sent
 //! in pages of at most [`PAGE_BYTES_MAX`], and from any offset: a reader whose stream broke goes on where it got to. Rows are packed little-endian f32.
@@ -21,9 +21,7 @@ pub const PAGE_BYTES_MAX: usize = 60 << 10;
 /// Identifies a session; ordered by age within a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// The job.
     pub job: u64,
-    /// Its epoch.
     pub epoch: u64,
     /// 0 while measuring, 1 on everything; with two models in a version 0 and 1, 2 and 3.
     pub run: u8,
@@ -42,7 +40,7 @@ pub trait Message: Serialize + DeserializeOwned {
         false
     }
 
-    /// Its bytes.
+    /// Encodes the message, tagged with its kind.
     fn opaque(&self) -> Opaque {
         Opaque { kind: Self::KIND.into(), body: wire::encode(self).into() }
     }
@@ -87,14 +85,13 @@ pub struct Barrier {
     pub run: u8,
     /// Passes, rounds or steps of gradients that are done.
     pub step: u32,
-    /// What the job was trained on ([`crate::Checkpoints::input`]).
+    /// Identifies the job's input ([`crate::Checkpoints::input`]).
     pub input: [u8; 32],
 }
 
-/// What a node keeps of a job at a barrier.
+/// The state of a job that a node holds at a barrier.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// When.
     pub barrier: Barrier,
     /// The driver's own notes, postcard.
     #[serde(with = "crate::packed")]
@@ -108,19 +105,17 @@ pub struct Checkpoint {
 /// Opens a session on a host, ending older ones of the job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Open {
-    /// The session.
     pub key: Key,
     /// The model's family and settings.
     pub algorithm: Algorithm,
     /// See [`crate::JobSettings::seed`].
     pub seed: u64,
-    /// Who hosts what.
     pub hosts: Hosts,
     /// See [`crate::JobSettings::history_max`].
     pub history_max: u32,
     /// Set while measuring.
     pub hold_out: Option<HoldOut>,
-    /// What is measured beside the model; none while nothing is measured, and where nothing is live.
+    /// The live version to compare with; `None` if nothing is being evaluated or no version is live.
     pub incumbent: Option<Incumbent>,
     /// By virtual worker of items, the parts that the first rows are from; none: they are drawn.
     pub base: Option<Vec<Earlier>>,
@@ -133,13 +128,11 @@ pub struct Open {
 /// A side of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Side {
-    /// Users.
     Users,
-    /// Items.
     Items,
 }
 
-/// What a page can be of.
+/// Identifies data that a host serves in pages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Blob {
     /// From a user host: items of virtual worker `vworker` that its users touched, with the touching rows (`link`).
@@ -156,7 +149,6 @@ pub enum Blob {
     State {
         /// Of users or of items.
         side: Side,
-        /// Which.
         vworker: u16,
         /// Steps that are done.
         step: u32,
@@ -182,31 +174,28 @@ pub enum TrainRequest {
     Tally(Key),
     /// Leaves out items with less than `least` positives on this user host. Answer: [`TrainResponse::Loaded`].
     Admit {
-        /// The session.
         key: Key,
         /// Items of each virtual worker.
         items: Vec<u32>,
-        /// Positives.
+        /// Minimum number of positives for an item to be admitted.
         least: u32,
     },
     /// Builds this owner's item table from all user hosts. Answer: [`TrainResponse::Linked`].
     Link(Key),
     /// Places this user host's touched items in the order of all items. Answer: [`TrainResponse::Exchanged`].
     Locate {
-        /// The session.
         key: Key,
         /// Items of each virtual worker.
         items: Vec<u32>,
     },
     /// Measures this host's held-out positives with the trained model. Answer: [`TrainResponse::Evaluated`].
     Evaluate {
-        /// The session.
         key: Key,
         /// Items of each virtual worker.
         items: Vec<u32>,
         /// Users in the cluster.
         users: u64,
-        /// Cut-offs.
+        /// The values of k for the top-k metrics.
         cutoffs: Vec<u16>,
         /// See [`crate::Evaluate::users_max`].
         users_max: u32,
@@ -214,28 +203,23 @@ pub enum TrainRequest {
     /// Keeps the state of virtual workers on this node's disk: of its own, and of those that it keeps for others. Answer:
     /// [`TrainResponse::Exchanged`].
     Keep {
-        /// The session.
         key: Key,
         /// The step, and what it is of.
         barrier: Barrier,
-        /// Who keeps a second copy of each virtual worker.
+        /// The node that keeps a second copy of each virtual worker's state.
         keepers: Hosts,
         /// The driver's own notes.
         #[serde(with = "crate::packed")]
         memo: Bytes,
     },
-    /// What this node keeps of a job, whichever attempt it is of. Answer: [`TrainResponse::Kept`].
-    Kept {
-        /// The job.
-        job: u64,
-    },
+    /// Lists this node's checkpoints of a job, from any attempt. Answer: [`TrainResponse::Kept`].
+    Kept { job: u64 },
     /// Takes up the state of this host's virtual workers. Answer: [`TrainResponse::Stepped`] with the sums that half a pass over items leaves.
     Restore {
-        /// The session.
         key: Key,
         /// The step, and what it is of.
         barrier: Barrier,
-        /// Who has the state of each virtual worker.
+        /// The node that holds each virtual worker's state.
         holders: Hosts,
         /// Items of each virtual worker.
         items: Vec<u32>,
@@ -246,7 +230,6 @@ pub enum TrainRequest {
     Close(Key),
     /// A phase of the session's family.
     Family {
-        /// The session.
         key: Key,
         /// See [`Message::is_concurrent`].
         is_concurrent: bool,
@@ -285,7 +268,7 @@ pub enum TrainResponse {
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::Evaluate`].
+    /// The answer to [`TrainRequest::Evaluate`].
     Evaluated {
         /// Partial sums of the measurement, cut-off by cut-off (`docent_model::evaluation::Sums::to_vec`).
         sums: Sums,
@@ -294,34 +277,23 @@ pub enum TrainResponse {
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::Publish`].
-    Published {
-        /// What was stored.
-        parts: Vec<PartInfo>,
-    },
-    /// After [`TrainRequest::Kept`].
+    /// The answer to [`TrainRequest::Publish`].
+    Published { parts: Vec<PartInfo> },
+    /// The answer to [`TrainRequest::Kept`].
     Kept(Vec<Checkpoint>),
 }
 
-/// What can be read from a worker: the same bytes whenever it is asked for, as long as the phase is the same.
+/// Data that can be read from a worker. Repeated reads within a phase return the same bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Source {
     /// A blob of a session.
-    Blob {
-        /// The session.
-        key: Key,
-        /// Which.
-        blob: Blob,
-    },
+    Blob { key: Key, blob: Blob },
     /// A state that the node keeps of a job, whichever attempt it is of.
     Kept {
-        /// The job.
         job: u64,
-        /// When.
         barrier: Barrier,
         /// Of users or of items.
         side: Side,
-        /// Which virtual worker.
         vworker: u16,
     },
 }
@@ -329,7 +301,6 @@ pub enum Source {
 /// A request for bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadRequest {
-    /// What is read.
     pub source: Source,
     /// The first byte.
     pub offset: u64,
@@ -337,13 +308,13 @@ pub struct ReadRequest {
 
 /// Bytes on their way.
 pub struct Reading {
-    /// How many come.
+    /// The total length of `pages`.
     pub bytes: u64,
     /// They, cut anywhere; an error that [may be repeated](Error::is_retryable) where the way broke.
     pub pages: BoxStream<'static, Result<Bytes, Error>>,
 }
 
-/// How hosts and drivers reach workers, this node's own included.
+/// The transport from hosts and drivers to workers, including the local one.
 pub trait Peers: Send + Sync {
     /// Sends `request` to `node`; fails with [`Error::Peer`] when there is no answer within `deadline`.
     fn call(&self, node: u64, request: TrainRequest, deadline: Duration)

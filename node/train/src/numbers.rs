@@ -15,7 +15,7 @@ pub struct ItemNumbers {
 }
 
 impl ItemNumbers {
-    /// How many earlier items have numbers.
+    /// Number of earlier items that have numbers.
     pub(crate) fn earlier(&self) -> usize {
         self.earlier.len()
     }

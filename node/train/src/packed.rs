@@ -5,7 +5,7 @@ use serde::{Deserializer, Serializer, de};
 use std::cell::RefCell;
 
 thread_local! {
-    /// What this thread decodes from.
+    /// The message that this thread is decoding.
     static MESSAGE: RefCell<Option<Bytes>> = const { RefCell::new(None) };
 }
 
@@ -36,7 +36,7 @@ fn shared(bytes: &[u8]) -> Bytes {
     })
 }
 
-/// For `#[serde(with)]`.
+/// Serialises as a byte string, for `#[serde(with)]`.
 ///
 /// # Errors
 /// The serializer's.
@@ -44,7 +44,7 @@ pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S
     serializer.serialize_bytes(bytes)
 }
 
-/// For `#[serde(with)]`.
+/// Deserialises a byte string, for `#[serde(with)]`.
 ///
 /// # Errors
 /// The deserializer's.

@@ -1,4 +1,4 @@
-//! What a job is, how it tells where it stands, and what it leaves.
+//! A job's plan, progress and outcome.
 use crate::{Error, VWORKERS, message::Side};
 use bytes::Bytes;
 use docent_model::evaluation::Report;
@@ -13,8 +13,8 @@ use std::{
 pub(crate) const MEASURE: u8 = 0;
 pub(crate) const FINAL: u8 = 1;
 
-/// Which node hosts each virtual worker. The node computes for its users and owns the rows of its items; for the least traffic a node
-/// hosts what its replicas hold. It never changes a result.
+/// The node that hosts each virtual worker: it computes for that worker's users and owns its item rows. To minimise
+/// traffic, a node hosts the data that its replicas hold. Placement never changes a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts {
     /// Node id of each of the 64 user virtual workers.
@@ -88,7 +88,7 @@ impl Hosts {
     }
 }
 
-/// Which positives of a user are kept out to measure with. A user with one positive keeps it.
+/// Selects the positives of a user that are held out for evaluation. A user with one positive keeps it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldOut {
@@ -100,11 +100,10 @@ pub enum HoldOut {
     LastOne,
 }
 
-/// How to measure a model before it is published.
+/// Settings for evaluating a model before it is published.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Evaluate {
-    /// What is held out.
     pub hold_out: HoldOut,
     /// Cut-offs of the metrics, each 1..=1000, at most 16 of them.
     pub cutoffs: Vec<u16>,
@@ -123,9 +122,7 @@ impl Default for Evaluate {
 /// Settings of a training job; part of its identity.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSettings {
-    /// The model.
     pub algorithm: Algorithm,
-    /// Which items are in the model.
     pub admission: Admission,
     /// Most items of a user that count, from 1 on: the newest ones.
     pub history_max: u32,
@@ -155,7 +152,7 @@ impl JobSettings {
     }
 }
 
-/// Which items are in a model: what is left out is as if nobody liked it.
+/// Criteria for including items in a model. Excluded items are treated as if nobody liked them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     /// Least positives of an item, from 1 (all) on.
@@ -175,7 +172,6 @@ impl Default for Admission {
 pub struct Earlier {
     /// Hash of its bytes.
     pub blake3: [u8; 32],
-    /// Length.
     pub bytes: u64,
     /// Nodes that had it when it was made.
     pub holders: Vec<u64>,
@@ -184,7 +180,6 @@ pub struct Earlier {
 /// The live version, which the job's model is measured beside.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incumbent {
-    /// Its number.
     pub version: u64,
     /// The name of its family.
     pub family: String,
@@ -224,7 +219,7 @@ impl Comparison {
     }
 }
 
-/// What else ranked for the users that a model was measured on: mean NDCG@20 of each.
+/// Baselines on the same users that the model was evaluated on, as mean NDCG@20.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rivals {
     /// Users that were measured.
@@ -243,12 +238,13 @@ impl Rivals {
     }
 }
 
-/// How a job keeps what it has done, so that another attempt on the same input goes on from there.
+/// Checkpoint settings, which let another attempt on the same input resume the job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Checkpoints {
     /// Names the input: attempts of equal names read the same users and items, bit for bit.
     pub input: [u8; 32],
-    /// Who keeps a second copy of what each virtual worker's host keeps; the host itself where nobody else may have it.
+    /// The node that keeps a second copy of each virtual worker's checkpoint; the host itself if no other node may hold
+    /// it.
     pub keepers: Hosts,
     /// Nodes that may have kept something for an earlier attempt.
     pub nodes: Vec<u64>,
@@ -263,16 +259,14 @@ pub struct JobPlan {
     pub job: u64,
     /// Raised whenever the job is started again; older ones are refused everywhere.
     pub epoch: u64,
-    /// Its settings.
     pub settings: JobSettings,
     /// Parts of the version that the published model goes on from, by virtual worker of items. A measured model trains from nothing all the same, because
     /// that version has seen what is held out.
     pub base: Option<Vec<Earlier>>,
-    /// What its model is measured beside; none: nothing is live.
+    /// The live version to compare the model with, if any.
     pub incumbent: Option<Incumbent>,
-    /// Who hosts what.
     pub hosts: Hosts,
-    /// What is kept on the way; none: an attempt that fails has to be repeated from the start.
+    /// If `None`, a failed attempt must restart from the beginning.
     pub checkpoints: Option<Checkpoints>,
     /// Longest that one phase may take on a host (load, link, half a pass, evaluation).
     pub phase_timeout: Duration,
@@ -316,10 +310,10 @@ impl JobPlan {
     }
 }
 
-/// Where a job stands.
+/// A job's progress report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// What has just been done.
+    /// The phase just completed.
     pub phase: Phase,
     /// Passes (or rounds) done, of `epochs`; counts from the start again when a measured job trains on everything.
     pub epoch: u16,
@@ -333,9 +327,9 @@ pub struct Progress {
     pub seconds: f64,
     /// Bytes that hosts have pulled from one another so far.
     pub bytes_pulled: u64,
-    /// What hosts have spent between their own answers and the slowest host's so far, in seconds, summed over hosts.
+    /// Time spent so far waiting for the slowest host, summed over hosts.
     pub waited_seconds: f64,
-    /// How many hosts there are.
+    /// Number of hosts.
     pub hosts: u32,
 }
 
@@ -366,7 +360,6 @@ pub struct PartInfo {
     pub slots: Option<(u16, u16)>,
     /// Hash of its bytes; does not depend on hosts, job or version number.
     pub blake3: [u8; 32],
-    /// Length.
     pub bytes: u64,
     /// Rows in it (for the global part: rows of the model).
     pub rows: u64,
@@ -420,11 +413,11 @@ pub struct Outcome {
     pub reports: Vec<Report>,
     /// With the live version, where something newer than that was held out.
     pub comparison: Option<Comparison>,
-    /// What else was measured; none where nobody was.
+    /// Baseline results; `None` if no user was evaluated.
     pub rivals: Option<Rivals>,
     /// Figures that only its family has, by name.
     pub figures: BTreeMap<String, f64>,
-    /// What the published model was trained on.
+    /// The size of the published model's training data.
     pub counts: Counts,
     /// The objective after each pass of the published model.
     pub losses: Vec<f64>,

@@ -59,7 +59,7 @@ pub fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Error> {
     Ok(blob)
 }
 
-/// How many bytes of a blob its head takes, when the first ones are there that tell.
+/// The length of a blob's header in bytes; `None` until its length prefix has arrived.
 pub fn head_bytes(blob: &[u8]) -> Option<usize> {
     let len = usize::try_from(Reader(blob).u64()?).unwrap_or(usize::MAX);
     Some(len.saturating_add(LENGTH_BYTES).checked_next_multiple_of(4).unwrap_or(usize::MAX))

@@ -127,7 +127,8 @@ async fn weigh_models(job: &mut Job<'_>, trained: &Trained) -> Result<(Blend, [B
     Ok(found)
 }
 
-/// How far the graph filter and the other model alone are ahead of a blend, each half of the users by its own.
+/// The gains of the graph filter alone and of the other model alone over a blend. Each half of the users is compared
+/// with its own blend.
 async fn alone(job: &mut Job<'_>, key: Key, blends: &[Blend; 2]) -> Result<[f64; 2], Error> {
     let (counts, not) = (Weights { base: 1.0, slope: 0.0 }, Weights::default());
     let proposals = vec![vec![counts, not, not], vec![not, counts, not]];

@@ -59,7 +59,7 @@ type Slots = Option<(u16, u16)>;
 /// The leavings of an attempt's runs.
 #[derive(Default)]
 struct Shelf {
-    /// By run.
+    /// Keyed by run number.
     rankings: Mutex<BTreeMap<u8, Arc<dyn Ranking>>>,
     /// By slots: the graph filter's, then the other model's.
     parts: Mutex<BTreeMap<Slots, [Option<Vec<u8>>; 2]>>,

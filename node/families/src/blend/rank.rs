@@ -22,20 +22,20 @@ const CUTOFF: usize = 20;
 /// The graph filter and the other model.
 pub(super) type Models = [Arc<dyn Ranking>; 2];
 
-/// What ranks by a blend.
+/// Ranks items with a blend.
 pub(super) struct Blended {
     /// For each half of the users.
     pub(super) blends: [Blend; 2],
     pub(super) models: Models,
-    /// What is known to be chosen from: the weights were found on it.
+    /// Cached candidates on which the weights were fitted.
     pub(super) chosen: Option<Arc<Chosen>>,
 }
 
-/// What a user's blend chooses from, with every channel's scores.
+/// A user's candidate items, with every channel's scores.
 #[derive(Default, Clone)]
 struct Candidates {
     items: Vec<u32>,
-    /// `[items][channels]`.
+    /// Shape `[items][channels]`.
     scores: Vec<f32>,
 }
 
@@ -117,7 +117,7 @@ impl Chosen {
         Ok(tree::fold(examples.iter().zip(sums).map(leaf).collect()))
     }
 
-    /// What a user's blend chooses from, if that is known.
+    /// The cached candidates of a user, if any.
     fn of(&self, number: usize) -> Option<&Candidates> {
         self.users.iter().find_map(|(_, users)| {
             let at = users.binary_search_by_key(&number, |user| user.number).ok()?;

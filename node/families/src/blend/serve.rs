@@ -27,7 +27,7 @@ pub(crate) struct BlendModel {
     pub(super) with: Arc<Vectors>,
 }
 
-/// What is looked for: a user's vector, empty where there is none, and the history.
+/// A blend's query: the user's vector (empty if there is none) and history.
 type Asked = (Vec<f32>, History);
 
 impl Model for BlendModel {
@@ -70,8 +70,8 @@ impl Model for BlendModel {
 }
 
 impl BlendModel {
-    /// What history items add to what a candidate is scored by, in nats: of each model its part, in proportion to what they add to the model's own score. What
-    /// popularity adds is nobody's.
+    /// The contributions of history items to a candidate's blended score, in nats. Each model's part is split in
+    /// proportion to the contributions to that model's own score. Popularity's part is not attributed to any item.
     fn blended(&self, entries: usize, graph: Shares, vectors: Shares) -> Result<Shares> {
         let scores = [graph.values().sum(), vectors.values().sum(), 0.0f32];
         let parts = self.blend.for_user(entries).parts(&scores);

@@ -14,16 +14,16 @@ use futures::future::{try_join, try_join_all};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What an epoch leaves.
+/// The result of an epoch.
 pub(super) struct Done {
     /// Of each step, what user hosts lost.
     pub(super) sums: Vec<Vec<Node<Vec<f64>>>>,
     pub(super) bytes_pulled: u64,
-    /// What user hosts waited for owners, added up.
+    /// Total time that user hosts waited for owners.
     pub(super) waited: Duration,
 }
 
-/// How many steps each host has done.
+/// Number of steps that each host has completed.
 struct Board {
     computed: Vec<u32>,
     applied: Vec<u32>,

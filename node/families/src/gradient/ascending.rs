@@ -10,7 +10,7 @@ pub(crate) fn serialize<S: Serializer>(places: &[u32], serializer: S) -> Result<
     serializer.collect_seq(places.iter().map(|place| place.wrapping_sub(std::mem::replace(&mut before, *place))))
 }
 
-/// For `#[serde(with)]`.
+/// Decodes a delta-encoded, strictly increasing list, for `#[serde(with)]`.
 ///
 /// # Errors
 /// The deserializer's, and for numbers that do not ascend or are beyond 32 bits.

@@ -29,7 +29,7 @@ impl Dense {
         Ok(Dense { settings, features, users, items })
     }
 
-    /// As [`tower::Dense::to_vec`].
+    /// All weights, in the layout of [`tower::Dense::to_vec`].
     pub(super) fn values(&self) -> Vec<f32> {
         [self.users.weights(), self.items.weights()].concat()
     }

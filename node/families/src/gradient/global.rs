@@ -17,7 +17,7 @@ pub struct SoftmaxGlobal {
     pub users: u64,
     /// Items with a row.
     pub items: u64,
-    /// Pairs.
+    /// Number of positive user-item pairs.
     pub positives: u64,
     /// The mean loss of a positive in the last epoch.
     pub loss: f64,
@@ -44,7 +44,7 @@ pub struct TowerGlobal {
     pub users: u64,
     /// Items with a vector.
     pub items: u64,
-    /// Pairs.
+    /// Number of positive user-item pairs.
     pub positives: u64,
     /// The mean loss of a positive in the last epoch.
     pub loss: f64,

@@ -56,10 +56,10 @@ pub(super) struct Server {
     pub(super) state: Mutex<State>,
 }
 
-/// What phases leave.
+/// State carried between phases.
 #[derive(Default)]
 pub(super) struct State {
-    /// Where items count beside their rows.
+    /// The items' popularity priors, if the model uses them.
     pub(super) odds: Option<Arc<Odds>>,
     pub(super) tower: Towers,
     /// On a user host: who is in which step of an epoch, by own virtual worker.
@@ -206,7 +206,7 @@ impl Server {
         Self { session, run, state: Mutex::default() }
     }
 
-    /// How much of all negatives falls to each of this owner's virtual workers.
+    /// Computes the negative-sampling mass of each of this owner's virtual workers.
     fn weigh(&self) -> Result<TrainResponse, Error> {
         let (settings, items) = (&self.run.settings, self.session.items()?);
         let weighed =
@@ -297,7 +297,7 @@ impl Server {
         Ok(self.session.stepped(sums))
     }
 
-    /// Which of this host's users are in which step of the epoch.
+    /// Assigns this host's users to the steps of the epoch.
     async fn batches(&self, users: &Arc<Users>, at: At) -> Result<Arc<Batches>, Error> {
         let known = self.state.lock().batches.clone().filter(|(epoch, _)| *epoch == at.epoch);
         if let Some((_, batches)) = known {
@@ -371,7 +371,8 @@ impl Server {
         Ok(sums.map_or_else(|| self.session.exchanged(), |sums| self.session.stepped(sums)))
     }
 
-    /// What a host's users push to this owner: what came of another host, the parts that lie on this one.
+    /// Fetches the gradients that a host pushes to this owner: decoded from a remote host, or as raw parts from the
+    /// local one.
     async fn pushed_by(&self, node: u64, at: At, dim: usize) -> Result<(u64, Incoming, Vec<Bytes>), Error> {
         let (mut push, blob) = (Incoming::default(), Blob::Push { at, reader: self.session.node() });
         if node == self.session.node() {
@@ -416,7 +417,7 @@ impl Server {
         }
     }
 
-    /// [`Blob::Trained`].
+    /// Serves [`Blob::Trained`].
     fn serve_trained(&self) -> Result<Content, Error> {
         let (dim, table) = (usize::from(self.run.settings.dim), self.table()?);
         let count = table.read().latest()?.len() / dim;

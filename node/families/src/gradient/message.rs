@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// A step of a model that is trained by gradients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct At {
-    /// From 0.
+    /// Counted from 0.
     pub epoch: u32,
     /// From 0 in each epoch.
     pub step: u32,
@@ -29,7 +29,7 @@ impl At {
     }
 }
 
-/// A phase.
+/// A request to run one phase.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Request {
     /// Tells a host how much each item counts beside its row. Answer: `Exchanged`.
@@ -37,7 +37,7 @@ pub enum Request {
         /// Items of each virtual worker.
         items: Vec<u32>,
     },
-    /// How much of all negatives falls to each virtual worker of this owner. Answer: [`Weighed`].
+    /// Computes the negative-sampling mass of each of this owner's virtual workers. Answer: [`Weighed`].
     Weigh,
     /// Tells this owner what it needs to draw negatives.
     Prepare {
@@ -46,26 +46,19 @@ pub enum Request {
     },
     /// Computes what this host's users push in a step. Answer: `Stepped` with the sums of loss and weight, then those of the user
     /// tower's gradient.
-    Gradients {
-        /// The step.
-        at: At,
-    },
+    Gradients { at: At },
     /// Applies what all users pushed in a step to this owner's rows. Answer: `Exchanged`, with towers `Stepped` with the
     /// sums of the item side's dense gradient.
-    Apply {
-        /// The step.
-        at: At,
-    },
-    /// Which features this owner's items have. Answer: [`Surveyed`].
+    Apply { at: At },
+    /// Lists the features of this owner's items. Answer: [`Surveyed`].
     Survey,
     /// Tells this owner which features have a row, in their order; those of no rank are left out. Answer: `Done`.
     Choose {
-        /// Sorted.
+        /// Feature names, sorted.
         names: Vec<Arc<str>>,
     },
     /// Tells a host the dense weights of a step (of the one after the last, once all are done). Answer: `Done`.
     Dense {
-        /// The step.
         at: At,
         /// Packed f32 (`docent_model::tower::Dense::to_vec`).
         #[serde(with = "docent_train::packed")]
@@ -93,13 +86,9 @@ pub enum Blob {
         places: Vec<u32>,
     },
     /// From an owner: the negatives that it draws in a step, with their rows.
-    Negatives {
-        /// The step.
-        at: At,
-    },
+    Negatives { at: At },
     /// From a user host: what its users push to `reader` in a step.
     Push {
-        /// The step.
         at: At,
         /// The owner that asks.
         reader: u64,

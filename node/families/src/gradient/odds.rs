@@ -1,5 +1,5 @@
-//! How much items count beside their rows, by their positives (`docent_model::softmax::odds`): told once a job, used in each step, and behind the
-//! rows that are measured and published.
+//! Popularity priors of items, derived from their positives (`docent_model::softmax::odds`). They are sent once per
+//! job, used in each step, and appended to the rows that are evaluated and published.
 
 use super::host::Server;
 use crate::vectors::rank::{ByRows, UserRows};
@@ -8,7 +8,7 @@ use docent_train::worker::Order;
 use docent_train::{Error, TrainResponse};
 use std::sync::Arc;
 
-/// How much items count beside their rows.
+/// The popularity prior of each item.
 pub(super) struct Odds {
     exponent: f32,
     /// In the order of all items.

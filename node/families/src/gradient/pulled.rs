@@ -1,4 +1,5 @@
-//! What a step of a user host reads: which items its histories have, and their rows and the negatives from their owners.
+//! The input of a user host's step: the items in its histories, and their rows and the negatives, pulled from their
+//! owners.
 
 use super::{
     At, Blob,
@@ -65,7 +66,7 @@ impl Cut {
     }
 }
 
-/// How a step counts its items, by the numbers of all items. Room that is used again: it is as large as the catalogue.
+/// Maps global item numbers to a step's local ones. The buffer is reused because it is as large as the catalogue.
 #[derive(Default)]
 pub(super) struct Numbers(Vec<u32>);
 

@@ -1,5 +1,5 @@
-//! What a host's users push in a step, on its way to the owners of its items: rows are sent from where they lie, and each number is copied once where it
-//! comes, into the row that is added up.
+//! Transfer of a step's gradients from a user host to the item owners. Rows are sent in place, and the receiver copies
+//! each value once, into the row that is summed.
 use super::At;
 use bytes::Bytes;
 use docent_model::{
@@ -18,12 +18,12 @@ use docent_train::{
 use serde::{Deserialize, Serialize};
 use std::{ops::Range, sync::Arc};
 
-/// What this host's users push in a step.
+/// The gradients of this host's users in one step.
 pub(super) struct Pushed {
     pub(super) at: At,
     /// Numbers of all items, ascending. Everything else counts in these.
     items: Vec<u32>,
-    /// Ascending.
+    /// In ascending order.
     negatives: Vec<u32>,
     roots: Vec<Ready>,
 }
@@ -59,7 +59,7 @@ impl Pushed {
         Self { at, items, negatives: negatives.items().to_vec(), roots: roots.into_iter().map(ready).collect() }
     }
 
-    /// What an owner gets of it.
+    /// The part of the push that goes to one owner.
     pub(super) fn of_owner(&self, owners: &Owners, node: u64) -> Result<Content, Error> {
         let mut owned = owners.of(&self.items)?;
         owned.retain(|owned| owned.node == node);
@@ -83,7 +83,7 @@ impl Pushed {
     }
 }
 
-/// Where those of `items` are that lie in `range`.
+/// The indexes of the sorted `items` that fall in `range`.
 fn within(items: &[u32], range: &Range<usize>) -> Range<usize> {
     let before = |end: usize| items.partition_point(|item| (*item as usize) < end);
     before(range.start)..before(range.end)
@@ -98,12 +98,12 @@ fn rows(all: &Bytes, count: usize, range: Range<usize>) -> Bytes {
 /// A push on its way in.
 #[derive(Default)]
 pub(super) struct Incoming {
-    /// What has come of the head, as long as that is not whole.
+    /// Buffers the header until it is complete.
     head: Vec<u8>,
     roots: Vec<Root>,
     /// Numbers that each root has of its items and of the negatives, and those that have come.
     rows: Vec<(usize, Vec<f32>)>,
-    /// Which of them are whole.
+    /// Number of complete entries in `rows`.
     filled: usize,
 }
 
@@ -167,7 +167,7 @@ mod tests {
         blob
     }
 
-    /// What is read of a blob that comes in pieces of so many bytes.
+    /// Decodes a blob delivered in chunks of `piece` bytes.
     fn read(blob: &[u8], piece: usize) -> Option<Vec<Node<Push>>> {
         let mut incoming = Incoming::default();
         blob.chunks(piece).try_for_each(|piece| incoming.take(2, piece))?;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Features of an item that count, at most.
 const FEATURES_OF_ITEM_MAX: usize = 32;
 
-/// What phases leave.
+/// Tower state carried between phases.
 #[derive(Default)]
 pub(super) struct Towers {
     /// On an owner: the features of each of its items by name, and once they are chosen by number.
@@ -44,7 +44,7 @@ pub(super) struct Current {
     items: Option<Tower>,
 }
 
-/// What takes gradients back through the item tower.
+/// Backpropagates gradients through the item tower.
 pub(super) struct Climb {
     current: Arc<Current>,
     bags: Arc<Adjacency>,
@@ -53,7 +53,7 @@ pub(super) struct Climb {
     threads: usize,
 }
 
-/// What others read of an owner before dense weights have come: nothing.
+/// An owner's empty outputs before it receives dense weights.
 const NO_OUTPUTS: Outputs = (u32::MAX, Vec::new());
 
 impl Server {
@@ -61,12 +61,12 @@ impl Server {
         self.run.towers.as_ref().ok_or_else(|| Error::Invalid("only two towers have dense weights".into()))
     }
 
-    /// What rows before their first dense weights are read as, if the model has towers.
+    /// The placeholder for outputs before the first dense weights, if the model has towers.
     pub(super) fn no_outputs(&self) -> Option<Outputs> {
         self.tower_settings().is_ok().then_some(NO_OUTPUTS)
     }
 
-    /// Which features this owner's items have, and how many items have each.
+    /// Counts this owner's items by feature.
     pub(super) async fn survey(&self) -> Result<TrainResponse, Error> {
         self.tower_settings()?;
         let (items, input) = (self.session.items()?, self.session.item_input()?);
@@ -142,7 +142,7 @@ impl Server {
         current.ok_or_else(|| Error::out_of_turn("for a step", "its dense weights come first")).map(Some)
     }
 
-    /// What takes a step's gradients back, if the model has towers.
+    /// Prepares backpropagation for a step, if the model has towers.
     pub(super) fn climb(&self, at: At) -> Result<Option<Climb>, Error> {
         let Some(current) = self.towers(at)? else { return Ok(None) };
         let bags = self.state.lock().tower.bags.clone();

@@ -6,7 +6,7 @@ use docent_model::{
 use docent_train::Error;
 use std::collections::VecDeque;
 
-/// What others read in place of rows, and at which step.
+/// A step number and the tower outputs that other hosts read instead of the rows.
 pub(super) type Outputs = (u32, Vec<f32>);
 
 /// Rows with the steps that were applied to them.
@@ -16,13 +16,13 @@ pub(super) struct Versioned {
     pub(super) table: Table,
     /// With towers: what others read in place of rows, and at which step.
     pub(super) outputs: Option<Outputs>,
-    /// What the latest steps changed, the oldest first.
+    /// Changes made by the latest steps, oldest first.
     past: VecDeque<Past>,
 }
 
 /// Rows as they were before a step changed them.
 struct Past {
-    /// Ascending.
+    /// In ascending order.
     places: Vec<u32>,
     rows: Vec<f32>,
 }
@@ -32,7 +32,7 @@ pub(super) struct At<'a> {
     dim: usize,
     rows: &'a [f32],
     past: &'a VecDeque<Past>,
-    /// How many of the past steps are not to be seen, from the newest on.
+    /// Number of most recent steps hidden from the reader.
     hidden: usize,
 }
 
@@ -48,7 +48,7 @@ impl Versioned {
         Err(Error::out_of_turn("for a step", &format!("rows are at step {}, not {version}", self.version)))
     }
 
-    /// What others read at a step, rows of `dim` values: the last one, or one that is remembered.
+    /// The rows, `dim` values each, as readers see them at the latest step or a retained earlier one.
     pub(super) fn at(&self, dim: usize, version: u32) -> Result<At<'_>, Error> {
         let hidden = self.version.checked_sub(version).map(|hidden| hidden as usize);
         let Some(hidden) = hidden.filter(|hidden| *hidden <= self.past.len()) else {
@@ -63,7 +63,7 @@ impl Versioned {
         Ok(At { dim, rows, past: &self.past, hidden })
     }
 
-    /// What others read after the last step.
+    /// The rows as readers see them after the latest step.
     pub(super) fn latest(&self) -> Result<&[f32], Error> {
         Ok(self.at(1, self.version)?.rows)
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Settings and sizes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GraphGlobal {
-    /// As trained.
+    /// The settings used for training.
     pub settings: graph::Settings,
     /// Users, items and positives trained on.
     pub users: u64,

@@ -36,7 +36,7 @@ pub enum Request {
     Count {
         /// Items of each virtual worker.
         items: Vec<u32>,
-        /// Which share, below `COUNT_ROUNDS`.
+        /// The index of the share, below `COUNT_ROUNDS`.
         round: u16,
     },
 }
@@ -87,7 +87,7 @@ pub(crate) struct Counting {
     state: Mutex<State>,
 }
 
-/// What phases leave.
+/// State carried between phases.
 #[derive(Default)]
 struct State {
     /// On an owner: the neighbours of its items by virtual worker, one row an item.
@@ -272,7 +272,7 @@ impl Counting {
         Ok(self.session.exchanged())
     }
 
-    /// What the users of each item add to a pair, asked of user hosts once.
+    /// The summed pair weights of each item's users, fetched once from the user hosts.
     async fn units(&self, order: &Order) -> Result<Arc<Vec<u64>>, Error> {
         let known = self.state.lock().units.clone();
         if let Some(units) = known {
@@ -293,7 +293,7 @@ impl Counting {
         Ok(units)
     }
 
-    /// [`Blob::Fingerprints`].
+    /// Serves [`Blob::Fingerprints`].
     fn serve_fingerprints(&self) -> Result<Content, Error> {
         let items = self.session.items()?;
         let push = move |n: usize, bytes: &mut Vec<u8>| bytes.extend(fingerprint(&items.items[n].1).to_le_bytes());
@@ -352,7 +352,7 @@ impl Counting {
     }
 }
 
-/// What an owner has counted.
+/// The neighbour lists that an owner has computed.
 struct Counted {
     order: Arc<Order>,
     /// By virtual worker.
@@ -376,12 +376,12 @@ impl Counted {
     }
 }
 
-/// What each of this host's users adds to a pair.
+/// The weight that each of this host's users adds to a pair.
 fn units_of_users(side: &UserSide, settings: &Settings, items: usize) -> Vec<u64> {
     (0..side.adjacency.rows()).map(|user| settings.unit(side.adjacency.row(user).0.len(), items)).collect()
 }
 
-/// What this host's users of each touched item add to a pair, in numbers of all items.
+/// The summed pair weights of this host's users for each touched item, by global item number.
 fn units_of_items(side: &UserSide, units: &[u64], places: &[u32]) -> Vec<(u32, u64)> {
     let sum =
         |at: usize| side.by_item.row(at).0.iter().fold(0u64, |sum, user| sum.saturating_add(units[*user as usize]));
@@ -389,7 +389,7 @@ fn units_of_items(side: &UserSide, units: &[u64], places: &[u32]) -> Vec<(u32, u
     known.map(|(at, place)| (*place, sum(at))).collect()
 }
 
-/// What is liked together with each of this host's touched items of a virtual worker, in numbers of all items.
+/// Counts co-occurrences for this host's touched items of one virtual worker, using global item numbers.
 fn count_pairs(
     pairing: &dyn Pairing,
     side: &UserSide,

@@ -58,7 +58,6 @@ docent_types::settings! {
 
 const LENGTH_SHARE: f64 = 0.75;
 
-/// The family.
 pub struct Graph;
 
 fn settings(algorithm: &Algorithm) -> Result<Settings, Error> {

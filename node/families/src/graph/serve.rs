@@ -70,12 +70,12 @@ fn prints(said: &[Opinion]) -> Vec<u64> {
     said.iter().map(|opinion| fingerprint(opinion.item_id.as_str())).collect()
 }
 
-/// What tells the shares of a history's items.
+/// The request for the weights that attribute a score to the history's items.
 pub(crate) fn weights_of(said: &Said) -> Kept {
     Kept::Weights(prints(&said.liked))
 }
 
-/// What liked items add to each candidate, from the answers to [`weights_of`].
+/// The contributions of liked items to each candidate, from the answers to [`weights_of`].
 pub(crate) fn shares(said: &Said, candidates: &[ItemId], weights: &Rows) -> Vec<Shares> {
     let ids = || said.liked.iter().map(|opinion| opinion.item_id.clone());
     let of = |id: &ItemId| weights.get(id).map_or_else(Shares::new, |of| ids().zip(of.iter().copied()).collect());
@@ -152,7 +152,7 @@ impl<Q: Asked> Retriever for Lists<Q> {
         self.index.len()
     }
 
-    /// What is hidden costs a bit each.
+    /// Never needs a rebuild: a hidden item costs only one bit.
     fn is_worn(&self) -> bool {
         false
     }

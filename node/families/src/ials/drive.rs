@@ -14,7 +14,7 @@ use docent_train::{Error, VWORKERS, wire};
 /// The driver's side of a run.
 pub(super) struct Passes {
     run: Run,
-    /// Packed.
+    /// Stored as a packed triangle.
     item_gramian: Vec<f64>,
 }
 

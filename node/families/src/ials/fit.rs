@@ -25,8 +25,8 @@ fn density(size: Size) -> f64 {
     size.positives as f64 / (size.users as f64 * size.items as f64).max(1.0)
 }
 
-/// How far chance reaches into what the data say, from 0 (not at all): `1 / sqrt(positives a user) + 1 / sqrt(positives an item)`. The largest
-/// singular value of a random matrix of this density grows with it, beside that of the data.
+/// The data's noise level, 0 for none: `1 / sqrt(positives per user) + 1 / sqrt(positives per item)`. The largest
+/// singular value of a random matrix of this density grows with it, relative to that of the data.
 fn noise(size: Size) -> f64 {
     let positives = size.positives.max(1) as f64;
     (size.users as f64 / positives).sqrt() + (size.items as f64 / positives).sqrt()

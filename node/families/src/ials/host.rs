@@ -39,14 +39,13 @@ const ROWS_OF_TASK: usize = 256;
 pub enum Request {
     /// Solves all of a side's rows on this host. Answer: `Stepped`.
     Step {
-        /// Which rows are solved.
         side: Side,
-        /// From 0.
+        /// Counted from 0.
         step: u32,
         /// The other side's packed Gramian, little-endian f64.
         #[serde(with = "docent_train::packed")]
         gramian: Bytes,
-        /// What the other side's rows in the cluster weigh together: their number, where each weighs 1.
+        /// The total weight of the other side's rows across the cluster; their count if each weighs 1.
         others: f64,
     },
 }
@@ -60,7 +59,6 @@ impl Message for Request {
 pub enum Blob {
     /// Rows of `side` at `version` that `reader` needs, in the order that both sides derive from the link phase.
     Rows {
-        /// Whose rows.
         side: Side,
         /// Half passes of that side done so far.
         version: u32,
@@ -100,7 +98,7 @@ struct Solved {
     values: Arc<Vec<f32>>,
 }
 
-/// What half a pass starts from.
+/// The starting point of a half pass.
 enum Start {
     /// Each row's value after the pass before: it is moved towards its optimum.
     From(Arc<Vec<f32>>),
@@ -110,7 +108,7 @@ enum Start {
     Nowhere,
 }
 
-/// What half a pass solves: a side's positives, and which rows are which virtual worker's.
+/// The input of a half pass: one side's positives and each virtual worker's range of rows.
 trait Half {
     fn adjacency(&self) -> &Adjacency;
     fn vworkers(&self) -> &[(u16, Range<usize>)];
@@ -378,7 +376,7 @@ impl Solver {
         Ok((rows, sums))
     }
 
-    /// [`Blob::Rows`].
+    /// Serves [`Blob::Rows`].
     pub(super) fn serve_rows(&self, side: Side, version: u32, reader: u64) -> Result<Content, Error> {
         let (dim, rows, list) = (self.dim(), self.rows(side, version)?, self.sent_rows(side, reader)?);
         let (precision, count) = (self.run.precision, list.len());
@@ -401,7 +399,7 @@ fn factors(adjacency: &Adjacency, popularity: f32) -> Vec<f32> {
     items.map(|item| popularity_weight(adjacency.row(item).0.len() as f64, popularity / 2.0) as f32).collect()
 }
 
-/// What rows add to the objective, and the regularisation in that.
+/// The rows' contribution to the objective, and the regularisation part of it.
 fn losses(objectives: &[Objective], rows: &Range<usize>) -> [f64; 2] {
     let rows = objectives.get(rows.clone()).unwrap_or(&[]);
     rows.iter().fold([0.0; 2], |[whole, penalty], row| [whole + row.whole, penalty + row.penalty])

@@ -52,7 +52,6 @@ docent_types::settings! {
 /// Unit of scores in a blend: the preference below which an item is not thought of at all.
 const PREFERENCE: f32 = 0.001;
 
-/// The family.
 pub struct Ials;
 
 /// The settings of one run.
@@ -171,7 +170,7 @@ pub struct IalsGlobal {
     pub users: u64,
     /// Items with a row: `|I|` of the regularisation.
     pub items: u64,
-    /// Pairs.
+    /// Number of positive user-item pairs.
     pub positives: u64,
     /// The objective after the last pass.
     pub loss: f64,

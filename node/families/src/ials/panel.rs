@@ -14,7 +14,7 @@ use zerocopy::IntoBytes;
 /// The rows of one host.
 pub(super) struct Share {
     pub(super) node: u64,
-    /// Where they belong in the panel, in the order in which the host sends them.
+    /// The rows' positions in the panel, in the order that the host sends them.
     pub(super) places: Places,
 }
 
@@ -72,7 +72,7 @@ impl Panel {
         Ok(())
     }
 
-    /// All rows.
+    /// Views all rows as a table.
     pub(super) fn table(&self, precision: Precision, dim: usize) -> Table<'_> {
         precision.table(&self.room[..self.count * precision.words(dim)])
     }
@@ -135,7 +135,8 @@ impl Solver {
         if total == (share.places.len() * width) as u64 { Ok(()) } else { Err(malformed()) }
     }
 
-    /// Which rows of a side this host sends to `reader`, in order; beyond the last one for an item that is not in the model.
+    /// The rows of a side that this host sends to `reader`, in order. An item that is not in the model has an index
+    /// past the last row.
     pub(super) fn sent_rows(&self, side: Side, reader: u64) -> Result<Arc<Vec<u32>>, Error> {
         let list = match side {
             Side::Users => self.session.users()?.readers.get(&reader).cloned(),

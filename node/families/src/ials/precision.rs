@@ -1,8 +1,8 @@
-//! How exactly rows of iALS are kept and sent.
+//! The precision in which iALS rows are stored and sent.
 use docent_model::{halves, parallel, rows::Table};
 use zerocopy::{IntoBytes, transmute_ref};
 
-/// What a row's values are rounded to after each half pass, so that they travel without further loss.
+/// The format to which rows are rounded after each half pass, so that sending them loses nothing more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precision {
     /// 32 bits: not at all.

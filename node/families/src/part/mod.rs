@@ -36,7 +36,7 @@ const LAYOUT_BLENDED: u8 = 5;
 /// Length of what every part begins with.
 const HEADER: usize = 8;
 
-/// Why bytes are not a part.
+/// An error in decoding a part.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -45,10 +45,7 @@ pub enum Error {
     Magic,
     /// Written by a newer program.
     #[error("model part has format {found}, this program reads up to {VERSION}; upgrade this node")]
-    Version {
-        /// Its format.
-        found: u8,
-    },
+    Version { found: u8 },
     /// An algorithm that this program does not know, or another kind of part than asked for.
     #[error("model part of kind {kind}, algorithm {algorithm} is not what was expected")]
     Kind {

@@ -64,7 +64,7 @@ pub(super) fn write(bytes: &mut Vec<u8>, width: u16, slots: (u16, u16), items: &
     Ok(())
 }
 
-/// What [`write()`] wrote.
+/// The decoded output of [`write()`].
 pub(super) struct Table {
     pub(super) width: u16,
     pub(super) slots: (u16, u16),

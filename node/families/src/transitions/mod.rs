@@ -44,7 +44,6 @@ docent_types::settings! {
     }
 }
 
-/// The family.
 pub struct Transitions;
 
 impl Declared for Transitions {

@@ -1,11 +1,12 @@
-//! How a published version makes a user's vector of a history: what serving answers with, and what a later job measures the version by.
+//! Fold-in: computes a user's vector from a history under a published version. Used for serving, and by later jobs to
+//! evaluate that version.
 use docent_model::{
     Error, FoldIn, Kernel,
     tower::{Mlp, user},
 };
 use std::sync::Arc;
 
-/// What a version with vectors needs for that.
+/// The fold-in parameters of a version with vectors.
 #[derive(Debug)]
 pub(crate) struct Fold {
     /// Values of a row.
@@ -21,7 +22,7 @@ enum Way {
     Sum(Sum),
 }
 
-/// How a user's vector comes of a sum of rows.
+/// Derives a user's vector from a sum of rows.
 #[derive(Debug, Clone)]
 pub(crate) struct Sum {
     tower: Option<Arc<Mlp>>,
@@ -31,7 +32,7 @@ pub(crate) struct Sum {
 
 /// A user's vector, and what it was made of.
 pub(crate) enum Folded {
-    /// Of iALS.
+    /// The ridge regression solution of iALS.
     Ridge(docent_model::fold_in::Folded),
     /// Of sampled softmax and two towers.
     Sum(Vec<f32>, Sum),
@@ -100,7 +101,7 @@ impl Folded {
         }
     }
 
-    /// What each entry of the history, the one that it was folded from, adds to the score of `item`.
+    /// The contribution of each history entry to the score of `item`. `history` must be the one that was folded in.
     ///
     /// # Errors
     /// Any of the model's for rows that do not fit.

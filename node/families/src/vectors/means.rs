@@ -23,11 +23,10 @@ const CATEGORIES_OF_ITEM_MAX: usize = 32;
 /// A category's mean row: a new item's first vector.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Category {
-    /// Its name.
     pub name: Arc<str>,
     /// Items in it, of those that were trained and live.
     pub items: u64,
-    /// `dim` values.
+    /// Has `dim` values.
     pub mean: Vec<f32>,
 }
 

@@ -89,7 +89,7 @@ impl Vectors {
         Ok(Some((folded, liked)))
     }
 
-    /// What history items add to the score of each candidate; nothing to one without a row.
+    /// The contributions of history items to each candidate's score; empty for a candidate without a row.
     pub(crate) fn shares(
         &self,
         said: &Said,

@@ -105,7 +105,7 @@ impl Retriever for Rows {
         vectors.into_iter().zip(near).map(|(vector, near)| vector.and(near)).collect()
     }
 
-    /// What is like an item is not what is popular: its direction alone.
+    /// Uses only the item's direction, so that popularity does not count as similarity.
     fn alike(&self, id: &str) -> Option<Query> {
         self.alike(id, 0.0).map(|row| Query::new(&row))
     }

@@ -105,12 +105,12 @@ impl Data {
     }
 }
 
-/// What a cluster's stores hold: a state after the other, and how often all users of a virtual worker were read.
+/// Successive states of a cluster's stores, with a count of full reads of a virtual worker's users.
 #[derive(Default)]
 pub(crate) struct States {
     states: Mutex<Vec<Arc<Data>>>,
     pub(crate) whole: AtomicUsize,
-    /// What events mean.
+    /// The schema revision.
     pub(crate) schema: AtomicU64,
 }
 

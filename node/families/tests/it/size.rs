@@ -1,4 +1,4 @@
-//! What there is to train on, counted before a job's settings are decided; and what its model is compared with.
+//! Sizing of the training data before a job's settings are chosen, and the baselines that its model is compared with.
 use crate::{
     fixture::{Cluster, Data, blend_plan, hosts, plan},
     hashes, measured,

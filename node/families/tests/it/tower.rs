@@ -1,4 +1,5 @@
-//! What two towers have beside the steps of sampled softmax: dense weights, features, and parts that a reader makes users of.
+//! The additions of two towers to sampled softmax: dense weights, features, and parts from which a reader computes user
+//! vectors.
 use crate::fixture::{CLUSTERS, Cluster, Data, biased_plan, blob, hosts, open, tower_plan};
 use docent_families::{
     gradient::{self, At, Blob, SoftmaxGlobal, Surveyed, TowerGlobal},

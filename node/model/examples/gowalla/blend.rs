@@ -12,11 +12,11 @@ use docent_model::{
 /// Leaves that gains are added up over, as a job does.
 const LEAVES: u16 = 64;
 
-/// What a user's blend chooses from.
+/// A user's candidate items for the blend.
 #[derive(Clone, Default)]
 struct Candidates {
     items: Vec<u32>,
-    /// `[items][channels]`.
+    /// Shape `[items][channels]`.
     scores: Vec<f32>,
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn run(given: &Given, data: &Data) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the exponents of items are of: `norm=weights`, or `norm=length` with `share=0.75`.
+/// Parses the item norm: `norm=positives`, `norm=weights`, or `norm=length` with `share=0.75`.
 fn norm(given: &Given) -> Result<ItemNorm, Failure> {
     match given.one::<String>("norm", "positives")?.as_str() {
         "positives" => Ok(ItemNorm::Positives),
@@ -80,11 +80,11 @@ pub(crate) fn best(given: &Given) -> Result<Settings, Failure> {
     Ok(settings)
 }
 
-/// What is liked together, by item.
+/// Co-occurrence counts by item.
 pub(crate) struct Counted {
     sums: Vec<Vec<(u32, u64)>>,
     positives: Vec<u32>,
-    /// What those who like it add to a pair.
+    /// The summed pair weights of each item's users.
     units: Vec<u64>,
 }
 

@@ -9,7 +9,7 @@ use docent_model::{
 };
 use std::{sync::atomic::AtomicBool, time::Instant};
 
-/// How passes are made.
+/// Options for the training passes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Passes {
     /// Measures after so many, too; 0: after the last alone.
@@ -22,7 +22,7 @@ pub(crate) struct Passes {
     popularity: f32,
 }
 
-/// What pairs of items weigh: popular ones more, by an exponent.
+/// Per-item pair weights, which grow as a power of popularity.
 struct Weights {
     /// By item: the root of its weight before `scale`.
     factors: Vec<f32>,

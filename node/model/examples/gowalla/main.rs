@@ -36,11 +36,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The cut-off of the protocol.
 const K: usize = 20;
 
-/// What was given on the command line.
+/// Command-line arguments.
 struct Given(BTreeMap<String, String>);
 
 impl Given {
-    /// One value.
+    /// Parses an argument that has a single value.
     fn one<T: FromStr<Err: Into<Failure>>>(&self, key: &str, default: &str) -> Result<T, Failure> {
         self.0.get(key).map_or(default, String::as_str).parse().map_err(Into::into)
     }
@@ -56,7 +56,7 @@ impl Given {
 struct Data {
     /// Of the split.
     name: String,
-    /// Rows: users.
+    /// One row per user.
     users: Adjacency,
     /// Items of each user.
     train: Lists,
@@ -83,7 +83,8 @@ impl Data {
         Ok(Data { name, users, train, truth, items, threads: given.one("threads", "2")? })
     }
 
-    /// What was there before `new` tenths of the training pairs came; the truth and the number of items are those of now.
+    /// The data set before `new` tenths of the training pairs arrived. The ground truth and the item count are
+    /// unchanged.
     fn before(&self, new: u32) -> Data {
         let (train, _) = hold_out(&self.train, 7, new);
         let mut users = Adjacency::new();

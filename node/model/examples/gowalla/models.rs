@@ -11,7 +11,7 @@ use docent_model::{
 const PREFERENCE: f32 = 0.001;
 
 pub(crate) enum Kind {
-    /// Rows: sources.
+    /// One row per source item.
     Graph(Adjacency),
     /// Rows of items and of users.
     Vectors { dim: usize, items: Vec<f32>, users: Vec<f32> },
@@ -28,7 +28,7 @@ pub(crate) struct Model {
     pub(crate) channel: Channel,
 }
 
-/// What scores one user after another.
+/// A scorer that is reused across users.
 pub(crate) enum ScoresOf<'a> {
     Graph(Scorer<'a>),
     Others(&'a Kind),

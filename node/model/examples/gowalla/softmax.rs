@@ -87,7 +87,7 @@ impl Worker {
         (0..usize::from(VWORKERS)).map(of).collect()
     }
 
-    /// What all of them have of a step.
+    /// The batches of all workers for one step.
     pub(crate) fn batches<'a>(workers: &'a [Worker], users: &'a [Vec<Vec<u32>>], step: u32) -> Vec<Batch<'a>> {
         let of = |((worker, users), vworker): ((&'a Worker, &'a Vec<Vec<u32>>), u16)| Batch {
             vworker,
@@ -127,7 +127,7 @@ impl Catalogue {
     }
 }
 
-/// What a host with all virtual workers does, and how long it took.
+/// Work and timings of a host that runs all virtual workers.
 #[derive(Default)]
 struct Spent {
     room: Room,

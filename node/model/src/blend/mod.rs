@@ -34,7 +34,7 @@ pub const WEIGHT_MAX: f32 = 4.0;
 /// The length of history that slopes do not move.
 const ENTRIES_USUAL: f64 = 20.0;
 
-/// How a score becomes nats.
+/// The conversion of a score to nats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scale {
@@ -48,7 +48,6 @@ pub enum Scale {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Channel {
-    /// How its score becomes nats.
     pub scale: Scale,
     /// Unit of its score, finite and above 0. For softmax its temperature; for a sum of weights see [`Bests`].
     pub unit: f32,
@@ -58,7 +57,7 @@ pub struct Channel {
     pub weights: Weights,
 }
 
-/// What a channel counts for a user: `base + slope ln(h / 20)`.
+/// A channel's weight for a user: `base + slope ln(h / 20)`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Weights {
@@ -97,7 +96,7 @@ impl Blend {
         Ok(())
     }
 
-    /// What scores a user with so many entries of history (positives that models are given, not events).
+    /// The scorer for a user with `entries` history entries (positives given to the models, not events).
     #[must_use]
     pub fn for_user(&self, entries: usize) -> ForUser<'_> {
         let log_entries = log_entries(entries);
@@ -151,7 +150,7 @@ impl ForUser<'_> {
         Ok(self.parts(scores)?.iter().sum::<f64>() as f32)
     }
 
-    /// What each channel adds to the score, in nats: the reasons for it.
+    /// Each channel's contribution to the score, in nats, for explanations.
     ///
     /// # Errors
     /// As [`Self::score`].
@@ -187,7 +186,7 @@ pub fn merge(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
     scored
 }
 
-/// How high the best scores of users are, to choose the unit of a channel by: to be added up over users, along [`crate::tree`].
+/// Statistics of users' top scores, used to choose a channel's unit. Summed over users along [`crate::tree`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Bests {
     users: f64,
@@ -209,7 +208,7 @@ impl Bests {
         [self.users, self.logarithms]
     }
 
-    /// From [`Self::to_array`].
+    /// The inverse of [`Self::to_array`].
     #[must_use]
     pub fn from_array([users, logarithms]: [f64; 2]) -> Self {
         Self { users, logarithms }

@@ -16,7 +16,7 @@ pub const PROOF: f64 = 2.0;
 /// The first step, and the last one.
 const STEPS: [f32; 2] = [0.5, 1.0 / 16.0];
 
-/// Which half of the users, 0 or 1, the one of this lot belongs to.
+/// Assigns a user to half 0 or 1 by lot.
 #[must_use]
 pub fn half_of(lot: u64) -> u8 {
     u8::from(lot & 1 == 1)
@@ -145,7 +145,7 @@ impl Search {
         &self.weights
     }
 
-    /// What to try against them; none when the search is over.
+    /// Candidate weights to try against the current ones; empty when the search is over.
     #[must_use]
     pub fn proposals(&self) -> Vec<Vec<Weights>> {
         if self.step < STEPS[1] {

@@ -27,7 +27,7 @@ const STEPS_MAX: usize = 8;
 /// A squared residual or a curvature below this is rounding: the row is done.
 const SQUARE_MIN: f32 = 1e-30;
 
-/// What a row adds to the objective of its half pass: `sum_i c_i (1 - x.y_i)^2 + x^T (w base + reg I) x`.
+/// A row's contribution to the objective of its half pass: `sum_i c_i (1 - x.y_i)^2 + x^T (w base + reg I) x`.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Objective {
     /// All of it.

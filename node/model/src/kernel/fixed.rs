@@ -7,7 +7,7 @@ use crate::halves;
 pub enum Table<'a> {
     /// `dim` values each.
     F32(&'a [f32]),
-    /// [`halves::words`] each.
+    /// Each row takes [`halves::words`] words.
     Bf16(&'a [u32]),
 }
 
@@ -21,12 +21,12 @@ impl Table<'_> {
     }
 }
 
-/// What a table is made of.
+/// The storage element of a table.
 pub(super) trait Word: Copy {
     /// Those of [`LANES`] values.
     type Chunk;
 
-    /// How many a row of `dim` values has.
+    /// Number of words in a row of `dim` values.
     fn of_row(dim: usize) -> usize;
     /// The whole chunks of a row.
     fn chunks(row: &[Self]) -> &[Self::Chunk];

@@ -22,7 +22,7 @@ const PANEL: usize = 4;
 /// Negatives of a block for which no tile of full height is left are taken by so many.
 const REST_OF_BLOCK: usize = 4;
 
-/// What turns scores into shares.
+/// Inputs for converting scores into softmax shares.
 pub(crate) struct Shares<'a> {
     pub(crate) stride: usize,
     /// As [`side_by_side`] gives them.

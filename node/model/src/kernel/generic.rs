@@ -107,7 +107,7 @@ pub(crate) struct RowsTask<'a> {
     /// First row of the run; its length is that of the output.
     pub(crate) first: usize,
     pub(crate) settings: &'a crate::Settings,
-    /// What a row's pairs with the whole fixed side weigh.
+    /// The total weight of a row's pairs with the whole fixed side.
     pub(crate) others: f64,
     /// By how many positives a row has, those weigh more ([`popularity_weight`]).
     pub(crate) popularity: f32,

@@ -16,7 +16,7 @@ pub(super) struct Group<'a, W> {
     confidences: [f32; GROUP],
 }
 
-/// How many groups a row has.
+/// Number of groups in a row.
 #[inline(always)]
 pub(super) fn groups_of(task: &RowsTask<'_>, row: usize) -> usize {
     task.adjacency.row(row).0.len().div_ceil(GROUP)

@@ -10,7 +10,7 @@ pub(super) const LANES: usize = 16;
 
 /// An instruction set that is there: whoever has a value may run it.
 pub(super) trait Set: Copy {
-    /// [`LANES`] values.
+    /// A vector of [`LANES`] values.
     type Lanes: Copy;
 
     /// Says that `words` will be read soon.

@@ -25,7 +25,7 @@ pub(super) fn multiply<S: Set, const R: usize, const C: usize>(
     }
 }
 
-/// Where a tile is in rows that are `stride` vectors long: `C` columns; behind the last, that one again.
+/// The `C` columns of a tile in rows of `stride` vectors. Past the end of a row, the last column repeats.
 #[derive(Clone, Copy)]
 pub(super) struct Place<const C: usize> {
     pub(super) stride: usize,

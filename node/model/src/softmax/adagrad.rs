@@ -1,4 +1,4 @@
-//! What the owner of items does with a step's sums: row-wise Adagrad on the sphere.
+//! The item owner's update from a step's summed gradients: row-wise Adagrad on the sphere.
 //!
 //! One number of state a row (Duchi, Hazan, Singer, JMLR 2011, per row as in DLRM): `s += |g|^2`, `y -= rate g / sqrt(s)`, where g is the gradient's
 //! part that is tangent to the sphere at y; afterwards y is made a unit vector again. So a row's first step has the length `rate`, whatever the

@@ -113,7 +113,7 @@ impl Step<'_> {
         }
     }
 
-    /// What an item counts for a row: its odds times the exponential of its score.
+    /// An item's unnormalised probability for a row: its odds times the exponential of its score.
     fn own(&self, item: u32, x: &[f32], y: &[f32]) -> f32 {
         let scale = self.scale();
         self.odds.map_or(1.0, |odds| odds[item as usize]) * self.kernel.exp2(scale * self.kernel.dot(x, y) - scale)

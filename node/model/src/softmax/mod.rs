@@ -88,7 +88,7 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// What tells a user's items from negatives.
+/// The loss that separates a user's items from negatives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loss {
     /// An item against all negatives at once.
@@ -150,8 +150,8 @@ impl Settings {
     }
 }
 
-/// What an item with so many positives counts beside its row: `(positives + 1)^exponent`. In a score it is a bias, the temperature times its
-/// logarithm. Unit vectors alone say too little of how much an item is liked by everybody (decision 0018).
+/// An item's popularity prior: `(positives + 1)^exponent`. It enters a score as a bias, the temperature times its
+/// logarithm. Unit vectors alone capture too little of an item's overall popularity (decision 0018).
 #[must_use]
 pub fn odds(exponent: f32, positives: u32) -> f32 {
     power(f64::from(positives) + 1.0, f64::from(exponent)) as f32

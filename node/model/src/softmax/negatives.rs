@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Negatives {
     pub(super) dim: usize,
-    /// Ascending.
+    /// In ascending order.
     pub(super) items: Vec<u32>,
     /// `[width][stride]`, and in blocks of 16, `[block][stride][16]`; padding is zero.
     pub(super) rows: Vec<f32>,
@@ -51,7 +51,7 @@ impl Negatives {
         Ok(Self { dim, items: drawn.iter().map(|(item, _)| *item).collect(), rows, blocks, weights })
     }
 
-    /// How many they are.
+    /// Number of negatives.
     #[must_use]
     #[allow(clippy::len_without_is_empty, reason = "a step has some")]
     pub fn len(&self) -> usize {
@@ -64,7 +64,7 @@ impl Negatives {
         &self.items
     }
 
-    /// What all virtual workers push together, as gradients of items.
+    /// Converts the summed push of all virtual workers into item gradients.
     ///
     /// # Errors
     /// [`Error::Shape`] for a push of other negatives.
@@ -73,7 +73,7 @@ impl Negatives {
     }
 }
 
-/// What a virtual worker, or a subtree of them, pushes.
+/// The gradients and loss of a virtual worker, or of a subtree of them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Push {
     /// Of the items in the batch's histories.
@@ -93,7 +93,7 @@ impl Push {
         self.negatives.is_empty() || self.negatives.len() == negatives * stride(dim)
     }
 
-    /// What all virtual workers push together, from the roots of what hosts have of the tree: gradients of `dim` values.
+    /// Sums the hosts' subtree roots into the push of all virtual workers. Gradients have `dim` values.
     ///
     /// # Errors
     /// [`Error::Tree`] when `roots` do not cover every virtual worker exactly once.
@@ -120,7 +120,7 @@ impl Push {
         right.negatives
     }
 
-    /// What all virtual workers push together, as gradients of items (`negatives`: ascending).
+    /// Converts the summed push of all virtual workers into item gradients. `negatives` must be ascending.
     ///
     /// # Errors
     /// [`Error::Shape`] for a push of other negatives.

@@ -1,4 +1,4 @@
-//! Which users are in which step.
+//! Assignment of users to steps.
 use super::{
     Settings,
     random::{Purpose, Random},

@@ -1,7 +1,7 @@
 //! Random numbers that are a function of (seed, purpose, epoch, step, virtual worker).
 use blake3::OutputReader;
 
-/// What random numbers are for. The number is part of what they are made of.
+/// The purpose of a random stream. The discriminant is part of its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Purpose {
@@ -9,7 +9,7 @@ pub enum Purpose {
     Order = 0,
     /// Parts of the histories of a step.
     Folds = 1,
-    /// How many negatives each virtual worker of items draws in a step.
+    /// The number of negatives that each virtual worker of items draws in a step.
     Counts = 2,
     /// Negatives that a virtual worker of items draws in a step.
     Negatives = 3,

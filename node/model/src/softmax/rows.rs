@@ -1,4 +1,5 @@
-//! What a run of virtual workers is told from the negatives by: rows, each a user without one part of its history.
+//! The training rows of a run of virtual workers, to be scored against the negatives. Each is a user with one part of
+//! the history left out.
 use super::{
     gradients::Accumulator,
     normalise,
@@ -27,7 +28,7 @@ pub(super) struct Rows {
 pub(super) struct Target {
     pub(super) item: u32,
     pub(super) weight: f32,
-    /// How steeply the loss falls with its score: the judge says it.
+    /// The rate at which the loss falls as this item's score rises; set by the judge.
     pub(super) slope: f32,
 }
 

@@ -74,7 +74,7 @@ impl Masses {
         Ok(Self { settings: *settings, total, workers: masses.len(), alias: Alias::new(&shares) })
     }
 
-    /// How many negatives each virtual worker of items draws in a step; they sum to `settings.negatives`.
+    /// Number of negatives that each virtual worker of items draws in a step; they sum to `settings.negatives`.
     #[must_use]
     pub fn counts(&self, epoch: u32, step: u32) -> Vec<u32> {
         let mut random = Random::new(self.settings.seed, Purpose::Counts, epoch, step, 0);

@@ -1,4 +1,4 @@
-//! What a host's virtual workers push in a step: losses and gradients of batches of users.
+//! One training step of a host's virtual workers: losses and gradients of batches of users.
 //!
 //! Virtual workers are computed in *runs* of neighbours that form a subtree. All rows of a run are told from the negatives by three matrix products
 //! (scores, gradients of users, gradients of negatives); the third adds up the leaves of the run while their sums are in registers and the first-level
@@ -23,7 +23,7 @@ const SHARES_OF_RUN: usize = 1 << 22;
 /// Shares that are computed at a time: 256 KiB, still in the second-level cache when they are added up.
 const SHARES_OF_PANEL: usize = 1 << 16;
 
-/// Which step of which virtual worker.
+/// Identifies one step of one virtual worker.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Key {
     pub(crate) epoch: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Key {
 /// A virtual worker's part of a step.
 #[derive(Debug, Clone, Copy)]
 pub struct Batch<'a> {
-    /// Below 64.
+    /// Must be below 64.
     pub vworker: u16,
     /// By user: items, as rows of the step's table, with confidences.
     pub histories: &'a Adjacency,
@@ -42,7 +42,7 @@ pub struct Batch<'a> {
     pub users: &'a [u32],
 }
 
-/// What a step is computed from.
+/// The inputs of a step.
 #[derive(Debug)]
 pub struct Step<'a> {
     pub(super) settings: &'a Settings,
@@ -71,7 +71,8 @@ pub struct Room {
 #[derive(Debug, Default)]
 struct Pool(Mutex<Vec<Vec<f32>>>);
 
-/// What runs push, added up as they come: as many gradients of all negatives are there at a time as the tree has levels and there are threads.
+/// Sums the pushes of runs as they arrive. This bounds the gradient buffers for negatives by the tree's depth and the
+/// thread count.
 struct Roots<'a> {
     /// Roots whose siblings are still to come.
     waiting: Mutex<Vec<tree::Node<Push>>>,
@@ -169,7 +170,7 @@ impl<'a> Step<'a> {
         Ok(Self { weights: weights.into(), odds: Some(odds), ..self })
     }
 
-    /// What is minimised; softmax where nothing is said.
+    /// Sets the loss to minimise; the default is softmax.
     #[must_use]
     pub fn with_loss(self, loss: Loss) -> Self {
         Self { loss, ..self }
@@ -279,7 +280,7 @@ impl<'a> Step<'a> {
         runs
     }
 
-    /// What a run pushes: one node without targets, as a run is a subtree, and those.
+    /// Computes a run's push: a single tree node, since a run is a subtree, with the targets returned separately.
     fn run(
         &self,
         scratch: &mut Scratch<'_>,

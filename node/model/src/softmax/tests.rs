@@ -216,7 +216,7 @@ pub(crate) fn batches<'a>(workers: &'a [Adjacency], own: &[u16], users: &'a [Vec
     own.iter().zip(users).map(of).collect()
 }
 
-/// What one virtual worker pushes.
+/// Computes the push of one virtual worker.
 pub(crate) fn push(step: &Step<'_>, key: Key, histories: &Adjacency, users: &[u32]) -> Push {
     let batch = Batch { vworker: key.vworker, histories, users };
     step.pushes(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value

@@ -11,7 +11,8 @@ pub fn vector(kernel: Kernel, dim: usize, history: &[(&[f32], f32)]) -> Result<V
     Ok(direction(kernel, dim, history)?.0)
 }
 
-/// What each entry of the history adds to the score of `item`: `c_h y_h.y_i / |sum_h c_h y_h|`. They sum to the score, up to rounding.
+/// The contribution of each history entry to the score of `item`: `c_h y_h.y_i / |sum_h c_h y_h|`. They sum to the
+/// score, up to rounding.
 ///
 /// # Errors
 /// As [`vector`].

@@ -23,7 +23,6 @@ impl Adam {
         Self { moments: [vec![0.0; weights.len()], vec![0.0; weights.len()]], powers: [1.0; 2], weights }
     }
 
-    /// The weights.
     #[must_use]
     pub fn weights(&self) -> &[f32] {
         &self.weights

@@ -19,7 +19,7 @@ pub struct Tower {
     features: Vec<f32>,
 }
 
-/// What the tower is given: rows of items (`dim` values each) and, by item, the features that it has.
+/// The tower's input: item rows (`dim` values each) and each item's features.
 #[derive(Debug, Clone, Copy)]
 pub struct Rows<'a> {
     /// Unit vectors.
@@ -31,7 +31,7 @@ pub struct Rows<'a> {
 /// Gradients of what an item tower was made of.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Back {
-    /// By item.
+    /// Gradients of the item rows.
     pub rows: Gradients,
     /// By the tower's weights, then by the features' rows.
     pub dense: Vec<f64>,
@@ -118,7 +118,7 @@ impl Tower {
         Ok(back)
     }
 
-    /// What the layers make of inputs.
+    /// Applies the layers, if any, to `inputs`.
     fn climb(&self, kernel: Kernel, inputs: Vec<f32>) -> Vec<f32> {
         match &self.mlp {
             Some(mlp) => mlp.apply(kernel, &inputs),
@@ -126,7 +126,7 @@ impl Tower {
         }
     }
 
-    /// What goes into the layers, `dim` values for each item; and what made it a unit vector, where it was not one before.
+    /// The layers' input, `dim` values per item, and the inverse norm of each input that had to be normalised.
     fn inputs(&self, kernel: Kernel, of: Rows<'_>, items: &[u32]) -> (Vec<f32>, Vec<Option<f32>>) {
         let (mut inputs, mut inverses) = (Vec::with_capacity(items.len() * self.dim), Vec::with_capacity(items.len()));
         for item in items {
@@ -155,7 +155,7 @@ impl Tower {
     }
 }
 
-/// What each of these features counts.
+/// The weight of each feature in the mean.
 fn share(features: &[u32]) -> f32 {
     1.0 / features.len().max(1) as f32
 }

@@ -25,16 +25,16 @@ pub struct Mlp {
     second_back: Vec<f32>,
 }
 
-/// What a tower makes of rows, and what its gradients need of how.
+/// A forward pass: the outputs, and the activations needed for backpropagation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pass {
-    /// `[n][stride]`.
+    /// Shape `[n][stride]`.
     pub(crate) inputs: Vec<f32>,
     /// After the ReLU, `[n][hidden]`.
     hidden: Vec<f32>,
     /// Unit vectors, `[n][stride]`.
     pub(crate) outputs: Vec<f32>,
-    /// What made them unit vectors.
+    /// The inverse norms that normalised the outputs.
     inverses: Vec<f32>,
 }
 
@@ -144,7 +144,7 @@ impl Mlp {
         sums.iter_mut().zip(all).for_each(|(sum, value)| *sum += f64::from(*value));
     }
 
-    /// What the tower makes of rows of `dim` values each, one after another.
+    /// Applies the tower to consecutive rows of `dim` values.
     #[must_use]
     pub fn apply(&self, kernel: Kernel, rows: &[f32]) -> Vec<f32> {
         unpadded(self.dim, rows.len() / self.dim, &self.forward(kernel, padded(self.dim, rows)).outputs)

@@ -40,7 +40,7 @@ const WEIGHTS_MAX: u32 = 65_536;
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// What they share with sampled softmax.
+    /// Settings shared with sampled softmax.
     pub base: softmax::Settings,
     /// Hidden units of the user tower, a multiple of 16 up to 512; 0: users are the directions of their sums.
     pub user_hidden: u16,
@@ -94,7 +94,7 @@ impl Settings {
 pub struct Dense {
     /// As [`Mlp::new`] takes them; empty without hidden units.
     pub users: Vec<f32>,
-    /// Likewise.
+    /// Same layout as `users`.
     pub items: Vec<f32>,
     /// A row of `dim` values for each feature.
     pub features: Vec<f32>,

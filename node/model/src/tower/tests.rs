@@ -175,7 +175,7 @@ fn settings() -> Settings {
     Settings { base, user_hidden: 32, item_hidden: 16, dense_rate: 0.01 }
 }
 
-/// What a job trains.
+/// The trainable state of a job.
 struct Job {
     tables: Vec<Table>,
     users: Adam,

@@ -2,8 +2,9 @@
 use super::Mlp;
 use crate::{Error, Kernel, softmax};
 
-/// What the user tower makes of a history: item-tower output (`dim` values) and confidence of each positive, one entry per item, in an order that is
-/// the same everywhere, for the same bytes. An empty history gives the zero vector.
+/// Computes a user's vector with the user tower. `history` holds the item-tower output (`dim` values) and confidence of
+/// each positive, one entry per item. Its order must be the same everywhere for bit-identical results. An empty history
+/// gives the zero vector.
 ///
 /// # Errors
 /// [`Error::Shape`] and [`Error::Value`] for rows and confidences that are not usable.
@@ -15,8 +16,9 @@ pub fn vector(kernel: Kernel, tower: Option<&Mlp>, dim: usize, history: &[(&[f32
     }
 }
 
-/// What each entry of the history adds to the score of `item`. The layers are linear in the bag as long as the same hidden units are at work, so the
-/// shares are exact for this history; they sum to the score less what the biases give.
+/// The contribution of each history entry to the score of `item`. The layers are linear in the bag while the same
+/// hidden units are active, so the shares are exact for this history. They sum to the score minus the biases'
+/// contribution.
 ///
 /// # Errors
 /// As [`vector`].

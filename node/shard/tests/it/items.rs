@@ -20,7 +20,7 @@ fn titled(item_id: ItemId, title: Option<String>) -> Item {
     Item { title, ..Item::stub(item_id) }
 }
 
-/// What an item shard is, said as simply as possible.
+/// A minimal reference model of an item shard.
 fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemOutcome {
     match command {
         ItemCommand::Ensure { item_ids, .. } => {

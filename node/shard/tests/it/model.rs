@@ -20,11 +20,11 @@ pub(crate) struct ModelUser {
     erased_ids: BTreeSet<EventId>,
 }
 
-/// What a user shard is, said as simply as possible.
+/// A minimal reference model of a user shard.
 #[derive(Default)]
 pub(crate) struct Model {
     pub(crate) users: BTreeMap<UserId, ModelUser>,
-    /// What those who were erased come back with.
+    /// The state that erased users start with if they return.
     erased: BTreeMap<UserId, ModelUser>,
 }
 

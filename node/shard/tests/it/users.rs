@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 /// Slot, user and positives of everybody who is trained on.
 type Training = Vec<(Slot, UserId, Vec<Opinion>)>;
 
-/// What was bought after the fourth millisecond is hidden still.
+/// At this time, items bought after the fourth millisecond are still hidden.
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
 fn history_of(state: &MemView, user_id: &UserId, schema: &Schema) -> Option<History> {

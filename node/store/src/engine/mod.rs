@@ -12,13 +12,13 @@ use std::ops::ControlFlow;
 pub(crate) use disk::FjallEngine;
 pub(crate) use twin::TwinEngine;
 
-/// What every engine fails with; the twin has only [`fjall::Error::Io`].
+/// All engines use fjall's error type; the twin returns only [`fjall::Error::Io`].
 pub(crate) type Result<T> = std::result::Result<T, fjall::Error>;
 
 /// One of the ordered tables of a node. Users and items are apart: what is compacted for the events of an import would be all items as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Table {
-    /// Which shard has which key range.
+    /// Maps shards to key ranges.
     Meta,
     /// The state of user shards.
     Users,
@@ -40,7 +40,7 @@ pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 /// From and to of a scan.
 pub(crate) type KeyRange = (std::ops::Bound<Vec<u8>>, std::ops::Bound<Vec<u8>>);
 
-/// Where the tables live.
+/// The storage backend of the tables.
 pub(crate) trait Engine: Send + Sync {
     /// The tables as they are now, whatever is written later.
     fn view(&self) -> Box<dyn Frozen>;

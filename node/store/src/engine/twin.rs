@@ -65,7 +65,7 @@ impl Tables {
     }
 }
 
-/// What [`encode`] wrote, if it is whole: its generation and records.
+/// Decodes the output of [`encode`] into its generation and records; `None` unless it is intact.
 fn decode(bytes: &[u8]) -> Option<(u64, Vec<(Table, Write)>)> {
     let (body, checksum) = bytes.split_at_checked(bytes.len().checked_sub(CHECKSUM_BYTES)?)?;
     if checksum != crc32c::crc32c(body).to_le_bytes() {
@@ -115,7 +115,8 @@ struct Now {
     tables: Tables,
     /// The last image's.
     generation: u64,
-    /// Where the next commit goes; `None` after one that did not fit: until the next image, commits end with the process.
+    /// The offset of the next commit. `None` after a commit that did not fit: until the next image, commits are lost
+    /// when the process ends.
     end: Option<u64>,
 }
 

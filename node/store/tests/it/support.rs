@@ -18,7 +18,7 @@ pub(crate) fn shard(index: u16) -> ShardId {
     ShardId { keyspace: Keyspace::Users, index }
 }
 
-/// Where a store lies: fjall on real files, or its twin on a disk in memory.
+/// A store's backend: fjall on real files, or its twin on an in-memory disk.
 pub(crate) enum Ground {
     Real(tempfile::TempDir),
     Twin(MemDisk),

@@ -1,4 +1,4 @@
-//! Which items are in a model: owners count what everybody likes, user hosts then leave out the rest before anything is trained.
+//! Item admission: owners count each item's positives, then user hosts drop the rejected items before training.
 use super::{Job, unexpected};
 use crate::{
     Error, TrainRequest, TrainResponse,

@@ -77,7 +77,7 @@ impl Job<'_> {
         found.into_iter().rev().find_map(|(barrier, copies)| self.whole(barrier, &copies))
     }
 
-    /// Who has what of a barrier; none where something is missing.
+    /// Finds a holder for every state at a barrier; `None` if any is missing.
     fn whole(&self, barrier: Barrier, copies: &[(u64, Checkpoint)]) -> Option<Saved> {
         let sides = if barrier.step == 0 { &[][..] } else { self.family.sides(&self.open(barrier.run)) };
         let mut holders = self.plan.hosts.clone();

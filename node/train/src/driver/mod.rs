@@ -31,7 +31,7 @@ pub type Monotonic = Arc<dyn Fn() -> Duration + Send + Sync>;
 /// Longest wait for a host to free a finished or cancelled session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs jobs.
+/// Drives training jobs across their hosts.
 #[derive(Clone)]
 pub struct Driver {
     families: Trainables,
@@ -85,7 +85,7 @@ pub struct Job<'a> {
     bytes_pulled: u64,
     /// See [`Progress::waited_seconds`], in microseconds.
     waited_us: AtomicU64,
-    /// When the last checkpoint was made.
+    /// The time of the last checkpoint.
     kept: Duration,
     cancel: &'a CancellationToken,
 }
@@ -375,7 +375,7 @@ impl<'a> Job<'a> {
         self.waited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// What `nodes` answer, added up over all virtual workers.
+    /// Sends `request` to `nodes` and sums the answers over all virtual workers.
     pub async fn sums(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<f64>, Error> {
         Ok(tree::finish(VWORKERS, self.partial_sums(nodes, request).await?)?)
     }

@@ -1,4 +1,4 @@
-//! How much there is to train on, for who decides a job's settings by it.
+//! Measures the size of the training data, from which a job's settings are derived.
 use super::{Driver, Job, close};
 use crate::{
     Error, JobPlan, Progress, TrainRequest,

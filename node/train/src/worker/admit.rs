@@ -1,4 +1,5 @@
-//! Which items are in a model, on a host: an owner counts before rows are made, a user host leaves out what is not admitted.
+//! Item admission on a host: an owner counts positives before creating rows, and a user host drops the items not
+//! admitted.
 use super::{order::Order, session::Session, users::Users};
 use crate::{Error, TrainResponse};
 use std::sync::Arc;

@@ -24,13 +24,13 @@ const KEPT: usize = 2;
 /// States of virtual workers, in their order.
 pub type States = Vec<(u16, Bytes)>;
 
-/// What this node keeps, by job and barrier.
+/// This node's checkpoints, by job and barrier.
 #[derive(Default)]
 pub(super) struct Kept {
     jobs: Mutex<BTreeMap<u64, BTreeMap<Barrier, Copy>>>,
 }
 
-/// What is kept at a barrier: names in the store.
+/// A checkpoint at one barrier, with the hashes of its states in the store.
 struct Copy {
     memo: Bytes,
     states: BTreeMap<(Side, u16), [u8; 32]>,

@@ -23,7 +23,7 @@ const CUTOFF: usize = 20;
 
 type PartialSums = Vec<tree::Node<Vec<f64>>>;
 
-/// What the compute thread measures with.
+/// The inputs of an evaluation on the compute thread.
 pub struct Measure {
     pub users: Arc<Users>,
     /// Positives of all items in their order.
@@ -52,7 +52,7 @@ impl Session {
         self.measured(measure, ranking).await
     }
 
-    /// What measures about so many users (0: all), at no cut-off yet.
+    /// Prepares an evaluation of about `users_max` users (0 for all), with no cut-offs yet.
     pub async fn measure(&self, order: &Order, users_max: u32) -> Result<Measure, Error> {
         let users = self.users()?;
         Ok(Measure {

@@ -1,4 +1,4 @@
-//! What a job read of this host's users, for the next one: only who changed since is read again.
+//! Caches this host's user histories between jobs, so that only changed users are read again.
 use crate::{Error, ItemNumbers, UserHistory, UserInput, load::ItemKey};
 use std::{
     collections::BTreeMap,
@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-/// How long histories are kept: for jobs that are tried one after the other. No longer, because users that are erased are among them.
+/// Retention of cached histories: enough for consecutive jobs. It is kept short because the cache may include erased
+/// users.
 const KEPT_FOR: Duration = Duration::from_secs(3_600);
 
 /// One user in so many may have changed: finding one takes as long as going on to this many.
@@ -19,9 +20,9 @@ pub(super) struct Histories(Mutex<Read>);
 /// Users as a job read them.
 #[derive(Default)]
 pub(super) struct Read {
-    /// When, by a clock that never goes back.
+    /// The time of the read, on the monotonic clock.
     at: Duration,
-    /// What events meant, by [`UserInput::schema`].
+    /// The schema revision, from [`UserInput::schema`].
     schema: u64,
     /// Sorted; a positive's item is its place here.
     pub(super) items: Arc<Vec<ItemKey>>,
@@ -35,7 +36,7 @@ impl Histories {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the last job read, if events mean the same to this one. The one that takes it puts back what it makes of it.
+    /// Takes the last job's histories if the schema is unchanged. The caller puts the updated histories back.
     pub(super) fn take(&self, schema: u64) -> Read {
         let read = std::mem::take(&mut *self.read());
         if read.schema == schema { read } else { Read::default() }

@@ -34,20 +34,18 @@ use histories::Histories;
 use registry::Registry;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What a worker needs from its node.
+/// The dependencies that a node supplies to its worker.
 #[derive(Clone)]
 pub struct Parts {
     /// The families that it trains.
     pub families: Trainables,
     /// Users and items at a job's cut.
     pub inputs: Arc<dyn Inputs>,
-    /// Where finished parts go.
+    /// Receives finished parts.
     pub sink: Arc<dyn PartSink>,
-    /// Where parts of earlier versions come from.
+    /// Supplies parts of earlier versions.
     pub source: Arc<dyn PartSource>,
-    /// Where states are kept on the way.
     pub checkpoints: Arc<dyn CheckpointStore>,
-    /// Other hosts.
     pub peers: Arc<dyn Peers>,
     /// For metrics, and for what is kept a while.
     pub clock: Arc<dyn Clock>,
@@ -60,9 +58,9 @@ pub struct Options {
     pub node: u64,
     /// Threads of the kernels, at least 1. Results do not depend on it.
     pub threads: usize,
-    /// Where phases are computed.
+    /// The threads that compute phases.
     pub compute: Threads,
-    /// How far training steps back behind serving, 0 to 20 (`Threads::step_back`).
+    /// Niceness of the training threads, 0 to 20 (`Threads::step_back`).
     pub niceness: u8,
     /// Jobs held at a time; opening one more ends the oldest.
     pub sessions_max: usize,
@@ -76,7 +74,7 @@ pub struct Worker {
     registry: Mutex<Registry>,
 }
 
-/// What all sessions of a worker share.
+/// State shared by all sessions of a worker.
 struct Context {
     options: Options,
     parts: Parts,

@@ -2,10 +2,10 @@
 use crate::{Error, VWORKERS, plan::Hosts};
 use std::{collections::BTreeMap, ops::Range};
 
-/// How many items each virtual worker has.
+/// The global item numbering: one contiguous range per virtual worker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Order {
-    /// Where each virtual worker's items begin, and the number of all.
+    /// The first item number of each virtual worker, then the total.
     starts: Vec<usize>,
 }
 
@@ -48,11 +48,11 @@ impl Order {
 pub struct Owned {
     pub node: u64,
     pub range: Range<usize>,
-    /// Where each of them is there.
+    /// Each item's local index on the owner.
     pub places: Vec<u32>,
 }
 
-/// Who owns which item, and how it counts them.
+/// Maps each item to its owner and its local index there.
 pub struct Owners {
     order: Order,
     hosts: Hosts,
@@ -79,7 +79,7 @@ impl Owners {
         self.order.total()
     }
 
-    /// Who has which of `items`, which ascend.
+    /// Groups `items`, which must be ascending, by owner.
     pub fn of(&self, items: &[u32]) -> Result<Vec<Owned>, Error> {
         let (mut owned, mut start) = (Vec::<Owned>::new(), 0);
         for (vworker, (node, first)) in (0..).zip(self.hosts.items.iter().zip(&self.firsts)) {

@@ -1,4 +1,4 @@
-//! Which sessions are open, and which epochs are over.
+//! Tracks open sessions and finished epochs.
 use super::session::{Opened, Session, Shelf};
 use crate::{Error, message::Key};
 use std::{collections::BTreeMap, sync::Arc};

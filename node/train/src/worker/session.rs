@@ -38,7 +38,7 @@ pub struct Session {
     pub(super) shelf: Arc<Shelf>,
     /// Set when the session ends; long computations look at it.
     pub stop: Arc<AtomicBool>,
-    /// What runs one after the other: phases, and the steps of an owner beside them.
+    /// Runs phases one at a time. An owner's steps run alongside them, in `steps`.
     phases: Lane,
     steps: Lane,
     state: Mutex<State>,
@@ -69,7 +69,7 @@ impl Shelf {
 /// Serialises phases and remembers the last one's answer, for a driver that asks again.
 type Lane = tokio::sync::Mutex<Option<(TrainRequest, TrainResponse)>>;
 
-/// What phases leave for later ones and for peers.
+/// Results of phases, kept for later phases and for peers.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) users: Option<Arc<Users>>,
@@ -331,7 +331,7 @@ impl Session {
         self.context.parts.peers.read(node, ReadRequest { source: source.clone(), offset }, deadline)
     }
 
-    /// What one of this host's blobs is read from.
+    /// Returns the content of one of this host's blobs.
     pub(super) async fn serve(&self, blob: Blob) -> Result<Content, Error> {
         match blob {
             Blob::Touched { vworker } | Blob::State { vworker, .. } if vworker >= VWORKERS => {

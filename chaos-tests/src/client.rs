@@ -35,13 +35,12 @@ impl Client {
         Client { base: format!("http://{addr}"), agent: config.into() }
     }
 
-    /// GET.
     pub fn get(&self, path: &str) -> Result<Reply> {
         let response = self.agent.get(format!("{}{path}", self.base)).call()?;
         read(response)
     }
 
-    /// What the process tells Prometheus.
+    /// Fetches the Prometheus metrics page.
     pub fn metrics(&self) -> Result<String> {
         let (status, body) = self.get("/metrics")?;
         ensure!(status == 200, "/metrics answered {status}");
@@ -55,7 +54,6 @@ impl Client {
         value.map_or(Ok(0.0), |value| value.parse().with_context(|| format!("{name} is {value}")))
     }
 
-    /// DELETE.
     pub fn delete(&self, path: &str) -> Result<Reply> {
         read(self.agent.delete(format!("{}{path}", self.base)).call()?)
     }

@@ -1,4 +1,4 @@
-//! What a cluster spends: CPU time by process, and how busy the machine is with other things.
+//! Measures a cluster's CPU time by process, and the machine's unrelated load.
 
 use crate::lab::{Lab, Member, cpu_seconds};
 use anyhow::{Context, Result};
@@ -20,13 +20,13 @@ impl Cost {
         Ok(Cost { seconds })
     }
 
-    /// What was spent since `before`.
+    /// CPU time spent since `before`.
     pub fn since(&self, before: &Cost) -> Cost {
         let both = self.seconds.iter().zip(&before.seconds);
         Cost { seconds: both.map(|((name, now), (_, then))| (name.clone(), now - then)).collect() }
     }
 
-    /// Everything together.
+    /// CPU seconds of all processes.
     pub fn sum(&self) -> f64 {
         self.seconds.iter().map(|(_, seconds)| seconds).sum()
     }

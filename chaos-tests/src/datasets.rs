@@ -12,15 +12,14 @@ use std::process::Command;
 /// A training and a test part, both as files of lines `user item item ...`.
 #[derive(Clone, Debug)]
 pub struct Split {
-    /// What to call it.
     pub name: String,
-    /// What a user has seen; nothing of it may be recommended.
+    /// Items that each user has seen; none of them may be recommended.
     pub train: PathBuf,
-    /// What the answers are measured by.
+    /// Held-out items against which recommendations are scored.
     pub test: PathBuf,
-    /// What `docent import` takes.
+    /// Arguments for `docent import`.
     pub import: Vec<String>,
-    /// How settings are chosen: `docent evaluate --split`, as the test part was split.
+    /// The `docent evaluate --split` value for tuning. It matches the way the test set was split off.
     pub held_out: &'static str,
     /// Whether the thresholds of the acceptance hold for it.
     pub is_gowalla: bool,
@@ -145,7 +144,7 @@ impl Split {
         Split::lists(&out, "generated (3,000 users, 2,000 items)")
     }
 
-    /// How many different items both parts have.
+    /// Counts the distinct items in the training and test sets together.
     pub fn items(&self) -> Result<usize> {
         let (train, test) = (read(&self.train)?, read(&self.test)?);
         Ok(train.values().chain(test.values()).flatten().collect::<BTreeSet<_>>().len())

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 /// A named block of a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// What the comment says; `skip` where it is not run.
+    /// The name given in the block's comment; `skip` if the block is not run.
     pub name: String,
-    /// Its lines.
     pub text: String,
 }
 
-/// The workspace.
+/// The workspace root.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
 }

@@ -19,17 +19,18 @@ use std::time::{Duration, Instant};
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// Between two looks at a node's gauges: a time without a leader is told too long by at most two of these and two answers.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
-/// What is counted as the time of a hand-over, before the old leader was last seen and after the new one first was.
+/// Margins of a hand-over window, in seconds: before the old leader was last seen, and after the new one was first
+/// seen.
 const AROUND: (f64, f64) = (0.25, 0.75);
-/// How long the load may take to be even again.
+/// Time-out for the load to rebalance.
 const EVEN_MAX: Duration = Duration::from_secs(120);
 
-/// What was seen of one shard.
+/// Observations of one shard.
 #[derive(Clone, Debug, Default)]
 struct Track {
-    /// When a write was acked, and how long it took.
+    /// Ack time and latency of each write, in seconds.
     acks: Vec<(f64, f64)>,
-    /// When a node was seen to lead in a term, from before the look until after it.
+    /// Observations of a leader, each with its term and the start and end of the poll.
     sightings: Vec<Sighting>,
 }
 
@@ -43,9 +44,9 @@ struct Sighting {
 /// A shard that was handed over.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandOver {
-    /// `users/3`.
+    /// The shard's name, such as `users/3`.
     pub shard: String,
-    /// When the new leader was first seen.
+    /// The time the new leader was first seen, in seconds.
     pub at: f64,
     /// Between the last sight of the old leader and the first of the new one; 0 where they overlap.
     pub unled: f64,
@@ -53,7 +54,7 @@ pub struct HandOver {
     pub unwritten: Option<f64>,
 }
 
-/// One round.
+/// The result of draining one node and bringing it back.
 #[derive(Clone, Debug)]
 pub struct Round {
     /// The node that was drained.
@@ -62,11 +63,11 @@ pub struct Round {
     pub led: usize,
     /// Replicas that it gave away.
     pub moved: u64,
-    /// How long `docent nodes drain --wait` took, and then the return to an even load.
+    /// Seconds taken by `docent nodes drain --wait`, and then by the return to an even load.
     pub took: (f64, f64),
 }
 
-/// What the writers and the gauges saw.
+/// Collects observations from the writers and the gauges.
 #[derive(Debug, Default)]
 pub struct Watch {
     tracks: Mutex<BTreeMap<String, Track>>,
@@ -75,7 +76,7 @@ pub struct Watch {
     is_over: AtomicBool,
 }
 
-/// What came of all rounds.
+/// Results over all rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// Every change of a leader.
@@ -146,7 +147,7 @@ impl Watch {
         }
     }
 
-    /// What was seen, with the writers' notes.
+    /// Returns the findings and the writers' ledger.
     pub fn findings(self) -> (Findings, Ledger) {
         let tracks = self.tracks.into_inner().unwrap_or_else(PoisonError::into_inner);
         let mut findings = Findings {
@@ -200,7 +201,6 @@ impl Track {
 /// The drill: a cluster under load whose nodes are drained in turn.
 #[derive(Debug)]
 pub struct Drill<'a> {
-    /// The cluster.
     pub lab: &'a Lab,
 }
 

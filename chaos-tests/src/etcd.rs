@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// One member.
 #[derive(Debug)]
 struct Member {
     name: String,
@@ -27,7 +26,7 @@ pub struct Etcd {
     _dir: tempfile::TempDir,
 }
 
-/// What `etcd --version` says in its first line.
+/// The first line of `etcd --version`.
 ///
 /// # Errors
 /// etcd is not installed.
@@ -83,7 +82,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Which member leads.
+    /// The index of the leading member.
     ///
     /// # Errors
     /// None says so.
@@ -101,12 +100,12 @@ impl Etcd {
         others.map(|(_, member)| member.client_addr.clone()).collect()
     }
 
-    /// Client addresses.
+    /// The client-facing address of each member.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_addr.clone()).collect()
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL to a member.
     pub fn kill(&mut self, index: usize) -> Result<()> {
         self.members[index].kill()
     }

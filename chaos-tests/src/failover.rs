@@ -21,19 +21,19 @@ const PROBE_PAUSE: Duration = Duration::from_millis(5);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// An outage longer than this is told as one without an end.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
-/// How long a restarted node may take to be ready and caught up.
+/// Time-out for a restarted node to become ready and catch up.
 const RETURN_MAX: Duration = Duration::from_secs(120);
 
 /// One shard that lost its leader. `None` is "not within 30 s".
 #[derive(Clone, Debug, Default)]
 pub struct Outage {
-    /// `users/3`.
+    /// The shard's name, such as `users/3`.
     pub shard: String,
     /// A survivor stood for election: the dead leader was found out and most would vote.
     pub stood: Option<f64>,
     /// A survivor led.
     pub led: Option<f64>,
-    /// Which survivor, counted as below.
+    /// The new leader, as an index into `written` and `personal`.
     pub leader: Option<usize>,
     /// The first write that was acked, through each survivor.
     pub written: Vec<Option<f64>>,
@@ -41,14 +41,14 @@ pub struct Outage {
     pub personal: Vec<Option<f64>>,
 }
 
-/// When a survivor of a group stood, and when one led.
+/// Seconds until a survivor of a group stood for election, and until one led.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     stood: Option<f64>,
     led: Option<(f64, usize)>,
 }
 
-/// One round.
+/// The result of killing and restarting one node.
 #[derive(Clone, Debug)]
 pub struct Round {
     /// The victim's name.
@@ -66,7 +66,7 @@ pub fn first(times: &[Option<f64>]) -> Option<f64> {
     times.iter().flatten().copied().min_by(f64::total_cmp)
 }
 
-/// See [`first`].
+/// The latest of the times; `None` if any is missing.
 pub fn last(times: &[Option<f64>]) -> Option<f64> {
     times.iter().copied().collect::<Option<Vec<f64>>>()?.into_iter().max_by(f64::total_cmp)
 }
@@ -88,11 +88,10 @@ pub fn first_success(since: Instant, mut attempt: impl FnMut(usize) -> bool) -> 
 /// The drill: a cluster under load whose leaders are killed.
 #[derive(Debug)]
 pub struct Drill<'a> {
-    /// The cluster.
     pub lab: &'a mut Lab,
     /// Its nodes as clients know them.
     pub gateways: &'a Gateways,
-    /// Who notes the probes' events.
+    /// Records the probes' events in its ledger.
     pub traffic: &'a Traffic<'a>,
     /// Some users of each shard.
     pub homes: &'a BTreeMap<String, Vec<usize>>,

@@ -19,7 +19,7 @@ pub struct FailingSyncs {
     trace: PathBuf,
 }
 
-/// Why syncs cannot be made to fail here; `None` where they can.
+/// The reason sync failures cannot be injected on this machine, if any.
 pub fn why_no_tracing() -> Option<String> {
     let mut subject = Command::new("sleep").arg("30").spawn().ok()?;
     let tried = Command::new("strace")
@@ -86,7 +86,7 @@ pub struct SmallDisk {
     dir: PathBuf,
 }
 
-/// Why no file system can be mounted here; `None` where one can.
+/// The reason file systems cannot be mounted on this machine, if any.
 pub fn why_no_mounting() -> Option<String> {
     let dir = tempfile::tempdir().ok()?;
     SmallDisk::over(dir.path(), 1 << 20).err().map(|error| format!("no tmpfs can be mounted (root can): {error:#}"))
@@ -206,7 +206,7 @@ pub fn cut(path: &Path, length: u64) -> Result<()> {
     Ok(File::options().write(true).open(path)?.set_len(length)?)
 }
 
-/// Where the bytes of a file that are not zero end: a journal keeps zeros ahead of its writer.
+/// A file's length in bytes without trailing zeros: a journal keeps zeros ahead of its writer.
 pub fn written(path: &Path) -> Result<u64> {
     let bytes = fs::read(path)?;
     Ok(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))

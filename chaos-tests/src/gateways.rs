@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// One life of one node as its clients see it.
 #[derive(Debug)]
 pub struct Gateway {
-    /// Which node, from 0.
+    /// Zero-based node index.
     pub index: usize,
     /// Its query address.
     pub addr: String,

@@ -55,7 +55,7 @@ pub fn has_done(job: &Value, share: f64) -> bool {
     job["state"] == "running" && count("epoch") >= (count("epochs") * share).floor().max(1.0)
 }
 
-/// When a finished job's input was linked, and how long each pass of its last model took; in seconds.
+/// The time at which a finished job's input was linked, and the duration of each pass of its last model, in seconds.
 pub fn passes(job: &Value) -> Result<(f64, Vec<f64>)> {
     let course = job["course"].as_array().context("a job without a course")?;
     let seconds = |step: &Value| step["seconds"].as_f64().unwrap_or(0.0);
@@ -66,7 +66,7 @@ pub fn passes(job: &Value) -> Result<(f64, Vec<f64>)> {
     Ok((linked, std::iter::once(&linked).chain(&ends).zip(&ends).map(|(from, to)| to - from).collect()))
 }
 
-/// When each step of a finished job's course ended, in one line.
+/// Formats the end time of each phase of a finished job on one line.
 pub fn course(job: &Value) -> String {
     let steps = job["course"].as_array().into_iter().flatten();
     let step = |step: &Value| Some(format!("{} {:.2}", step["phase"].as_str()?, step["seconds"].as_f64()?));
@@ -88,7 +88,7 @@ pub fn part_hashes(client: &Client, version: u64) -> Result<Vec<(u64, String)>> 
     Ok(hashes)
 }
 
-/// Which of the lab's nodes the cluster knows by this id.
+/// Maps a cluster node id to its index in the lab.
 pub fn place(lab: &Lab, client: &Client, node: u64) -> Result<usize> {
     let (_, cluster) = client.get("/v1/cluster")?;
     let nodes = cluster["nodes"].as_array().context("no nodes")?;
@@ -105,7 +105,7 @@ pub fn nodes_cpu(lab: &Lab) -> Result<Vec<f64>> {
 /// Waits until the nodes have nothing more to do. An import leaves counts to publish and tables to merge, and a job its version to serve: what they spend
 /// on that would count as that of what is measured next.
 pub fn settle(lab: &Lab) -> Result<()> {
-    /// How long the nodes are watched.
+    /// Length of one CPU usage sample.
     const WINDOW: Duration = Duration::from_secs(2);
     /// The share of one processor below which all of them together are idle.
     const IDLE: f64 = 0.2;

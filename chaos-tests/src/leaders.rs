@@ -1,4 +1,4 @@
-//! Who leads which shard, from the gauges that every node shows of its own replicas.
+//! Finds shard leaders from the gauges that each node exports for its replicas.
 
 use crate::client::Client;
 use anyhow::Result;
@@ -9,16 +9,15 @@ use std::collections::BTreeMap;
 pub struct Replica {
     /// Whether it believes that it leads.
     pub is_leader: bool,
-    /// Its term.
     pub term: u64,
-    /// What it has applied.
+    /// The last applied log index.
     pub applied: u64,
 }
 
 /// Replicas of a node by raft group.
 pub type Replicas = BTreeMap<u64, Replica>;
 
-/// What the node of `client` says of its replicas.
+/// Reads the state of a node's replicas from its metrics.
 pub fn replicas(client: &Client) -> Result<Replicas> {
     Ok(parse(&client.metrics()?))
 }

@@ -1,4 +1,4 @@
-//! What was acked, kept by the test itself: the judge of "acked means kept".
+//! The test's own record of acked events, used to check that "acked means kept".
 
 use crate::client::Client;
 use crate::lab::Lab;
@@ -85,12 +85,12 @@ impl Ledger {
         self.unknown.retain(|id| !self.acked.contains(id));
     }
 
-    /// How many events were acked.
+    /// Number of acked events.
     pub fn acked(&self) -> usize {
         self.acked.len()
     }
 
-    /// What is wrong with an export: acked events that are missing, any event that is there twice, events that nobody sent.
+    /// Checks an export for missing acked events, duplicates, and events that were never sent.
     pub fn violations(&self, exported: impl Iterator<Item = Value>) -> Vec<String> {
         let mut counts: BTreeMap<String, u32> = BTreeMap::new();
         for event in exported {

@@ -18,7 +18,7 @@ pub(crate) fn hold_out(lists: Lists) -> (Lists, Lists) {
     (kept, held_out.into_iter().filter(|(_, items)| !items.is_empty()).collect())
 }
 
-/// Writes lists.
+/// Writes one line per user: the user, then the items, separated by spaces.
 pub fn write(path: &Path, lists: &Lists) -> Result<()> {
     let mut text = String::new();
     for (user, items) in lists {

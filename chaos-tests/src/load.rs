@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 /// Requests that may wait at a time; enough for a second of answers that take a second at 100/s.
 const WORKERS: usize = 100;
 
-/// What came of a load.
+/// The result of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Latencies of the answers, ascending.
     pub latencies: Vec<Duration>,
-    /// What went wrong, in no order.
+    /// Error messages, unordered.
     pub failures: Vec<String>,
     /// The longest that a request left after its time: the driver's own lateness, contained in its latency.
     pub late_max: Duration,

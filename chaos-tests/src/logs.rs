@@ -45,7 +45,6 @@ impl Log {
         String::from_utf8_lossy(&whole).lines().map(str::to_owned).collect()
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }

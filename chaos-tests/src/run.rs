@@ -42,12 +42,11 @@ use watch::Watch;
 /// Events of each user before the baseline.
 const SOWN: u32 = 8;
 
-/// How a scenario is run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
     /// Of the schedule and the load.
     pub seed: u64,
-    /// Where the history is written while it grows.
+    /// The file to which the history is streamed during the run.
     pub history: Option<&'a Path>,
     /// Stands before every id that clients write; empty where the cluster is the run's own.
     pub prefix: &'a str,
@@ -57,22 +56,19 @@ pub struct Options<'a> {
     pub is_loud: bool,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trial {
     /// The scenario's name.
     pub scenario: String,
-    /// What it shows.
+    /// The property that the scenario demonstrates.
     pub shows: String,
-    /// Where it ran.
     pub world: WorldKind,
     /// Of the schedule and the load.
     pub seed: u64,
     /// Whether every judge that was asked passed it.
     pub is_passed: bool,
-    /// What they said.
     pub judgement: Judgement,
-    /// What a report tells.
     pub figures: Figures,
     /// Everything that happened.
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! What members keep over time: resident memory, open descriptors and disk, and whether a curve of them has a ceiling.
+//! Tracks each member's resident memory, open descriptors and disk usage over time, and checks that they level off.
 
 use crate::lab::{Lab, Member};
 use anyhow::{Context, Result, anyhow};
@@ -26,14 +26,14 @@ const INKS: [RGBColor; 6] = [
 pub struct Usage {
     /// Resident memory that no file backs, in MiB: what pressure cannot take back.
     pub memory_mib: f64,
-    /// Open descriptors.
+    /// Open file descriptors.
     pub descriptors: f64,
     /// Allocated blocks of its data directory, in MiB.
     pub disk_mib: f64,
 }
 
 impl Usage {
-    /// What `member` keeps now.
+    /// Samples the current usage of `member`.
     ///
     /// # Errors
     /// It does not run, or `/proc` cannot be read.
@@ -71,7 +71,7 @@ pub type Curve = Vec<(f64, f64)>;
 pub struct Figure {
     /// `resident memory, MiB`.
     pub name: &'static str,
-    /// By member.
+    /// One curve per member.
     pub curves: Vec<(String, Curve)>,
 }
 
@@ -129,7 +129,7 @@ impl Record {
     }
 }
 
-/// How a curve went, by the medians of four windows of equal length after the warm-up.
+/// The medians of a curve over four equal windows after the warm-up.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Trend {
     /// Ascending in time.

@@ -1,4 +1,4 @@
-//! How figures spread: percentiles of a sample, with its size.
+//! Percentiles and size of a sample.
 
 use std::fmt;
 
@@ -22,7 +22,6 @@ impl Spread {
         self.sorted.get(rank.saturating_sub(1).min(self.sorted.len().saturating_sub(1))).copied().unwrap_or(f64::NAN)
     }
 
-    /// The middle.
     pub fn p50(&self) -> f64 {
         self.at(0.5)
     }
@@ -32,7 +31,6 @@ impl Spread {
         self.sorted.iter().sum::<f64>() / self.sorted.len() as f64
     }
 
-    /// How many figures there are.
     pub fn count(&self) -> usize {
         self.sorted.len()
     }

@@ -1,4 +1,5 @@
-//! When a dead leader is found out: what timer settings amount to, so that two systems can be compared at equal detection.
+//! Derives the time to detect a dead leader from timer settings, so that two systems can be compared at equal detection
+//! time.
 //!
 //! openraft stands for election once `max + random(min..max)` has passed since it last heard from its leader (a lease of `max`, then the
 //! drawn time-out: `RaftCore::handle_tick_election`, `Leased::is_expired`), and looks each tick. etcd stands after `random(T..2T)`, both
@@ -12,7 +13,7 @@ const POINTS: u32 = 4_000;
 /// openraft's timers, all in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Openraft {
-    /// Between heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: u32,
     /// Shortest drawn time-out.
     pub election_min: u32,
@@ -22,7 +23,7 @@ pub struct Openraft {
     pub tick: u32,
 }
 
-/// What `docent_raft::Options` has by default; its ticks, 13/64 of a heartbeat, lie on a grid of 25 ms.
+/// The defaults of `docent_raft::Options`. Its ticks, 13/64 of a heartbeat, lie on a 25 ms grid.
 pub const DOCENT: Openraft = Openraft { heartbeat: 250, election_min: 750, election_max: 1_500, tick: 50 };
 
 /// etcd's timers.
@@ -42,7 +43,7 @@ pub struct Detection {
 }
 
 impl Detection {
-    /// When `share` of dead leaders are found out by the first of two followers.
+    /// The `share` quantile of the time until the first of two followers detects a dead leader.
     pub fn first_of_two(&self, share: f64) -> f64 {
         // Both are later than t with probability (1 - F(t))^2.
         self.one.at(1.0 - (1.0 - share).sqrt())

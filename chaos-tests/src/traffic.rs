@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// After this an event counts as given up; an outage is over by then.
 const GIVE_UP: Duration = Duration::from_secs(60);
 
-/// How much of what.
+/// Rates and sizes of the generated traffic.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Events a second.
@@ -35,7 +35,7 @@ pub struct Load {
     pub items: usize,
 }
 
-/// What came of a load.
+/// The result of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// Queries; a failure is one through a node that was alive all the time.
@@ -51,7 +51,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Prints it.
+    /// Prints the report to standard output.
     pub fn tell(&self) {
         let Report { queries, events, refused, cut_off, impersonal } = self;
         println!(
@@ -134,7 +134,7 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// What was acked so far.
+    /// The events acked so far.
     pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
         locked(&self.ledger)
     }

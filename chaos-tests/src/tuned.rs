@@ -6,7 +6,6 @@
 pub struct Ials {
     /// Passes over both sides.
     pub epochs: u32,
-    /// Regularisation.
     pub regularization: f64,
     /// Weight of an unobserved pair.
     pub unobserved_weight: f64,
@@ -15,14 +14,13 @@ pub struct Ials {
 /// implicit's ALS, whose unobserved pairs weigh 1: `baselines/implicit_als.py --hold-out 7` over a grid.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Implicit {
-    /// What an observed pair weighs more than an unobserved one.
+    /// The weight of an observed pair relative to an unobserved one.
     pub alpha: f64,
-    /// Regularisation.
     pub regularization: f64,
 }
 
 impl Ials {
-    /// By dimensions.
+    /// The tuned settings for `dim` dimensions.
     pub fn of(dim: u32) -> Ials {
         let epochs = match dim {
             0..128 => 4,
@@ -51,7 +49,7 @@ impl Ials {
 }
 
 impl Implicit {
-    /// By dimensions.
+    /// The tuned settings for `dim` dimensions.
     pub fn of(dim: u32) -> Implicit {
         let regularization = match dim {
             0..128 => 1.0,

@@ -58,7 +58,7 @@ pub struct Clients<'a> {
     reads: Pace,
     /// Queries for the workload's crawler.
     crawls: Pace,
-    /// When an event of each group was acked last, in microseconds of the run.
+    /// The time of each group's latest acked event, in microseconds since the start of the run.
     acked: Mutex<BTreeMap<Group, u64>>,
 }
 
@@ -98,7 +98,7 @@ impl<'a> Clients<'a> {
         [&self.writes, &self.reads, &self.crawls]
     }
 
-    /// When an event of each group was acked last.
+    /// The time of each group's latest acked event, in microseconds since the start of the run.
     pub fn acked(&self) -> BTreeMap<Group, u64> {
         locked(&self.acked).clone()
     }
@@ -134,7 +134,7 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// What the crawler saw: everything once.
+    /// The crawler's event for item `number`. It likes every item once.
     fn crawled(&self, number: u32) -> Call {
         self.named(Call::Event {
             event_id: format!("crawled-{number}"),
@@ -205,7 +205,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// What was just acked through one node is asked for through the next.
+    /// Follows a write acked by one node with an immediate query through the next node.
     fn race(&self, number: usize, acked: &Call) {
         let user = acked
             .user()

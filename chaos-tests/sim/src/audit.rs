@@ -28,7 +28,7 @@ impl<T> Slot<T> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
     }
 
-    /// What was found, once.
+    /// Takes the result and leaves the slot empty.
     pub fn take(&self) -> Option<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -91,7 +91,7 @@ impl Cluster {
         self.seen.push((at, Observed::ExportEnd { events: events.len() as u64 }));
     }
 
-    /// Notes digests.
+    /// Records each replica's digest as an observation.
     pub fn note_digests(&mut self, found: &[Digests]) {
         let (at, by_replica) = (self.now(), self.replicas());
         for (number, index, replicas) in found {

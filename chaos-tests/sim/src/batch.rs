@@ -20,7 +20,7 @@ use std::time::Duration;
 pub const REPORT: &str = "report ";
 /// A batch of at least so many seeds in a row sees every theme several times, and must have seen what they are for.
 const COVERED_FROM: usize = 24;
-/// What the seeds of a batch must have seen together, else it proves nothing.
+/// Minimum event counts over all seeds of a batch. A batch below them proves nothing.
 const WANTED: &[(Sight, u64)] = &[
     (Sight::Elections, 20),
     (Sight::SnapshotInstalls, 1),
@@ -50,28 +50,27 @@ const WANTED: &[(Sight, u64)] = &[
     (Sight::FreshWrites, 100),
     (Sight::Digests, 20),
 ];
-/// What must have been done in them: a theme whose plot is skipped attacks nothing.
+/// Minimum fault counts over a batch: a theme whose plot is skipped tests nothing.
 const WANTED_FAULTS: &[(Kind, u64)] =
     &[(Kind::KillForGood, 1), (Kind::CopyDisk, 1), (Kind::Wipe, 1), (Kind::SlowSync, 2), (Kind::MoveShard, 1)];
 /// A run that takes longer than this much real time hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(180);
 
-/// What came of a batch: the line for whoever runs suites.
+/// The result of a batch, printed as one line for the suite runner.
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
-    /// Runs.
+    /// Number of runs.
     pub seeds: usize,
-    /// Those in which something was wrong.
+    /// The seeds that failed.
     pub failed: Vec<u64>,
-    /// What the batch should have seen and did not: `elections: 3 of 20`.
+    /// Coverage minimums that the batch missed, such as `elections: 3 of 20`.
     pub vacuous: Vec<String>,
-    /// What all runs saw together.
+    /// Event counts over all runs.
     pub sights: BTreeMap<Sight, u64>,
-    /// What was done in all of them.
+    /// Fault counts over all runs.
     pub faults: BTreeMap<Kind, u64>,
     /// Operations of clients.
     pub operations: u64,
-    /// Simulated seconds.
     pub simulated_s: f64,
 }
 

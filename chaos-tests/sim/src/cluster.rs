@@ -27,10 +27,9 @@ const LATENCY: (Duration, Duration) = (Duration::from_millis(0), Duration::from_
 /// A process that could not go on is started again after this, as a service manager does.
 const RESTART_AFTER: Duration = Duration::from_millis(1_000);
 
-/// What a member's process does.
+/// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// It runs.
     Up,
     /// It is stopped where it stands: as far as others can tell.
     Paused,
@@ -42,9 +41,8 @@ pub enum Life {
 pub struct Host {
     /// Disk, clock, process.
     pub body: Body,
-    /// What its process does.
     pub life: Life,
-    /// What its next end without order takes away beyond the process.
+    /// The disk damage to apply at the next unclean exit.
     pub next_crash: Option<Crash>,
     /// It is started again then, without being asked for.
     pub restart_at: Option<Duration>,
@@ -52,7 +50,7 @@ pub struct Host {
     pub is_disk_broken: bool,
     /// Nothing brings it back.
     pub is_gone: bool,
-    /// What its disk held when a copy was taken.
+    /// The disk's contents at the time of the last copy.
     pub copy: Option<Files>,
 }
 
@@ -63,17 +61,13 @@ impl Host {
     }
 }
 
-/// The cluster.
+/// The simulated hosts, their network and the observations made of them.
 pub struct Cluster {
-    /// What it is made of.
     pub shape: Shape,
-    /// Its network.
     pub links: Links,
-    /// Everybody.
     pub hosts: BTreeMap<Member, Host>,
-    /// What was seen so far and not yet taken.
+    /// Observations not yet taken.
     pub seen: Vec<(Duration, Observed)>,
-    /// What happened how often.
     pub counts: BTreeMap<Sight, u64>,
     /// Requests of the operator, for whoever carries them to a gateway.
     pub orders: Vec<Order>,
@@ -84,7 +78,7 @@ pub struct Cluster {
     /// The highest ballot that each replica was seen in.
     ballots: BTreeMap<(Member, Group, u64), u64>,
     sim: turmoil::Sim<'static>,
-    /// Who has, or had, each replica.
+    /// The current or former host of each (group, replica).
     known: BTreeMap<(u64, u64), Member>,
     trace: Trace,
     log: Log,
@@ -188,12 +182,12 @@ impl Cluster {
         self.sim.lookup(name)
     }
 
-    /// Simulated time.
+    /// Simulated time since the start of the run.
     pub fn now(&self) -> Duration {
         self.sim.elapsed()
     }
 
-    /// Where clients reach the nodes.
+    /// The client-facing address of each node.
     pub fn gateways(&self) -> Vec<(Member, String)> {
         let nodes = self.hosts.iter().filter(|(member, _)| member.role == Role::Node);
         nodes.map(|(member, host)| (*member, shape::query_addr(host.body.host))).collect()
@@ -265,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// What changed about a member's groups.
+    /// Records status changes of a member's Raft groups as observations.
     fn gather(&mut self, member: Member) {
         let seen = self.hosts.get(&member).map(|host| host.body.take_seen()).unwrap_or_default();
         if seen.is_empty() {
@@ -311,14 +305,13 @@ impl Cluster {
         }
     }
 
-    /// Who hosts a group's replica.
+    /// The current host of each (group, replica).
     pub fn replicas(&self) -> BTreeMap<(u64, u64), Member> {
         let hosts = self.hosts.iter();
         let groups = hosts.flat_map(|(member, host)| host.body.groups().into_iter().map(|status| (*member, status)));
         groups.map(|(member, status)| ((status.group, status.replica), member)).collect()
     }
 
-    /// Counts something.
     pub fn count(&mut self, what: Sight, by: u64) {
         *self.counts.entry(what).or_default() += by;
     }

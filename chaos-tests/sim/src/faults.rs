@@ -1,4 +1,4 @@
-//! What of the vocabulary the simulation can do, and how.
+//! Fault injection in the simulation.
 
 use crate::cluster::{Cluster, Life};
 use crate::links::{Machine, Trouble};
@@ -15,7 +15,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-/// What the simulation can do.
+/// The fault kinds that the simulation supports.
 const KINDS: &[Kind] = &[
     Kind::Kill,
     Kind::Pause,
@@ -284,7 +284,7 @@ impl Cluster {
         true
     }
 
-    /// What comes of it is told when it is known.
+    /// Queues a request for the operator. Its outcome is recorded later, once known.
     fn order(&mut self, fault: &Fault, path: &str, body: serde_json::Value) -> Applied {
         self.orders.push(Order { fault: Some(fault.clone()), path: path.to_owned(), body });
         Applied::indeterminate(format!("the operator asks for it: {path}"))

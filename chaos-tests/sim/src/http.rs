@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// An answer.
+/// An HTTP response with a JSON body.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// Its status code.
@@ -14,7 +14,7 @@ pub struct Answer {
     pub body: Value,
 }
 
-/// Why there is none.
+/// The reason a request got no response.
 #[derive(Clone, Debug)]
 pub struct NoAnswer {
     /// `refused`, `reset`, `timeout`.

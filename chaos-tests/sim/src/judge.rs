@@ -1,4 +1,4 @@
-//! What is expected of a run in the simulation, and what one amounts to in a batch.
+//! Expectations for a simulated run, and the report that it contributes to a batch.
 
 use crate::run::Ran;
 use docent_trial::Kind;
@@ -15,25 +15,21 @@ const EXPLAINED: &[(Kind, &str)] =
 /// The verdict over one run, as its process tells it to the batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Which.
     pub seed: u64,
     /// Nothing is wrong.
     pub is_pass: bool,
-    /// What the checkers said.
     pub judgement: Judgement,
-    /// What it got stuck in, if it did.
+    /// The reason the run got stuck, if it did.
     pub stuck: Option<String>,
-    /// What was seen, and how often.
+    /// Counts of observed events.
     pub sights: BTreeMap<Sight, u64>,
-    /// What was done, and how often.
+    /// Counts of injected faults.
     pub faults: BTreeMap<Kind, u64>,
     /// Operations of clients.
     pub operations: u64,
     /// The digest of the trace.
     pub trace: String,
-    /// Its lines.
     pub trace_lines: u64,
-    /// Simulated seconds.
     pub simulated_s: f64,
 }
 
@@ -60,7 +56,7 @@ impl Report {
         }
     }
 
-    /// What is wrong, a line a checker.
+    /// One line per checker that did not pass, after one for a stuck run.
     pub fn complaints(&self) -> Vec<String> {
         let is_well = |verdict: &Verdict| matches!(verdict, Verdict::Pass { .. } | Verdict::NotApplicable { .. });
         let wrong = self.judgement.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));

@@ -1,4 +1,4 @@
-//! What the network does to the bytes between two hosts: nothing, or it holds them, is late, or breaks the connection.
+//! Simulated links between hosts. A link delivers, holds or delays bytes, or breaks the connection.
 //!
 //! Connections are TCP, so what a network loses comes later: bytes of a cut link wait on the receiver's side until it is whole again, a lost
 //! packet comes after the time of a retransmission. What never comes back is found by time-outs, as in life.
@@ -17,10 +17,9 @@ const RETRANSMIT: Duration = Duration::from_millis(200);
 /// A direction: from, to.
 pub type Way = (IpAddr, IpAddr);
 
-/// What a link does to what is sent on it.
+/// The faults active on a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
-    /// Nothing passes.
     pub is_cut: bool,
     /// So many packets of 100 are lost at first.
     pub loss_percent: u8,
@@ -34,7 +33,7 @@ pub struct Trouble {
     pub is_refused: bool,
 }
 
-/// What there is at an address.
+/// The state of the machine at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Machine {
     /// A process that listens.
@@ -65,7 +64,7 @@ struct State {
     readers: BTreeMap<u64, Waker>,
     ends: u64,
     retransmitted: u64,
-    /// What the line of a host carries each way, in thousand bits a second; no healing changes it.
+    /// Each host's bandwidth per direction, in kbit/s. Healing does not change it.
     lines: BTreeMap<IpAddr, u32>,
     /// Until when a line, or a way that was slowed, is busy with what was sent.
     busy: BTreeMap<Way, Duration>,
@@ -153,7 +152,7 @@ impl Links {
         !self.state().rates(way).is_empty()
     }
 
-    /// How long `bytes` need on their way, behind what the same lines carry already.
+    /// The time to transmit `bytes`, including the wait behind data already queued on the same lines.
     pub(crate) fn transmission(&self, way: Way, bytes: usize, now: Duration) -> Duration {
         let mut state = self.state();
         let mut over = now;
@@ -217,7 +216,7 @@ impl Links {
         !is_cut
     }
 
-    /// How much later the next bytes of a way come.
+    /// Draws the extra latency of the next bytes in one direction: delay, jitter and retransmissions.
     pub(crate) fn lateness(&self, way: Way) -> Duration {
         let mut state = self.state();
         let Some(trouble) = state.ways.get(&way).copied() else { return Duration::ZERO };

@@ -1,4 +1,4 @@
-//! What members say: their log lines, by host, for the checkers and the trace. Turmoil runs each host inside of a span that names it.
+//! Captures log lines by host, for the checkers and the trace. Turmoil runs each host inside a span that names it.
 
 use crate::trace::Trace;
 use docent_trial::history::Level as Loud;
@@ -33,9 +33,8 @@ pub fn host() -> Option<Arc<str>> {
 pub struct Line {
     /// Simulated time.
     pub at: Duration,
-    /// Whose: a host's name, or empty outside of any.
+    /// The host's name; empty for a line logged outside any host.
     pub host: String,
-    /// How loud.
     pub level: Loud,
     /// Target, message and fields.
     pub text: String,
@@ -46,19 +45,16 @@ pub struct Line {
 pub struct AppliedEntry {
     /// Simulated time.
     pub at: Duration,
-    /// Whose.
     pub host: String,
     /// The raft group's number.
     pub group: u64,
-    /// Its place.
     pub index: u64,
-    /// Its term.
     pub term: u64,
     /// Of its content.
     pub hash: u64,
 }
 
-/// What was said so far. Clones share it.
+/// The log output captured so far. Clones share it.
 #[derive(Clone, Default)]
 pub struct Log {
     shared: Arc<Mutex<Said>>,
@@ -69,14 +65,13 @@ pub struct Log {
 pub struct Said {
     /// Warnings and worse.
     pub lines: Vec<Line>,
-    /// Applied entries.
     pub applied: Vec<AppliedEntry>,
-    /// How often a log was cut back.
+    /// Number of Raft log truncations.
     pub truncations: u64,
 }
 
 impl Log {
-    /// What was said since the last call.
+    /// Takes the output captured since the last call.
     pub fn take(&self) -> Said {
         std::mem::take(&mut *self.shared.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -40,13 +40,13 @@ enum Command {
     },
     /// Run one seed twice and compare the traces
     Twice {
-        /// Which
+        /// Seed of the run to repeat
         #[arg(long)]
         seed: u64,
     },
     /// Make the schedule of a failing seed as small as it still fails
     Shrink {
-        /// Which
+        /// Seed of the failing run
         #[arg(long)]
         seed: u64,
         /// Begin with this schedule instead of the seed's own
@@ -60,7 +60,7 @@ enum Command {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// Decides everything
+    /// Seed that determines the whole run
     #[arg(long)]
     seed: u64,
     /// Count the seeds of this theme alone: `--theme moves --seed 2` is the second that is about moves

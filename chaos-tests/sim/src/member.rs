@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The simulated wall clock begins where the shim's stands: 2026-01-01T00:00:00Z.
 const EPOCH_MS: i64 = 1_767_225_600_000;
-/// How often a member's groups are looked at.
+/// Sampling interval for the status of a member's Raft groups.
 const LOOK: Duration = Duration::from_millis(20);
 /// An unhurried disk.
 const SYNC_US: std::ops::Range<u64> = 300..2_500;
@@ -30,21 +30,18 @@ const SYNC_US: std::ops::Range<u64> = 300..2_500;
 const SLOWNESS: &[u64] = &[1, 1, 1, 2, 10];
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
-/// What the simulation asks of the software of a host; it runs there, in the host's time.
+/// A task that the simulation runs on a host, in that host's time.
 pub type Errand = Box<dyn FnOnce(Gateway) -> BoxFuture<'static, ()> + Send>;
 
-/// What is left of a member when its process is gone, and what reaches into it while it runs. Clones share it.
+/// A member's state that outlives its process, and the handles into the running process. Clones share it.
 #[derive(Clone)]
 pub struct Body {
-    /// Who.
     pub member: Member,
-    /// Where.
     pub host: IpAddr,
-    /// Its disk.
     pub disk: MemDisk,
-    /// How far its wall clock is off, in milliseconds.
+    /// Wall clock offset.
     pub clock_off_ms: Arc<AtomicI64>,
-    /// How much longer a sync takes, in milliseconds.
+    /// Extra latency of each sync.
     pub slow_sync_ms: Arc<AtomicU64>,
     shared: Arc<Mutex<Shared>>,
 }
@@ -59,7 +56,7 @@ struct Shared {
     catalog: Option<Arc<Catalog>>,
 }
 
-/// How a process ended by itself.
+/// The outcome of a process that exited by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// As it was asked to; `false` where something did not end in time.
@@ -108,17 +105,17 @@ impl Body {
         self.shared().errands.push_back(errand);
     }
 
-    /// SIGTERM.
+    /// Requests a graceful shutdown, as SIGTERM does.
     pub fn ask_to_end(&self) {
         self.shared().is_asked_to_end = true;
     }
 
-    /// How the process ended by itself, if it did since the last call.
+    /// Takes the process's outcome, if it exited by itself since the last call.
     pub fn take_ended(&self) -> Option<Ended> {
         self.shared().ended.take()
     }
 
-    /// What changed about its groups since the last call.
+    /// Takes the status changes of the member's groups since the last call.
     pub fn take_seen(&self) -> Vec<(Duration, Status)> {
         std::mem::take(&mut self.shared().seen)
     }
@@ -139,7 +136,7 @@ impl Body {
         *shared = Shared { seen: std::mem::take(&mut shared.seen), ..Shared::default() };
     }
 
-    /// What a process on this host stands on. Ends with the disk's next crash.
+    /// Builds the platform for a process on this host. It is valid until the disk's next crash.
     pub fn platform(&self, links: &Links, seed: u64) -> Platform {
         let slow = self.slow_sync_ms.clone();
         let chance = Mutex::new(Chance::of(seed, &format!("syncs of {}", self.member)));

@@ -20,7 +20,7 @@ struct Way {
     new: u64,
 }
 
-/// What is on its way, and what was last.
+/// Replica moves in progress, and the most recent one.
 #[derive(Default)]
 pub struct Moves {
     catalog: Arc<Catalog>,
@@ -96,7 +96,7 @@ impl Cluster {
         }
     }
 
-    /// What the leader of a group says; of several that believe to lead, the one of the highest term.
+    /// The status of a group's leader. If several replicas claim to lead, the highest term wins.
     fn leader_of(&self, wanted: Group) -> Option<Status> {
         let up = self.hosts.values().filter(|host| host.life == Life::Up);
         let statuses = up.flat_map(|host| host.body.groups());

@@ -96,7 +96,7 @@ struct Linked {
     stream: TcpStream,
     links: Links,
     incoming: Way,
-    /// Who connected to whom.
+    /// The direction in which the connection was opened.
     made: Way,
     end: u64,
     /// Ports here and there, for the trace.

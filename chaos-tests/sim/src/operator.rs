@@ -21,24 +21,23 @@ const REPEATS: usize = 3;
 pub struct Order {
     /// The fault that it is; `None` for what belongs to every run, or counts as done when it is sent.
     pub fault: Option<Fault>,
-    /// Where to.
+    /// The HTTP request path.
     pub path: String,
     /// Nodes in it are named by their internal addresses.
     pub body: Value,
 }
 
-/// What came of an order.
+/// The outcome of an order.
 #[derive(Clone, Debug)]
 pub struct Done {
-    /// Which.
     pub order: Order,
-    /// When it was sent.
+    /// The time the order was sent.
     pub from: Duration,
-    /// Why it was not carried out; as far as the operator knows.
+    /// The reason it was not carried out, as far as the operator knows.
     pub refusal: Option<String>,
 }
 
-/// What the operator knows, and is asked to do. Clones share it.
+/// The operator's order queue, results and readiness counts. Clones share it.
 #[derive(Clone, Default)]
 pub struct Desk {
     orders: Rc<RefCell<VecDeque<Order>>>,
@@ -55,17 +54,17 @@ impl Desk {
         self.orders.borrow_mut().push_back(order);
     }
 
-    /// How many nodes are ready.
+    /// Number of ready nodes.
     pub fn ready(&self) -> usize {
         self.ready.get()
     }
 
-    /// How often they were asked.
+    /// Number of readiness polls so far.
     pub fn rounds(&self) -> u64 {
         self.rounds.get()
     }
 
-    /// What came of orders since the last call.
+    /// Takes the outcomes of orders finished since the last call.
     pub fn take_done(&self) -> Vec<Done> {
         std::mem::take(&mut self.done.borrow_mut())
     }

@@ -8,7 +8,8 @@ use docent_trial::history::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What came of a call that was answered. An answer that is not understood is a refusal of the kind `unreadable`, which no promise allows.
+/// Decodes the response to a call. An undecodable response becomes a refusal of kind `unreadable`, which no guarantee
+/// allows.
 pub fn outcome(call: &Call, answer: &http::Answer) -> Outcome {
     if answer.status == 404 && error_kind(&answer.body) == Some("not_found") {
         return Outcome::Ok(Answer::Absent {});
@@ -37,7 +38,7 @@ pub fn outcome(call: &Call, answer: &http::Answer) -> Outcome {
     read.map_or_else(|| unreadable(&answer.body), Outcome::Ok)
 }
 
-/// What came of each event of a batch.
+/// Decodes the outcome of each event in a batch.
 pub fn event_outcomes(events: usize, answer: &http::Answer) -> Vec<Outcome> {
     if answer.status != 200 {
         return vec![refusal(&answer.body); events];

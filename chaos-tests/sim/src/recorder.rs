@@ -46,7 +46,7 @@ impl Recorder {
         }
     }
 
-    /// How many lines of a member's log are in it.
+    /// Counts a member's log lines in the history.
     pub fn log_lines(&self, member: Member) -> u64 {
         let history = self.history();
         let is_line =

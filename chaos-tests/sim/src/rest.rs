@@ -1,4 +1,5 @@
-//! What still goes on in a cluster that nobody troubles any more. Judges look at its end, so a run waits until there is nothing, or long enough.
+//! Detects work still in progress after the faults have ended. Checkers judge the final state, so a run waits for
+//! quiescence or a time-out.
 
 use crate::cluster::{Cluster, Life, group};
 use docent_raft::Status;

@@ -24,46 +24,44 @@ use std::time::Duration;
 /// A cluster is born in this time or something is wrong.
 const BIRTH: Duration = Duration::from_secs(40);
 const BASELINE: Duration = Duration::from_secs(2);
-/// What the schedules of [`crate::space`] fill.
+/// Length of the chaos phase, which the schedules of [`crate::space`] fill.
 pub const CHAOS_MS: u64 = 12_000;
 /// Liveness is judged within four times the longest election time-out and a second; load goes on a little longer.
 const CONVERGE: Duration = Duration::from_millis(4 * ELECTION_TIMEOUT_MAX_MS + 3_000);
-/// What needs longer than that is not well.
+/// Time-out for an audit step. A cluster that needs longer is unhealthy.
 const AUDIT: Duration = Duration::from_secs(40);
 /// Replicas that are made anew, moves and snapshots are over by then, with nobody who calls.
 const REST_WITHIN: Duration = Duration::from_secs(60);
 /// So long nothing may begin again.
 const REST: Duration = Duration::from_millis(1_500);
 
-/// How often the roles are looked at, and how often they are written down although nothing changed.
+/// Sampling interval for roles. Unchanged roles are still recorded every `LOOK_ANYWAY`.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOK_ANYWAY: Duration = Duration::from_millis(1_000);
 
-/// What is to be run.
+/// The inputs of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Decides everything.
+    /// Determines every random choice of the run.
     pub seed: u64,
-    /// What the cluster is made of.
     pub shape: Shape,
-    /// What is done to it.
     pub schedule: Schedule,
-    /// Where the text of the trace goes.
+    /// The file to write the trace to.
     pub trace: Option<std::path::PathBuf>,
     /// Prints what members say from this loudness on.
     pub verbose: Option<tracing::Level>,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Ran {
     /// Everything that happened, for the checkers.
     pub history: History,
     /// Lines of the trace, and its digest.
     pub trace: (u64, String),
-    /// Simulated seconds.
+    /// Length of the run in simulated time.
     pub simulated: Duration,
-    /// Why it could not be brought to its end, where it could not: that is a violation too.
+    /// The reason the run could not finish, if any. This counts as a violation too.
     pub stuck: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What a simulated cluster is made of, and the settings of its members.
+//! The topology of a simulated cluster and the settings of its members.
 
 use crate::chance::Chance;
 use crate::space::{self, Theme};
@@ -25,13 +25,10 @@ const SLOW_LINE_KBIT: u32 = 2_000;
 pub struct Shape {
     /// Nodes at the start.
     pub nodes: u32,
-    /// Coordinators.
     pub coordinators: u32,
     /// Replicas of a shard.
     pub replication: u32,
-    /// User shards.
     pub user_shards: u32,
-    /// Item shards.
     pub item_shards: u32,
     /// Zones, given to nodes in turn; empty for one zone.
     pub zones: Vec<String>,
@@ -100,7 +97,7 @@ impl Shape {
         }
     }
 
-    /// What a scenario asks for: its cluster, and clients for its rates. What they do is the simulation's own mixture.
+    /// The scenario's cluster, with enough clients for its rates. The clients run the simulation's own mix of calls.
     pub fn for_scenario(scenario: &Scenario) -> Shape {
         let needs = &scenario.cluster;
         let per_s = scenario.workload.writes_per_s + scenario.workload.reads_per_s;
@@ -183,12 +180,12 @@ impl Drop for Papers {
     }
 }
 
-/// Where a member listens for members.
+/// The listen address for traffic between members.
 pub fn internal_addr(host: IpAddr) -> String {
     format!("{host}:{INTERNAL_PORT}")
 }
 
-/// Where a node listens for clients.
+/// The listen address for clients.
 pub fn query_addr(host: IpAddr) -> String {
     format!("{host}:{QUERY_PORT}")
 }

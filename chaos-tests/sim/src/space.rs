@@ -1,4 +1,5 @@
-//! Which faults a seed draws from. Each seed has a theme, because a run in which everything happens at once shows little of any one thing.
+//! The fault space of each seed. A seed has a theme, because a run with every fault at once exercises none of them in
+//! depth.
 
 use crate::plots;
 use crate::run::CHAOS_MS;
@@ -7,7 +8,7 @@ use docent_trial::Schedule;
 use docent_trial::fault::Kind;
 use docent_trial::schedule::{Space, SpaceError};
 
-/// What a seed is about.
+/// The class of faults on which a seed concentrates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Theme {
     /// Processes die and come back.
@@ -24,9 +25,9 @@ pub enum Theme {
     Weather,
     /// Disks are slow, full, or fail.
     Disks,
-    /// Replicas move.
+    /// Replicas move between nodes.
     Moves,
-    /// Anything.
+    /// A mix of fault classes.
     Mixture,
     /// Processes die on a disk whose syncs are late: their state may be ahead of their log.
     LateSyncs,

@@ -1,4 +1,5 @@
-//! What happened, in order: messages, faults, applied entries, operations of clients. Two runs are the same if their digests are.
+//! The ordered trace of a run: messages, faults, applied entries and client operations. Two runs are identical if their
+//! digests are equal.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,7 +36,7 @@ impl Trace {
         }
     }
 
-    /// How many things were noted, and the digest over all of them in 16 hexadecimal digits.
+    /// The number of trace lines and their digest, in 16 hexadecimal digits.
     pub fn digest(&self) -> (u64, String) {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = &mut shared.file {

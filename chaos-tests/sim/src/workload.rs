@@ -1,4 +1,5 @@
-//! What clients do: a mixture of everything that Docent promises something about, over few users and items, so that calls meet.
+//! The client workload: a mix of all calls that Docent gives guarantees for, over few users and items so that calls
+//! conflict.
 
 use crate::chance::Chance;
 use crate::http::{self, NoAnswer};
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 /// Users whom all clients share.
 const USERS: u64 = 10;
-/// Items.
 pub const ITEMS: u64 = 16;
 /// Longer than an election, shorter than a gateway's own patience with a write.
 const PATIENCE: Duration = Duration::from_millis(4_000);
@@ -27,26 +27,21 @@ const PAUSE_MS: (u64, u64) = (30, 150);
 const NOTE_BYTES: usize = 2_000;
 /// Calls that write such profiles, of 100, where clients do.
 const NOTES_PERCENT: u8 = 10;
-/// What the dice show for a profile.
+/// The random draw, out of 100, that selects a profile write.
 const PUT_USER: u64 = 86;
 /// Events of unknown or refused fate are sent again, under their id, so often.
 const REPEATS: u32 = 3;
 /// Acked events that a client remembers, to send them again much later.
 const REMEMBERED: usize = 40;
 
-/// One client.
 pub struct Client {
-    /// Its number.
     pub number: u32,
-    /// Where it is.
+    /// The client's own address.
     pub here: IpAddr,
     /// Through whom it may go.
     pub gateways: Vec<(Member, String)>,
-    /// The network.
     pub links: Links,
-    /// What it writes down.
     pub recorder: Recorder,
-    /// Its dice.
     pub chance: Chance,
     /// Long attributes of each profile that it writes, beside a short one.
     pub notes: usize,
@@ -270,7 +265,7 @@ fn event(call: &Call) -> Option<Value> {
     }
 }
 
-/// How a call is written in HTTP: method, path, body.
+/// Encodes a call as HTTP method, path and body.
 fn request(call: &Call) -> (&'static str, String, Option<Value>) {
     match call {
         Call::Event { .. } => ("POST", "/v1/events".to_owned(), Some(json!({ "events": [event(call)] }))),

@@ -45,10 +45,10 @@ struct Args {
     /// Users, each with a history before the first round
     #[arg(long, default_value_t = 5_000)]
     users: usize,
-    /// Items
+    /// Number of items
     #[arg(long, default_value_t = 3_000)]
     items: usize,
-    /// How long the cluster is left alone between rounds
+    /// Pause between rounds
     #[arg(long, default_value_t = 1_500)]
     settle_ms: u64,
     /// etcd's heartbeat interval; its election time-out, in whole intervals, is chosen to find a dead leader as late as ours (40 ms allow it to the ms)
@@ -62,7 +62,7 @@ struct Args {
     without_etcd: bool,
 }
 
-/// What etcd's rounds gave: seconds to the first acknowledged write through any survivor.
+/// etcd's result per round: seconds to the first acknowledged write through any survivor.
 type Yardstick = Vec<Option<f64>>;
 
 fn main() -> Result<()> {
@@ -88,7 +88,7 @@ impl Args {
     }
 }
 
-/// What holds for both drills once the load has ended; what is wrong.
+/// Runs the final checks common to both drills. Fails on their findings or on those already in `wrong`.
 fn finish(mut lab: Lab, traffic: &Traffic<'_>, mut wrong: Vec<String>) -> Result<()> {
     lab.wait_ready(Duration::from_secs(90))?;
     let audit = traffic.ledger().audit(&lab);

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 /// Nodes of the cluster; as many coordinators.
 const NODES: usize = 3;
-/// How long the viewer may think about the victim.
+/// Time the viewer has to choose the victim.
 const CHOICE: Duration = Duration::from_secs(20);
-/// How long anything may take that is waited for.
+/// Time-out for every wait.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A cluster under a sceptic's eyes: a node dies in the middle of a training and loses its disk; nothing else may be lost.
@@ -28,7 +28,7 @@ struct Args {
     /// The node that dies, 1 to 3 [default: asked for on a terminal, else the one that leads most shards]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES as i64))]
     victim: Option<u8>,
-    /// What the members run [default: the docent beside this program]
+    /// Binary that the members run [default: the docent beside this program]
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Keep ledger, answers and exports in this directory
@@ -39,7 +39,7 @@ struct Args {
     short: bool,
 }
 
-/// What does the sceptic's orders.
+/// Executes the commands of `sceptic.py` on the lab.
 struct Keeper {
     lab: Lab,
     /// Chosen by the viewer before anything is known.

@@ -15,13 +15,13 @@ use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// How long one training job may take on a busy machine.
+/// Time-out for one training job, allowing for a busy machine.
 const JOB_MAX: Duration = Duration::from_secs(600);
 
 /// Runs three coordinators and three nodes on this machine.
 #[derive(Debug, Parser)]
 struct Args {
-    /// How long the load lasts
+    /// Duration of the load
     #[arg(long, default_value_t = 30.0)]
     minutes: f64,
     /// Events a second
@@ -33,10 +33,10 @@ struct Args {
     /// Queries a second
     #[arg(long, default_value_t = 70.0)]
     queries: f64,
-    /// Users
+    /// Number of users
     #[arg(long, default_value_t = 5_000)]
     users: usize,
-    /// Items
+    /// Number of items
     #[arg(long, default_value_t = 3_000)]
     items: usize,
     /// Minutes from the start of one training job to that of the next
@@ -48,7 +48,7 @@ struct Args {
     /// Further settings of every node, such as `store.memtable_bytes = 8388608`; may be repeated
     #[arg(long)]
     set: Vec<String>,
-    /// Where the drawings go
+    /// Output path for the charts
     #[arg(long, default_value = "target/soak.html")]
     out: PathBuf,
 }

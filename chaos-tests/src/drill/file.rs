@@ -33,13 +33,11 @@ pub struct Cluster {
     /// The members' `raft.election_timeout_max_ms`.
     #[serde(default = "default_election_timeout")]
     pub election_timeout_max_ms: u64,
-    /// How long a command may take.
     #[serde(default = "default_command_timeout")]
     pub command_timeout_ms: u64,
     /// For every member that has none of its own.
     #[serde(default)]
     pub commands: Commands,
-    /// Everybody.
     pub members: Vec<Named>,
 }
 
@@ -47,11 +45,11 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Commands {
-    /// SIGKILL.
+    /// Kills the member, in place of SIGKILL.
     pub kill: Option<String>,
-    /// SIGSTOP.
+    /// Pauses the member, in place of SIGSTOP.
     pub pause: Option<String>,
-    /// SIGCONT.
+    /// Resumes the member, in place of SIGCONT.
     pub resume: Option<String>,
     /// SIGTERM; returns when the process has ended.
     pub stop: Option<String>,
@@ -61,7 +59,7 @@ pub struct Commands {
     pub is_running: Option<String>,
 }
 
-/// A member.
+/// A member's entry in the cluster file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Named {
@@ -69,7 +67,7 @@ pub struct Named {
     pub name: Member,
     /// A node's query address.
     pub query: Option<String>,
-    /// What `{host}` stands for.
+    /// The value substituted for `{host}`.
     #[serde(default)]
     pub host: String,
     /// A file with the id of its process on this machine: then kill, pause, resume and stop need no command.
@@ -120,7 +118,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What runs for a member: its own command, or that of all.
+    /// The member's own command or else the cluster's, with placeholders filled in.
     pub fn command(&self, member: &Named, pick: fn(&Commands) -> &Option<String>) -> Option<String> {
         let text = pick(&member.commands).as_ref().or(pick(&self.commands).as_ref())?;
         let pid = member.pid().map_or_else(|_| String::new(), |pid| pid.to_string());
@@ -129,7 +127,7 @@ impl Cluster {
 }
 
 impl Named {
-    /// What its pid file says.
+    /// Reads the member's pid file.
     ///
     /// # Errors
     /// There is none, or it holds no process id.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// Between looks at a process that is to end.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What we did to it last.
+/// The state in which our last action left the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Runs,
@@ -20,10 +20,9 @@ enum State {
     Paused,
 }
 
-/// A process.
+/// Controls one member's process.
 #[derive(Debug)]
 pub struct Process {
-    /// Whose.
     pub member: Member,
     named: Named,
     cluster: Cluster,
@@ -67,7 +66,7 @@ impl Process {
         self.named.pid_file.is_some() || self.cluster.command(&self.named, pick).is_some()
     }
 
-    /// SIGKILL.
+    /// Kills the process, by default with SIGKILL, and waits for it to exit.
     ///
     /// # Errors
     /// The command failed, or the process is still there.
@@ -79,7 +78,7 @@ impl Process {
         Ok(format!("killed {}", self.told(pid)))
     }
 
-    /// SIGSTOP.
+    /// Pauses the process, by default with SIGSTOP.
     ///
     /// # Errors
     /// As [`Process::kill`].
@@ -89,7 +88,7 @@ impl Process {
         Ok(format!("paused {}", self.told(self.named.pid().ok())))
     }
 
-    /// SIGCONT.
+    /// Resumes the process, by default with SIGCONT.
     ///
     /// # Errors
     /// As [`Process::kill`].
@@ -120,7 +119,8 @@ impl Process {
         Ok(format!("started {}", self.told(self.named.pid().ok())))
     }
 
-    /// What it takes that it runs again; `None` where nothing did. One that ended by itself is started too, where that can be seen.
+    /// Resumes or restarts the process and describes the action; `None` if it was running. Also restarts one that
+    /// exited by itself, if that is detectable.
     ///
     /// # Errors
     /// As [`Process::kill`].

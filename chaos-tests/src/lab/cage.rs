@@ -1,5 +1,5 @@
-//! How much processor and memory a member may use: control groups of our own, below the group that we run in (version 1), or below the
-//! root (version 2). They are removed with this value; what a killed run left is empty by then and removed by [`sweep`].
+//! Limits a member's CPU and memory with cgroups, created below our own group (v1) or below the root (v2). They are
+//! removed on drop. [`sweep`] removes the empty groups that a killed run left behind.
 
 use crate::lab::tool::{self, lives};
 use anyhow::{Context, Result, bail};
@@ -21,7 +21,7 @@ pub struct Cage {
     is_unified: bool,
 }
 
-/// Why there can be no groups of our own here; `None` where there can.
+/// The reason cgroups cannot be created on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("control groups need root".to_owned());

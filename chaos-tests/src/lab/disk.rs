@@ -31,7 +31,7 @@ pub struct Shelf {
     dir: PathBuf,
 }
 
-/// Why there can be no file system of our own here; `None` where there can.
+/// The reason the lab cannot have its own file systems on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("mounting needs root".to_owned());
@@ -81,7 +81,7 @@ impl Drop for Shelf {
 }
 
 impl Disk {
-    /// Where it is mounted.
+    /// The mount point.
     pub fn root(&self) -> &Path {
         &self.at
     }
@@ -190,7 +190,7 @@ impl Drop for Disk {
     }
 }
 
-/// What a loss of power took.
+/// The damage done by a power loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
     /// Files that are not what their writer last saw.

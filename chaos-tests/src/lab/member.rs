@@ -12,12 +12,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// What a process stands on beside its directory.
+/// A process's optional network namespace, disk, preloaded shim and cgroup.
 #[derive(Debug, Default)]
 pub struct Site {
-    /// Its network.
     pub home: Option<Home>,
-    /// Its disk.
     pub disk: Option<Disk>,
     /// Its clock and its syncs.
     pub shim: Option<Shim>,
@@ -34,13 +32,12 @@ pub struct Member {
     pub(super) config: PathBuf,
     pub(super) log: PathBuf,
     pub(super) child: Option<Child>,
-    /// What its next start runs.
+    /// The binary to run at the next start.
     pub binary: PathBuf,
-    /// Where clients reach it; empty for a coordinator.
+    /// The client-facing address; empty for a coordinator.
     pub query_addr: String,
-    /// What it writes.
+    /// The data directory.
     pub data: PathBuf,
-    /// What it stands on.
     pub site: Site,
 }
 
@@ -121,7 +118,7 @@ impl Member {
         self.child.as_ref().and_then(|child| i32::try_from(child.id()).ok())
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -137,7 +134,7 @@ impl Member {
         Ok(child.wait()?)
     }
 
-    /// How it ended by itself, once; `None` while it runs or where it was ended.
+    /// Returns the exit status once if the process exited by itself; `None` while it runs or if the lab stopped it.
     pub fn ended(&mut self) -> Result<Option<std::process::ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
@@ -153,7 +150,6 @@ impl Member {
         Ok(kill(Pid::from_raw(pid), signal)?)
     }
 
-    /// Where its log is.
     pub fn log(&self) -> &Path {
         &self.log
     }

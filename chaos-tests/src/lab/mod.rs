@@ -49,18 +49,14 @@ use std::time::{Duration, Instant};
 const INTERNAL_PORT: u16 = 7_400;
 const QUERY_PORT: u16 = 7_501;
 
-/// What a lab starts.
+/// The topology and settings of a lab's cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Nodes.
     pub nodes: usize,
-    /// Coordinators.
     pub coordinators: usize,
     /// Replicas of each shard.
     pub replication: usize,
-    /// User shards.
     pub user_shards: usize,
-    /// Item shards.
     pub item_shards: usize,
     /// The key of the slot hash, so that labs of different sizes place ids alike.
     pub placement_key: String,
@@ -68,9 +64,9 @@ pub struct Options {
     pub node_settings: String,
     /// Further lines of every coordinator's settings file.
     pub coordinator_settings: String,
-    /// What the members run at first; the binary under test where it is not given.
+    /// The members' initial binary; defaults to the binary under test.
     pub binary: Option<PathBuf>,
-    /// What lies under the members; it must be there ([`Abilities::ground`]).
+    /// Fault injection facilities for the members. The machine must support them ([`Abilities::ground`]).
     pub ground: Ground,
     /// Zones, given to nodes in turn; one for all where there are none.
     pub zones: Vec<String>,
@@ -111,9 +107,9 @@ pub struct Lab {
     dir: tempfile::TempDir,
     /// The coordinators' internal addresses, as settings files list them.
     list: String,
-    /// What it was started with; further members are made alike.
+    /// The start-up options, also used for members added later.
     options: Options,
-    /// What a new member runs.
+    /// The binary for new members.
     binary: PathBuf,
     only_one: Arc<Flock<File>>,
 }
@@ -213,7 +209,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Where a new member lives: its host, its data directory, what it stands on.
+    /// Sets up a new member's host address, data directory and [`Site`].
     fn site(&mut self, name: &str) -> Result<(String, PathBuf, Site)> {
         let dir = self.dir.path().to_owned();
         let home = self.network.as_mut().map(Network::add).transpose()?;
@@ -309,7 +305,7 @@ impl Lab {
         self.network.as_mut()
     }
 
-    /// What stands before the nodes, where something does.
+    /// The proxy in front of the nodes, if any.
     pub fn repeater(&self) -> Option<&Repeater> {
         self.repeater.as_ref()
     }
@@ -356,7 +352,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Every member.
+    /// The coordinators, then the nodes.
     pub fn members(&mut self) -> impl Iterator<Item = &mut Member> {
         self.coordinators.iter_mut().chain(&mut self.nodes)
     }

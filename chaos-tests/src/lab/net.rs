@@ -16,12 +16,11 @@ const PREFIX: &str = "dl";
 /// The first member's last byte; the bridge, where clients are, has 1.
 const FIRST: u8 = 11;
 
-/// Where one member lives.
+/// A member's network namespace and address.
 #[derive(Clone, Debug)]
 pub struct Home {
     /// Its namespace's name.
     pub namespace: String,
-    /// Its address.
     pub address: Ipv4Addr,
 }
 
@@ -35,7 +34,7 @@ pub struct Network {
     /// Packets lost by rules that are gone.
     lost: u64,
     forwarder: Option<Forwarder>,
-    /// Where the forwarder is built.
+    /// The forwarder's build directory.
     workshop: PathBuf,
 }
 
@@ -58,7 +57,7 @@ impl Home {
     }
 }
 
-/// Why there can be no network of our own here; `None` where there can.
+/// The reason the lab cannot have its own network on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("network namespaces need root".to_owned());
@@ -139,7 +138,7 @@ impl Network {
         &self.homes
     }
 
-    /// What is wrong now.
+    /// The active network faults.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }

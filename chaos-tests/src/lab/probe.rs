@@ -1,4 +1,4 @@
-//! What this machine lets a lab do, and why not where it does not. Asked once a process.
+//! Detects the lab facilities that this machine supports, with a reason for each missing one. Probed once per process.
 
 use crate::lab::{cage, disk, net, shim};
 use std::fmt;
@@ -19,7 +19,7 @@ pub struct Abilities {
     pub cages: Result<(), String>,
 }
 
-/// What lies under a lab's members beside a directory each.
+/// The fault injection facilities that a lab's members run on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ground {
     /// A network namespace a member instead of loopback.

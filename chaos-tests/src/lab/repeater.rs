@@ -178,7 +178,7 @@ fn of<T>(from: &MetadataMap, message: T) -> Request<T> {
     request
 }
 
-/// What comes until the stream ends or breaks.
+/// Yields messages until the stream ends or fails.
 fn unbroken<T: Send + 'static>(stream: Streaming<T>) -> impl Stream<Item = T> + Send {
     stream.take_while(|message| futures::future::ready(message.is_ok())).filter_map(|message| async { message.ok() })
 }

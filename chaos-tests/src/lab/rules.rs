@@ -1,4 +1,4 @@
-//! What is wrong between pairs of members, as data; and the nftables of a member that make it so. Pure.
+//! Network faults between pairs of members, and the nftables rules that implement them on each member. Pure.
 //!
 //! A direction is an ordered pair (from, to). A packet is judged where it arrives, so that a cut is one-way unless both are there; only
 //! the rate of a sender is judged where it leaves.
@@ -14,7 +14,7 @@ pub type Way = (Ipv4Addr, Ipv4Addr);
 /// The table in a member's namespace.
 const TABLE: &str = "inet docent_lab";
 
-/// How late packets of one direction are.
+/// Delay, reordering and duplication of packets in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lag {
     /// Each of them, in milliseconds.
@@ -30,7 +30,7 @@ pub struct Lag {
 /// Everything that is wrong in a network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Nothing arrives.
+    /// Directions in which all packets are dropped.
     pub cut: BTreeSet<Way>,
     /// Connections to the members' port are refused, and those that there are break.
     pub refused: BTreeSet<Way>,
@@ -80,7 +80,7 @@ impl Rules {
         self.rate.get(&member).map(line).into_iter().collect()
     }
 
-    /// What the forwarder must know: `FROM TO delay_us jitter_us reorder% duplicate%`, a line a direction.
+    /// The forwarder's configuration, one line per direction: `FROM TO delay_us jitter_us reorder% duplicate%`.
     pub fn lags(&self) -> String {
         let line = |((from, to), lag): (&Way, &Lag)| {
             let Lag { delay_ms, jitter_ms, reorder_percent, duplicate_percent } = lag;

@@ -1,4 +1,4 @@
-//! What is wrong with a process's wall clock and its syncs, told to the library that is preloaded into it (`shim/shim.c`).
+//! Injects wall clock and sync faults into a process through a preloaded library (`shim/shim.c`).
 
 use crate::lab::tool::{self, text};
 use anyhow::{Context, Result, ensure};
@@ -14,7 +14,7 @@ const EIO: i64 = 5;
 const BYTES: u64 = 48;
 const FAILED_AT: u64 = 40;
 
-/// What the library of one process obeys, from now on.
+/// The faults that the library injects into one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// Added to the wall clock.
@@ -33,11 +33,11 @@ pub struct Shim {
     library: PathBuf,
     controls: PathBuf,
     settings: Settings,
-    /// When the clock began to drift as it does, in nanoseconds of the monotonic clock.
+    /// Start of the current drift, on the monotonic clock.
     drift_from_ns: i64,
 }
 
-/// Why nothing can be preloaded here; `None` where it can.
+/// The reason the library cannot be preloaded on this machine, if any.
 pub fn why_not() -> Option<String> {
     let tried = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
         let mut shim = Shim::build(dir.path(), "probe")?;
@@ -73,7 +73,6 @@ impl Shim {
         command.env("LD_PRELOAD", &self.library).env("DOCENT_SHIM", &self.controls);
     }
 
-    /// What is wrong now.
     pub fn settings(&self) -> Settings {
         self.settings
     }

@@ -11,7 +11,7 @@
 //! | [`operator`] | what an operator does, by the `docent` tool |
 //! | [`watch`] | logs and counts, for the history |
 
-/// Whom a fault hits, or the end of it.
+/// Unwraps the members that a fault hits, or returns early if there are none.
 macro_rules! whom {
     ($hit:expr) => {
         match $hit {
@@ -51,7 +51,7 @@ pub struct LabWorld {
     watch: Watch,
 }
 
-/// Whom a fault hits, or why it hits nobody.
+/// The members that a fault hits, or the reason there are none.
 type Hit = std::result::Result<BTreeSet<Member>, Applied>;
 
 impl LabWorld {
@@ -87,7 +87,7 @@ impl LabWorld {
         &mut self.lab
     }
 
-    /// What this machine allows.
+    /// The facilities that this machine supports.
     pub fn abilities(&self) -> &Abilities {
         &self.abilities
     }
@@ -163,7 +163,7 @@ impl LabWorld {
     }
 }
 
-/// `node-1, node-2`.
+/// Formats members as `node-1, node-2`.
 fn list(members: &BTreeSet<Member>) -> String {
     members.iter().map(Member::to_string).collect::<Vec<_>>().join(", ")
 }

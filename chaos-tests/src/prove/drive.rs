@@ -16,26 +16,26 @@ const BUG: &str = "DOCENT_SABOTAGE";
 /// No run lasts longer; one that hangs is ended with everything that it started.
 const RUN_MAX: Duration = Duration::from_secs(400);
 
-/// How the hunt for one bug ended.
+/// The result of the search for one planted bug.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// Which bug; empty for a run without one.
+    /// The bug's name; empty for a run without one.
     pub bug: String,
     /// The world that caught it, or had to pass without it.
     pub world: String,
-    /// Who saw it.
+    /// The checker that caught it.
     pub checker: Option<Checker>,
-    /// What was seen first.
+    /// The first violation found.
     pub evidence: String,
-    /// Runs until then.
+    /// Number of runs until the search ended.
     pub runs: u64,
-    /// How long they took.
+    /// Total duration of the runs.
     pub seconds: f64,
     /// Whether it is as it has to be: a bug caught, a run without one clean.
     pub is_good: bool,
 }
 
-/// The outcome.
+/// The results for all bugs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Table {
     /// A row a bug, and a row a run without one.
@@ -167,7 +167,8 @@ fn hunt(binary: &Path, plan: &Plan) -> Row {
     }
 }
 
-/// What one of the checkers that owe the capture saw in one run, and would not have seen there without the bug; else what the others saw.
+/// Runs one seed with the bug. Returns a finding by an expected checker that does not occur without the bug, or else
+/// the other findings.
 fn capture(binary: &Path, plan: &Plan, world: World, seed: u64) -> Result<Result<Finding, Vec<String>>> {
     let found = once(binary, Some(plan.bug), world, seed)?;
     let (ours, others): (Vec<_>, Vec<_>) =
@@ -220,7 +221,7 @@ fn once(binary: &Path, bug: Option<&str>, world: World, seed: u64) -> Result<Vec
     found.context("the run's findings cannot be read")
 }
 
-/// What the judges of a report found wrong. A run that got stuck is a matter of liveness.
+/// Extracts the violations from a report. A stuck run counts as a liveness violation.
 fn judged(report: &[u8]) -> Result<Vec<Finding>> {
     #[derive(Deserialize)]
     struct Report {

@@ -1,4 +1,4 @@
-//! What the probes do to a lab and send to it.
+//! Lab operations and requests shared by the probes.
 
 use crate::client::Client;
 use crate::lab::{Ground, Lab, Options};
@@ -26,7 +26,7 @@ pub(crate) fn options_with_disks(binary: &Option<PathBuf>) -> Options {
     Options { ground: Ground { disks: true, ..Ground::default() }, ..options(binary) }
 }
 
-/// An event.
+/// Builds a `like` event.
 pub(crate) fn event(id: &str, user: &str, item: &str) -> Value {
     json!({ "event_id": id, "user_id": user, "item_id": item, "type": "like" })
 }
@@ -135,7 +135,7 @@ pub(crate) fn put(client: &Client, path: &str, body: &Value) -> Result<()> {
     }
 }
 
-/// Where an HTTP body has a flag.
+/// Reads a user's `recommend` consent flag; `None` unless a 200 response contains it.
 pub(crate) fn recommend_flag(client: &Client, user: &str) -> Result<Option<bool>> {
     let (status, body) = client.get(&format!("/v1/users/{user}/consent"))?;
     Ok((status == 200).then(|| body["recommend"].as_bool()).flatten())

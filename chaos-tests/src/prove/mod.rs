@@ -24,9 +24,9 @@ use std::path::PathBuf;
 /// A broken promise that a run saw.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Whose business it is.
+    /// The checker responsible for the violated guarantee.
     pub checker: Checker,
-    /// In words.
+    /// A human-readable description.
     pub what: String,
 }
 
@@ -36,16 +36,16 @@ impl Finding {
     }
 }
 
-/// What a probe needs.
+/// The inputs of a probe.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// What the members run; the binary beside this one where it is not given.
+    /// The members' binary; defaults to the one next to this executable.
     pub binary: Option<PathBuf>,
     /// From 1; varies what a probe does.
     pub round: u64,
 }
 
-/// What it saw. An error means that it could not be told.
+/// A probe's findings. An error means that the probe was inconclusive.
 pub type Outcome = Result<Vec<Finding>>;
 
 /// A small directed run.
@@ -94,7 +94,7 @@ pub fn carry_out(name: &str, subject: &Subject) -> Outcome {
     })
 }
 
-/// What a person reads of a long error: its first line, and the loudest of those that follow.
+/// Shortens an error to its first line and the first later line with an ERROR or a panic.
 pub(crate) fn briefly(text: &str) -> String {
     let first = text.lines().next().unwrap_or_default();
     let loud = text.lines().skip(1).find(|line| line.contains(" ERROR ") || line.contains("panicked"));

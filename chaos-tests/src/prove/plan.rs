@@ -1,11 +1,11 @@
-//! Which world and which checker owes the capture of which bug.
+//! Assigns each planted bug to the worlds and checkers that must catch it.
 //!
 //! The bugs' names are those of `docent_types::sabotage`, which this crate does not know; a test compares the two lists.
 
 use docent_trial::check::Checker;
 use std::fmt;
 
-/// Where a bug may be caught.
+/// An environment in which a bug may be caught.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum World {
     /// The simulation, by its own seeds.
@@ -32,7 +32,6 @@ impl fmt::Display for World {
 /// One way to catch a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Where.
     pub world: World,
     /// Seeds, from 1 on, within which it must be caught there.
     pub seeds: u64,
@@ -65,7 +64,7 @@ const fn theme(name: &'static str, seeds: u64) -> Attempt {
     Attempt { world: World::Theme(name), seeds }
 }
 
-/// Every bug.
+/// One plan per planted bug.
 pub const PLANS: &[Plan] = {
     use Checker::{Answers, Consent, Events, Linear, Liveness, Logs, Raft, Replicas, Sessions};
     &[

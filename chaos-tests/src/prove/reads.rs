@@ -27,7 +27,7 @@ fn clicks(users: usize, items: usize) -> Vec<Value> {
 /// A request to one node.
 type Ask<'a, T> = Box<dyn Fn(&Client) -> Result<T> + Send + 'a>;
 
-/// What requests that were sent to a stopped node got when it went on.
+/// Sends requests to a paused node, resumes it and returns the responses.
 fn at_the_door<T: Send>(lab: &Lab, node: usize, asks: Vec<Ask<'_, T>>) -> Result<Vec<Result<T>>> {
     let addr = &lab.nodes[node].query_addr;
     std::thread::scope(|scope| {
@@ -125,7 +125,7 @@ pub(super) fn paused_replica(subject: &Subject) -> Outcome {
     Ok(found)
 }
 
-/// What a user blocked is shown by no node.
+/// Checks that no node recommends an item that the user has blocked.
 pub(super) fn blocks(subject: &Subject) -> Outcome {
     let lab = Lab::start(&options(&subject.binary))?;
     let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
@@ -200,7 +200,7 @@ fn known_users(lab: &Lab) -> Result<Vec<String>> {
     Ok(exported.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
 }
 
-/// What the model says, with its scores' bits; `None` while not all of it can be had.
+/// The model's recommendations with the bits of their scores; `None` while the answer is degraded.
 fn modelled(client: &Client, user: &str) -> Result<Option<Vec<(String, u32)>>> {
     let answer = client.recommend(user, 20)?;
     let coverage = &answer["coverage"];
@@ -227,7 +227,7 @@ fn settled(client: &Client, user: &str) -> Result<Vec<(String, u32)>> {
     }
 }
 
-/// What is kept in memory changes no answer: after a restart of everything it is the same, to the bit.
+/// Checks that caches change no answer: results are bit-identical after a full restart.
 pub(super) fn cached_answers(subject: &Subject) -> Outcome {
     let mut lab = Lab::start(&options(&subject.binary))?;
     fill(&lab)?;
@@ -292,7 +292,7 @@ pub(super) fn activation(subject: &Subject) -> Outcome {
     })
 }
 
-/// What is odd about the answers of one node.
+/// Queries one node until `stop` is set and returns the anomalies.
 fn watch_answers(addr: &str, stop: &AtomicBool) -> Vec<String> {
     let (client, mut odd, mut newest) = (Client::new(addr), Vec::new(), 0);
     for number in 0.. {

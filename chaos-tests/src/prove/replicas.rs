@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 /// Between polls of another process.
 const POLL: Duration = Duration::from_millis(100);
-/// What a move of a small shard takes at most, many times over.
+/// Time-out for moving a small shard; many times the expected duration.
 const MOVE: Duration = Duration::from_secs(40);
 
-/// What `docent verify` says of replicas that differ. One that gives no digest is asked again.
+/// Reports replicas that differ according to `docent verify`. Retries if a replica gives no digest.
 fn disagreements(lab: &Lab) -> Outcome {
     let start = Instant::now();
     loop {

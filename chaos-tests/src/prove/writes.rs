@@ -12,12 +12,12 @@ use docent_trial::check::Checker;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// What a cluster needs at most to come back.
+/// Time-out for a cluster to recover.
 const BACK: Duration = Duration::from_secs(60);
 /// Clients that send at the same time.
 const CLIENTS: usize = 12;
 
-/// What the ledger says against an export of everything.
+/// Checks a full event export against the ledger.
 fn audit(lab: &Lab, ledger: &Ledger) -> Outcome {
     let exported = lab.docent(&["export", "events"])?;
     let events: Vec<Value> = exported.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
@@ -32,7 +32,7 @@ fn back(outcome: Result<()>) -> Vec<Finding> {
     outcome.err().map(told).into_iter().collect()
 }
 
-/// How a node goes away, and how it comes back.
+/// A way to take a node down and bring it back.
 struct Absence {
     name: &'static str,
     clients: usize,

@@ -33,12 +33,12 @@ type Chart<'a, 'b, Y> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<RangedCoord
 
 type Timeline<'a, 'b> = Chart<'a, 'b, RangedCoordf64>;
 
-/// What is inside of an `svg` element.
+/// The height and content of an `svg` element.
 #[derive(Clone, Debug)]
 pub(super) struct Svg {
     /// In the drawing's units; its width is [`WIDTH`].
     pub(super) height: u32,
-    /// Elements.
+    /// Markup of the child elements.
     pub(super) inside: String,
 }
 
@@ -142,7 +142,7 @@ where
     chart.draw_series(merged.into_iter().map(band)).map(drop).map_err(told)
 }
 
-/// Where a bar ends on paper: what was over at once is seen all the same.
+/// The drawn end of a bar, in seconds. A minimum width keeps instantaneous faults visible.
 fn end(bar: &Bar, story: &Story) -> f64 {
     bar.until_s.max(bar.from_s + story.seconds * 0.004).min(story.seconds)
 }
@@ -193,7 +193,7 @@ where
     Ok(())
 }
 
-/// Where the rows of the timeline stand, in lanes from above: phases, members, leaders.
+/// The timeline's layout, in lanes from the top: phases, members, leaders.
 struct Rows {
     members: Vec<(String, usize, usize)>,
     lanes: usize,

@@ -90,7 +90,7 @@ fn time(at_s: f64) -> Markup {
     html! { td class="n" { (format!("{at_s:.1} s")) } }
 }
 
-/// What a column says of a point.
+/// A column's heading and the function that reads its value from a point.
 type Column = (&'static str, fn(&Point) -> Option<f64>);
 
 /// A table of figures, a row a point.

@@ -195,7 +195,7 @@ fn violation(one: &Violation) -> Markup {
     }
 }
 
-/// What was not done, and what was not judged.
+/// Renders the skipped or indeterminate faults and the checks that were not made.
 fn left_out(trial: &Trial) -> Markup {
     let faults: Vec<(String, &'static str, &str)> = trial
         .history

@@ -1,4 +1,4 @@
-//! What is drawn of a history: faults by member, phases, changes of leaders, curves. Pure, and bounded.
+//! Extracts chart data from a history: faults by member, phases, leader changes and curves. Pure, and bounded in size.
 
 use crate::run::Trial;
 use crate::run::figures::Second;
@@ -18,24 +18,20 @@ const SECOND_US: f64 = 1e6;
 /// A fault on one member.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Bar {
-    /// Whom it hit.
     pub(super) member: Member,
-    /// What kind it was.
     pub(super) kind: &'static str,
-    /// Of which layer.
     pub(super) layer: Layer,
     /// Seconds of the run when it began to be done: a replacement takes a while.
     pub(super) from_s: f64,
     /// As `from_s` where it was over at once.
     pub(super) until_s: f64,
-    /// Which of the member's faults of that time it is: they are drawn one below the other.
+    /// Index among the member's overlapping faults, which are drawn one below the other.
     pub(super) lane: usize,
 }
 
 /// A time of the run.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Span {
-    /// Which phase.
     pub(super) phase: Phase,
     /// Seconds of the run.
     pub(super) from_s: f64,
@@ -43,14 +39,13 @@ pub(super) struct Span {
     pub(super) until_s: f64,
 }
 
-/// Another leader.
+/// A change of leader.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Change {
     /// Seconds of the run.
     pub(super) at_s: f64,
-    /// Of what.
     pub(super) group: Group,
-    /// Who leads now.
+    /// The new leader.
     pub(super) member: Member,
 }
 
@@ -80,19 +75,17 @@ pub(super) struct Point {
 /// Everything that is drawn.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Story {
-    /// How long the run was, and never 0.
+    /// Duration of the run; never 0.
     pub(super) seconds: f64,
-    /// Who has a row, in order.
+    /// The members that have a row, in order.
     pub(super) members: Vec<Member>,
-    /// Their faults.
+    /// The members' faults.
     pub(super) bars: Vec<Bar>,
-    /// The phases.
     pub(super) phases: Vec<Span>,
     /// Changes of leaders after the first of each group.
     pub(super) changes: Vec<Change>,
-    /// How many changes there were in all.
+    /// Total number of leader changes.
     pub(super) changed: usize,
-    /// The curves.
     pub(super) points: Vec<Point>,
     /// Seconds that a point stands for.
     pub(super) width_s: usize,
@@ -158,7 +151,7 @@ fn changes(history: &History) -> (Vec<Change>, usize) {
     (changes, changed)
 }
 
-/// When a fault was over: at its end mark, at the next healing, or with the run; an order of an operator has no length.
+/// A fault's end time: its end mark, the next healing, or the end of the run. Operator actions have no duration.
 fn until_s(history: &History, mark: &FaultMark, seconds: f64) -> f64 {
     let later = history.faults.iter().filter(|other| other.at_us > mark.at_us);
     let own = later.clone().find(|other| other.is_end && other.step.is_some() && other.step == mark.step);
@@ -185,7 +178,7 @@ fn bars(history: &History, seconds: f64) -> Vec<Bar> {
     bars
 }
 
-/// What the curve of [`crate::run::figures`] does not have.
+/// Query statistics that the curve of [`crate::run::figures`] lacks.
 #[derive(Default)]
 struct Answers {
     took_ms: Vec<f64>,

@@ -10,7 +10,7 @@ use docent_trial::history::{
 use docent_trial::{Applied, Fault, Group, History, Member, Phase, Position, Scenario, WorldKind};
 use std::collections::BTreeSet;
 
-/// What somebody hostile would write into a name, a log or an error.
+/// An HTML injection payload for names, log lines and errors.
 const HOSTILE: &str = "</title><script>alert(1)</script>\"'&";
 const BYTES_MAX: usize = 400_000;
 

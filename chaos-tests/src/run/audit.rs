@@ -1,4 +1,4 @@
-//! What the cluster has when everything is over: events, replicas' digests, every user's and item's state.
+//! Reads the cluster's final state: events, replica digests, and every user and item.
 
 use crate::run::stage::Stage;
 use crate::run::tape::Tape;

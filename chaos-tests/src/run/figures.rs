@@ -1,4 +1,5 @@
-//! What a report tells of a history: how long faults were felt, what failed, what was covered, second by second. Pure.
+//! Computes a report's statistics from a history: duration of each fault's impact, failures and coverage, second by
+//! second. Pure.
 
 use crate::spread::Spread;
 use docent_trial::history::{Answer, Call, FaultMark, Missing, Observed, Operation, Outcome};
@@ -9,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Figures of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Figures {
-    /// How long it lasted.
+    /// Duration of the run.
     pub seconds: f64,
     /// Events that were acked.
     pub events_acked: u64,
@@ -42,13 +43,11 @@ pub struct Figures {
 /// Latencies of a phase, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Latency {
-    /// Which.
     pub phase: Phase,
     /// Half of the answers came within.
     pub p50_ms: f64,
     /// 99 of 100 did.
     pub p99_ms: f64,
-    /// All did.
     pub max_ms: f64,
 }
 
@@ -57,9 +56,9 @@ pub struct Latency {
 pub struct Felt {
     /// Seconds of the run when it was done.
     pub at_s: f64,
-    /// Its line.
+    /// The fault in its text form.
     pub fault: String,
-    /// What came of it.
+    /// The outcome of injecting it.
     pub applied: String,
     /// Whether it ends what another began.
     pub is_end: bool,
@@ -71,10 +70,10 @@ pub struct Felt {
     pub recovered_s: Option<f64>,
 }
 
-/// One second.
+/// Statistics for one second of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Second {
-    /// Which, from the beginning.
+    /// Offset from the start of the run.
     pub at_s: u64,
     /// Queries that were answered.
     pub queries: u64,

@@ -1,4 +1,5 @@
-//! Which nodes clients use, and when a gateway itself was in trouble: a query that fails then is no failure of a living node.
+//! Tracks the gateways that clients use and the periods in which each was faulty. A query that fails in such a period
+//! does not count against a live node.
 
 use crate::client::Client;
 use crate::gateways::{Gateway, Gateways};
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-/// How long a gateway may take to say that it is well.
+/// Time-out for a gateway's health check.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A client's patience: above the deadline of a write (10 s), below what a phase can wait for.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -17,9 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug)]
 struct Trouble {
     from_us: u64,
-    /// When it was well again.
+    /// The time the gateway was healthy again.
     until_us: Option<u64>,
-    /// What made it was undone: it is asked whether it is well.
+    /// The fault has been undone, so the gateway's health is being polled.
     is_undone: bool,
 }
 
@@ -97,7 +98,7 @@ impl Gates {
         }
     }
 
-    /// What the cluster's own list of nodes says: who left it is not waited for and not used, until it is listed again.
+    /// Applies the cluster's node list. An unlisted node is neither used nor waited for until it is listed again.
     pub fn keep_only(&self, listed: &BTreeSet<String>, now_us: u64) {
         let mut troubles = self.troubles.write().unwrap_or_else(PoisonError::into_inner);
         let mut gone = self.gone.write().unwrap_or_else(PoisonError::into_inner);
@@ -215,7 +216,7 @@ impl Gates {
     }
 }
 
-/// Whom a fault keeps from its cluster: of two sides of a network the smaller one.
+/// The members that a fault cuts off from the cluster; for a partition, the smaller side.
 fn smaller_side(fault: &Fault, hit: &BTreeSet<Member>, scene: &Scene) -> BTreeSet<Member> {
     let (side, other) = match fault {
         Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => (side, from),

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const TICK: Duration = Duration::from_millis(10);
 /// Between two looks at the world's roles and logs.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long everything must be as it should before a run is taken to have come back.
+/// Time for which the cluster must stay healthy to count as recovered.
 const MOMENT: Duration = Duration::from_secs(1);
 
 /// A run under way.

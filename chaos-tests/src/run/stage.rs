@@ -1,5 +1,5 @@
-//! What the runner asks of a world of real processes beside [`World`]: where clients reach it, and what it saw. The lab and a named
-//! cluster are stages; the simulation has a runner of its own, because its clients live in its time.
+//! Extends [`World`] with the runner's needs for real processes: client addresses and observations. The lab and a named
+//! cluster are stages. The simulation has its own runner, because its clients run in simulated time.
 
 use crate::lab::{self, world::LabWorld};
 use crate::logs;
@@ -9,12 +9,13 @@ use std::path::PathBuf;
 
 /// A cluster of real processes that a trial runs on.
 pub trait Stage: World {
-    /// Where clients reach each node: every node that ever was a member, dead ones too, in the order of their numbers. Asked again and
-    /// again, because nodes join.
+    /// The client-facing address of every past or present node, dead ones included, ordered by number. Called
+    /// repeatedly, because nodes join.
     fn gateways(&self) -> Vec<(Member, String)>;
 
-    /// What it saw since it was asked last: lines of logs ([`Observed::Log`]: every line of WARN, ERROR or panic, others as it likes), and
-    /// counts of what nobody else can count ([`Observed::Seen`]: restarts, packets lost, ...).
+    /// Takes the observations since the last call. [`Observed::Log`] must cover every WARN, ERROR or panic line; other
+    /// lines are optional. [`Observed::Seen`] carries counts that only the stage has, such as restarts and lost
+    /// packets.
     fn observe(&mut self) -> Vec<Observed>;
 
     /// The `docent` tool, for exports and the comparison of replicas.

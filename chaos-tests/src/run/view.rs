@@ -10,13 +10,12 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a look at a node may take.
+/// Time-out for polling a node.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// `GET /v1/cluster`.
+/// The response of `GET /v1/cluster`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct View {
-    /// Which cluster.
     pub cluster_id: Option<String>,
     /// The live model; 0 for none.
     pub live_version: u64,
@@ -26,11 +25,9 @@ pub struct View {
     pub coordinators: Vec<Coordinator>,
     /// Nodes that there are.
     pub nodes: Vec<Node>,
-    /// Shards.
     pub shards: Vec<Shard>,
 }
 
-/// A coordinator.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Coordinator {
     /// Its id: the number in its name.
@@ -39,12 +36,11 @@ pub struct Coordinator {
     pub is_alive: bool,
 }
 
-/// A node.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Node {
     /// The cluster's id of it.
     pub id: u64,
-    /// Where clients reach it.
+    /// The client-facing address.
     pub query_addr: String,
     /// Its failure domain.
     pub zone: String,
@@ -54,21 +50,17 @@ pub struct Node {
     pub state: String,
 }
 
-/// A shard.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Shard {
-    /// Which.
     pub id: Group,
-    /// Who leads it, as far as the node that was asked knows.
+    /// The leader, as far as the queried node knows.
     pub leader: Option<u64>,
-    /// Its replicas.
     pub replicas: Vec<Replica>,
     /// A replica on its way.
     #[serde(rename = "move", default)]
     pub under_way: Option<Move>,
 }
 
-/// A replica.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Replica {
     /// Never reused.
@@ -80,9 +72,9 @@ pub struct Replica {
 /// A replica on its way.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Move {
-    /// Who gives; `None` where the shard only grows.
+    /// The source node; `None` if the shard only gains a replica.
     pub from: Option<u64>,
-    /// Who gets.
+    /// The destination node.
     pub to: u64,
 }
 
@@ -159,8 +151,8 @@ impl View {
         self.shards.iter().filter_map(|shard| Some((shard.id, shard.under_way.clone()?))).collect()
     }
 
-    /// What a trial's targets are resolved against. `is_up` is the world's knowledge of its processes; who leads is asked of every node
-    /// that is up, and of the world for the coordinators.
+    /// Builds the scene against which targets are resolved. The world supplies `is_up` and the coordinator leader;
+    /// shard leaders are polled from every live node.
     pub fn scene(
         &self,
         gateways: &[(Member, String)],

@@ -16,17 +16,16 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_millis(50);
 /// Between two looks at the catalog.
 const CATALOG: Duration = Duration::from_millis(250);
-/// How long a look may take.
+/// Time-out for one poll.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Everybody who looks.
 #[derive(Debug)]
 pub struct Watch<'a> {
-    /// Where it is written down.
+    /// Records the observations.
     pub tape: &'a Tape,
-    /// Who is looked at.
+    /// The nodes to poll.
     pub gates: &'a Gates,
-    /// The end.
     pub is_over: &'a AtomicBool,
 }
 
@@ -106,7 +105,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// What was told of the catalog.
+/// The catalog state already recorded.
 #[derive(Debug, Default)]
 struct Seen {
     moves: BTreeMap<Group, Move>,

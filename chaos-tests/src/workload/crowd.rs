@@ -1,4 +1,4 @@
-//! What comes over a cluster in the chaos phase beside its usual clients: a catalogue that grows, and clients that hardly read.
+//! Extra load in the chaos phase: a growing catalogue, and clients that barely read their responses.
 
 use super::{Clients, GIVE_UP, RETRY, SEED_BATCH, is_acked};
 use anyhow::{Result, ensure};

@@ -1,4 +1,4 @@
-//! When which request is due: an open loop whose rate has surges. Requests leave on their times whether or not earlier ones were answered.
+//! Open-loop request pacing with rate surges. Requests are sent on schedule whether or not earlier ones were answered.
 
 use docent_trial::workload::Workload;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +11,12 @@ pub struct Pace {
     rate: f64,
     next: Mutex<(usize, Instant)>,
     surges: Workload,
-    /// When the chaos phase began; surges count from then.
+    /// The start of the chaos phase, from which surges are timed.
     chaos: OnceLock<Instant>,
     is_over: AtomicBool,
 }
 
-/// How long a pace that is to end may go on sleeping.
+/// The longest single sleep, which bounds the delay in stopping.
 const SLICE: Duration = Duration::from_millis(20);
 
 impl Pace {

@@ -48,7 +48,7 @@ fn vectors(lab: &Lab, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
     exported.lines().map(parse).collect()
 }
 
-/// What is hidden from each user: what was rated. The generator's purchases are years old and hide nothing any more.
+/// The items hidden from each user: those rated. The generator's purchases are years old and no longer hide anything.
 fn seen(lab: &Lab) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let mut seen: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for line in lab.docent(&["export", "events"])?.lines() {

@@ -61,7 +61,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What the source cluster was, for the judge of the restored ones.
+/// The source cluster's state, against which restored clusters are checked.
 struct Source {
     /// Acked before the backup began: there, exactly once. What was sent later may be there.
     ledger: Ledger,

@@ -8,7 +8,7 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// What the model with vectors exports by itself: the same settings give a blend the same.
+/// The export of the vector model trained alone. A blend with the same settings has the same vectors.
 pub(crate) struct Vectors {
     pub(crate) users: BTreeMap<String, Vec<f32>>,
     pub(crate) items: BTreeMap<String, Vec<f32>>,

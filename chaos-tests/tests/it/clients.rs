@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const DESCRIPTORS: usize = 1_024;
 /// `gateway.memory_bytes_max` of the nodes, the default.
 const MEMORY_MIB: usize = 256;
-/// What a member may grow by at most: the budget, and beside it what a thousand connections and the work for others take.
+/// Maximum memory growth of a member: the budget, plus room for a thousand connections and other clients' requests.
 const GROWTH_MIB: usize = 2 * MEMORY_MIB + 96;
 const IDLE: usize = 5_000;
 const STALLED: usize = 200;
@@ -27,9 +27,9 @@ const ANSWERS: usize = 20;
 /// Items with so much text that an answer of all of them has 30 MB.
 const ITEMS: usize = 300;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long others are watched before a crowd comes, and at least while it is there.
+/// Time for which other clients are measured before a crowd arrives, and the minimum while it is there.
 const WATCHED: Duration = Duration::from_secs(5);
-/// What those who read or send slowly do of it in a second.
+/// Bytes per second that a slow client reads or sends.
 const SLOW_BYTES: usize = 1_000;
 
 /// A docent that starts under the limit.
@@ -143,7 +143,7 @@ fn hardly_read(addr: &str) -> Vec<TcpStream> {
     sockets
 }
 
-/// What a crowd did to the others.
+/// A crowd's effect on other clients and on memory.
 struct Figures {
     what: &'static str,
     before: Outcome,

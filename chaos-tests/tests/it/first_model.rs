@@ -1,4 +1,4 @@
-//! What everybody tries first: `docent train` with nothing set.
+//! Tests `docent train` with default settings, which every user tries first.
 
 use docent_chaos::jobs;
 use docent_chaos::lab::{Lab, Options};

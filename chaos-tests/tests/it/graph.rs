@@ -55,7 +55,7 @@ pub(crate) fn histories(lab: &Lab) -> Result<BTreeMap<String, Histories>> {
     Ok(histories)
 }
 
-/// What a weight is made of.
+/// The parameters of a weight formula.
 #[derive(Clone, Copy)]
 pub(crate) struct Formula {
     /// Exponents of users, sources and targets, the power, and exponents of the masses of sources and targets.
@@ -71,7 +71,7 @@ pub(crate) enum Norm {
     Length(f64),
 }
 
-/// No defaults.
+/// Uses non-default exponents.
 const PLAIN: Formula = Formula { exponents: [0.5, 0.75, 0.25, 1.25, 0.5, 0.25], idf_power: 0.0, norm: Norm::Positives };
 const TF_IDF: Formula = Formula { exponents: [0.0, 0.5, 0.5, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Weights };
 const BM25: Formula = Formula { exponents: [0.0, 1.0, 1.0, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Length(0.6) };

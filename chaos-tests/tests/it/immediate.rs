@@ -26,7 +26,8 @@ fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
     an_erased_user_is_unknown(&clients, &users[23]);
 }
 
-/// What was only looked at is no longer recommended either: an item that is, is new to its user, and a like of it moves the vector.
+/// Makes every event type hide its item, even a view. Any recommended item is then new to its user, so liking it moves
+/// the vector.
 fn hide_all(client: &Client) {
     let (_, mut schema) = client.get("/v1/schema").unwrap();
     schema["types"].as_object_mut().unwrap().values_mut().for_each(|declared| declared["hides"] = json!("always"));

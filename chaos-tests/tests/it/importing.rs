@@ -177,7 +177,7 @@ const FORMS: &[Case] = &[
     },
 ];
 
-/// What people who use recommenders reported; `../shared/field` has the cases that some of these stand for.
+/// Problems reported by users of recommenders. `../shared/field` has the original cases for some of them.
 const TROUBLES: &[Case] = &[
     Case {
         name: "a corrected file adds what was corrected and no more",

@@ -1,4 +1,4 @@
-//! What bad input gets: a clear error that names the field, the documented status, and nothing half-applied.
+//! Bad input gets a clear error that names the field, has the documented status, and leaves nothing half-applied.
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Options, docent};

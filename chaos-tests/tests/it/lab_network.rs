@@ -93,7 +93,7 @@ fn rest(started: (std::process::Child, BufReader<std::process::ChildStdout>)) ->
     text
 }
 
-/// What arrives of `count` packets: number and microseconds on the way.
+/// Sends `count` packets and returns the sequence number and latency, in microseconds, of each that arrives.
 fn arrivals(from: &Home, to: &Home, count: usize) -> Vec<(usize, u64)> {
     let listener = start(to, LISTEN, "");
     from.run(&["python3", "-c", SEND, &to.address.to_string(), &count.to_string()], "").unwrap();

@@ -1,4 +1,5 @@
-//! What people said is what models learn: the newest word on an item counts, a dislike is no like, and the schema says which is which.
+//! Models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like, and the
+//! schema defines both.
 
 use docent_chaos::client::Client;
 use docent_chaos::jobs;

@@ -6,7 +6,7 @@ use serde_json::json;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// What is wrong with a page by the rules that everybody's linter has; promtool's own words where it is installed.
+/// Lints a metrics page by the standard rules, adding promtool's output if it is installed.
 fn complaints(page: &str) -> Vec<String> {
     let names =
         |what: &str| page.lines().filter_map(|line| line.strip_prefix(what)?.split(' ').next()).collect::<Vec<_>>();

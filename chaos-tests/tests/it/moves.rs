@@ -95,7 +95,7 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
     lab.docent(&["verify"]).unwrap();
 }
 
-/// Who dies in the middle of a move.
+/// The member to kill during a move.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Victim {
     Coordinator,
@@ -187,7 +187,7 @@ fn cut_node(lab: &mut Lab, gateways: &Gateways, node: u64, is_given_up: bool) {
     gateways.revive(index, &lab.nodes[index].query_addr);
 }
 
-/// What a refused change says.
+/// Asserts that the command failed and returns its standard error.
 fn refusal(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "it was not refused: {}{text}", String::from_utf8_lossy(&output.stdout));

@@ -74,7 +74,7 @@ fn is_at_rest(state: &Value) -> bool {
         .all(|shard| shard["move"].is_null() && shard["nodes"].as_array().unwrap().len() == 3)
 }
 
-/// Where the lab keeps the node of this id: nodes are numbered as they join.
+/// Maps a node id to its index in the lab. They can differ because ids are assigned in join order.
 fn place_of(lab: &Lab, id: u64) -> usize {
     let state = lab.client(0).get("/v1/cluster").unwrap().1;
     let node = state["nodes"].as_array().unwrap().iter().find(|node| node["id"] == id).unwrap().clone();

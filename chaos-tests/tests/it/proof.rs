@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// What a sceptic reads.
+/// The scripts that a sceptic has to read to trust the proof.
 const SCRIPTS: [&str; 2] = ["sceptic.py", "judge.py"];
-/// More he does not.
+/// A sceptic will not read a longer script.
 const LINES_MAX: usize = 200;
 
 fn script(name: &str) -> PathBuf {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const LOAD: Load = Load { events: 60.0, batch: 3, queries: 30.0, n: 10, users: 300, items: 400 };
 
-/// How long the coordinators are away: far beyond the three seconds after which they would count a silent node as dead.
+/// Duration of the coordinator outage: far beyond the three seconds after which they would declare a silent node dead.
 fn outage() -> Duration {
     let seconds = std::env::var("DOCENT_OUTAGE_S").ok().map(|text| text.parse().expect("DOCENT_OUTAGE_S: seconds"));
     Duration::from_secs(seconds.unwrap_or(8))

@@ -151,7 +151,7 @@ impl Drop for Running {
 struct Shell {
     dir: tempfile::TempDir,
     path: String,
-    /// What `DOCENT_NODES` says; only where the README's ports are taken.
+    /// The value of `DOCENT_NODES`; set only if the README's ports are taken.
     nodes: Option<String>,
 }
 

@@ -222,7 +222,7 @@ fn event(number: usize) -> Value {
 struct Damage {
     name: &'static str,
     of: fn(&Path),
-    /// What the node says of it.
+    /// The message expected from the node.
     said: &'static str,
     /// Whether replicas are made anew under other ids; otherwise the node heals by itself under the same.
     is_lost: bool,
@@ -337,7 +337,7 @@ fn changed(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> usize
     before.iter().filter(|(shard, replica)| now.get(*shard) != Some(replica)).count()
 }
 
-/// What cannot be rebuilt is told, with what to do.
+/// Damage that cannot be repaired is reported together with a remedy.
 #[test]
 fn a_node_without_its_metadata_says_what_is_damaged_and_what_to_do() {
     let mut lab = Lab::start(&options("")).unwrap();

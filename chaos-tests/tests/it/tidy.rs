@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What each of our crates may depend on among ours (design.md section 2).
+/// The allowed dependencies between our crates (design.md section 2).
 const EDGES: &[(&str, &[&str])] = &[
     ("docent-types", &[]),
     ("docent-api", &["types"]),

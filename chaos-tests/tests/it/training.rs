@@ -286,7 +286,7 @@ fn a_job_whose_requests_all_come_twice_ends_with_the_same_bytes() {
     assert_eq!(parts(false), parts(true));
 }
 
-/// What nearly nobody likes costs a model nothing, and is served as a new item is.
+/// An item with almost no likes takes no room in a model and is served like a new item.
 #[test]
 fn items_that_are_not_admitted_are_in_no_model_and_known_all_the_same() {
     let lab = filled();

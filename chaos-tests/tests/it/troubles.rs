@@ -1,5 +1,5 @@
-//! What users of other recommenders reported in public, each as a small case with data of our own. Those of imports are in `importing`, those of people
-//! who change things at once in `haste`, and those of the customer's own list in `meaning` and `popular`.
+//! Problems that users of other recommenders reported publicly, each reproduced with a little data of our own. See
+//! `importing` for imports, `haste` for changes made at once, and `meaning` and `popular` for the customer's own list.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};

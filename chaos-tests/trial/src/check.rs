@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 named! {
-    /// A judge.
+    /// A check of one class of guarantees against a history.
     "checker" Checker {
         /// No acked event is lost, none is there twice, none was never sent.
         Events = "events",
@@ -62,35 +62,32 @@ pub struct Violation {
     /// Operations that show it, by id.
     #[serde(default)]
     pub operations: Vec<u64>,
-    /// When it showed, if at one time.
+    /// The time of the violation, if it has a single one.
     #[serde(default)]
     pub at_us: Option<u64>,
 }
 
-/// What a judge says.
+/// A checker's result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verdict", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Verdict {
     /// Nothing is wrong.
     Pass {
-        /// How many things were judged; never 0.
+        /// Number of cases checked; never 0.
         judged: u64,
     },
     /// Something is wrong.
     Fail {
-        /// How many things are wrong in all.
+        /// Total number of violations.
         count: u64,
         /// The first few, those that show most first.
         evidence: Vec<Violation>,
     },
     /// It cannot be told. Not a pass.
-    Unknown {
-        /// Why.
-        why: String,
-    },
+    Unknown { why: String },
     /// The history has nothing that this judges.
     NotApplicable {
-        /// What it would take.
+        /// The missing precondition.
         why: String,
     },
 }
@@ -133,7 +130,7 @@ pub struct Judgement {
 }
 
 impl Judgement {
-    /// What one of them said, if it was asked.
+    /// A checker's verdict, if it ran.
     pub fn of(&self, checker: Checker) -> Option<&Verdict> {
         self.verdicts.iter().find(|(one, _)| *one == checker).map(|(_, verdict)| verdict)
     }

@@ -11,7 +11,7 @@ use crate::text::named;
 use std::collections::BTreeSet;
 
 named! {
-    /// What a fault does, without whom and how much: its verb.
+    /// The type of a fault, without target or parameters. It is the verb of the text form.
     "fault" Kind {
         /// Ends a process at once: SIGKILL. It stays dead until it is restarted.
         Kill = "kill",
@@ -47,7 +47,7 @@ named! {
         Reset = "reset",
         /// Connections between it and other members break and new ones are refused, as if processes had ended. It lives, and clients reach it.
         Refuse = "refuse",
-        /// What a member may send in a second is bounded.
+        /// Limits a member's outgoing bandwidth.
         Bandwidth = "bandwidth",
         /// No byte can be written any more: ENOSPC.
         DiskFull = "disk-full",
@@ -57,9 +57,9 @@ named! {
         SyncError = "sync-error",
         /// Syncs take longer.
         SlowSync = "slow-sync",
-        /// When the member next ends without order, its last unsynced write is there in part.
+        /// Keeps only part of the last unsynced write at the member's next unclean exit.
         TornWrite = "torn-write",
-        /// When the member next ends, all that it had not synced is gone.
+        /// Discards all unsynced writes at the member's next exit.
         LostWrites = "lost-writes",
         /// Bits on its disk change, once.
         BitRot = "bit-rot",
@@ -106,7 +106,7 @@ named! {
 }
 
 named! {
-    /// What kind of thing is broken, and what [`Fault::Heal`] mends.
+    /// The subsystem that a fault breaks and [`Fault::Heal`] repairs.
     "layer" Layer {
         /// Dead and paused processes run again.
         Process = "process",
@@ -118,7 +118,7 @@ named! {
         Clock = "clock",
         /// Processor and memory are unbounded again.
         Resource = "resource",
-        /// What an operator does; healing takes draining nodes back.
+        /// Operator actions. Healing returns draining nodes to service.
         Operator = "operator",
         /// All of it.
         Everything = "everything",
@@ -126,7 +126,6 @@ named! {
 }
 
 impl Kind {
-    /// Where it breaks things.
     pub fn layer(self) -> Layer {
         match self {
             Kind::Kill | Kind::Pause | Kind::Continue | Kind::Restart | Kind::Wipe | Kind::PowerLoss => Layer::Process,
@@ -177,206 +176,134 @@ impl Kind {
     }
 }
 
-/// Something done to a cluster.
+/// An action on a cluster. Each variant is documented at the [`Kind`] of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// See [`Kind::Kill`].
     Kill(Target),
-    /// See [`Kind::Pause`].
     Pause(Target),
-    /// See [`Kind::Continue`].
     Continue(Target),
-    /// See [`Kind::Restart`].
     Restart(Target),
-    /// See [`Kind::Wipe`].
     Wipe(Target),
-    /// See [`Kind::KillForGood`].
     KillForGood(Target),
-    /// See [`Kind::PowerLoss`].
     PowerLoss(Target),
-    /// See [`Kind::Partition`].
     Partition {
-        /// One side.
         side: Target,
-        /// The other; [`Target::Rest`] for everybody else.
+        /// The other side; [`Target::Rest`] for everybody else.
         from: Target,
     },
-    /// See [`Kind::OneWay`].
     OneWay {
-        /// Whose packets are dropped.
+        /// The senders whose packets are dropped.
         from: Target,
-        /// Who does not get them.
+        /// The receivers that miss them.
         to: Target,
     },
-    /// See [`Kind::Bridge`].
     Bridge {
-        /// One side.
         side: Target,
-        /// The other.
         from: Target,
-        /// Who hears both; may be [`Target::Rest`].
+        /// The members that still reach both sides; may be [`Target::Rest`].
         through: Target,
     },
-    /// See [`Kind::Loss`].
     Loss {
-        /// Whose packets.
         on: Target,
-        /// Of 100.
         percent: u8,
     },
-    /// See [`Kind::Delay`].
     Delay {
-        /// Whose packets.
         on: Target,
         /// Milliseconds, one way.
         ms: u32,
     },
-    /// See [`Kind::Jitter`].
     Jitter {
-        /// Whose packets.
         on: Target,
         /// Milliseconds at most.
         ms: u32,
     },
-    /// See [`Kind::Reorder`].
     Reorder {
-        /// Whose packets.
         on: Target,
-        /// Of 100.
         percent: u8,
     },
-    /// See [`Kind::Duplicate`].
     Duplicate {
-        /// Whose packets.
         on: Target,
-        /// Of 100.
         percent: u8,
     },
-    /// See [`Kind::Reset`].
     Reset(Target),
-    /// See [`Kind::Refuse`].
     Refuse(Target),
-    /// See [`Kind::Bandwidth`].
     Bandwidth {
-        /// Whose.
         on: Target,
         /// Thousand bits a second.
         kbit: u32,
     },
-    /// See [`Kind::DiskFull`].
     DiskFull(Target),
-    /// See [`Kind::DiskReadOnly`].
     DiskReadOnly(Target),
-    /// See [`Kind::SyncError`].
     SyncError(Target),
-    /// See [`Kind::SlowSync`].
     SlowSync {
-        /// Whose.
         on: Target,
         /// Milliseconds more for each sync.
         ms: u32,
     },
-    /// See [`Kind::TornWrite`].
     TornWrite(Target),
-    /// See [`Kind::LostWrites`].
     LostWrites(Target),
-    /// See [`Kind::BitRot`].
     BitRot {
-        /// Whose.
         on: Target,
-        /// How many bits flip.
+        /// Number of bits to flip.
         bits: u32,
     },
-    /// See [`Kind::CopyDisk`].
     CopyDisk(Target),
-    /// See [`Kind::RestoreDisk`].
     RestoreDisk(Target),
-    /// See [`Kind::ClockJump`].
     ClockJump {
-        /// Whose.
         on: Target,
         /// Milliseconds, forward or back.
         ms: i64,
     },
-    /// See [`Kind::ClockDrift`].
     ClockDrift {
-        /// Whose.
         on: Target,
         /// Millionths faster, or slower.
         ppm: i32,
     },
-    /// See [`Kind::Cpu`].
     Cpu {
-        /// Whose.
         on: Target,
         /// Of one processor.
         percent: u8,
     },
-    /// See [`Kind::Memory`].
     Memory {
-        /// Whose.
         on: Target,
-        /// MiB.
         mib: u32,
     },
-    /// See [`Kind::Join`].
     Join {
         /// In which zone; `None` for the world's choice.
         zone: Option<String>,
     },
-    /// See [`Kind::Drain`].
     Drain(Target),
-    /// See [`Kind::Resume`].
     Resume(Target),
-    /// See [`Kind::Remove`].
     Remove(Target),
-    /// See [`Kind::Replace`].
     Replace(Target),
-    /// See [`Kind::LoseForGood`].
     LoseForGood(Target),
-    /// See [`Kind::MoveShard`].
     MoveShard {
-        /// Which shard.
         shard: Group,
-        /// Who gives its replica away.
         from: Target,
-        /// Who gets one.
         to: Target,
     },
-    /// See [`Kind::TransferLeader`].
     TransferLeader {
-        /// Which group.
         group: Group,
-        /// To whom.
         to: Target,
     },
-    /// See [`Kind::Train`].
     Train,
-    /// See [`Kind::Activate`].
     Activate {
-        /// Which; the newest staged one where none is named.
+        /// Defaults to the newest staged version.
         version: Option<u64>,
     },
-    /// See [`Kind::RollBack`].
     RollBack,
-    /// See [`Kind::RestartWith`].
     RestartWith {
-        /// Whom.
         on: Target,
-        /// What the world calls that program: `previous`, `current`, a path without blanks.
+        /// The world's name for the binary: `previous`, `current`, or a path without spaces.
         version: String,
     },
-    /// See [`Kind::Heal`].
     Heal {
-        /// Whose.
         on: Target,
-        /// What.
         layer: Layer,
     },
 }
 
 impl Fault {
-    /// Its verb.
     pub fn kind(&self) -> Kind {
         match self {
             Fault::Kill(_) => Kind::Kill,
@@ -426,7 +353,7 @@ impl Fault {
         }
     }
 
-    /// Whom it hits in the first place; `None` where it is about nobody in particular.
+    /// The primary target; `None` if the fault aims at no particular member.
     pub fn target(&self) -> Option<&Target> {
         match self {
             Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => Some(on),
@@ -474,7 +401,7 @@ impl Fault {
         fault
     }
 
-    /// What ends this fault after its time, for the members that it hit. `None` where it is over by itself or cannot be undone.
+    /// The fault that undoes this one on the members it hit. `None` if it ends by itself or cannot be undone.
     ///
     /// The end of a network, disk, clock or resource fault heals that whole layer of these members, other faults of it included.
     pub fn undone(&self, hit: &BTreeSet<Member>) -> Option<Fault> {

@@ -1,4 +1,4 @@
-//! What happened in a run: everything that was called, answered, done and observed, in the order in which it was written down.
+//! The history of a run: all calls, answers, faults and observations, in recording order.
 //!
 //! Times are microseconds from the beginning of the run, of one clock for all clients. The JSON form, a line a record, is described in
 //! `docs/histories.md`, so that a checker outside of this house can judge.
@@ -19,13 +19,12 @@ use crate::target::Scene;
 use crate::world::{Applied, Phase, WorldKind};
 use serde::{Deserialize, Serialize};
 
-/// What a run was: the first record of a history.
+/// The parameters of a run; the first record of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
-    /// [`FORMAT`].
+    /// The format version; see [`FORMAT`].
     pub format: u32,
-    /// Where it ran.
     pub world: WorldKind,
     /// The scenario's name.
     pub scenario: String,
@@ -40,7 +39,6 @@ pub struct Header {
     pub coordinators: u32,
     /// Replicas of a shard.
     pub replication: u32,
-    /// User shards.
     pub user_shards: u32,
     /// Item shards: what a query asks.
     pub item_shards: u32,
@@ -67,19 +65,17 @@ pub enum Record {
 /// A fault, or the end of one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultMark {
-    /// When it began to be done.
+    /// The time injection began.
     pub from_us: u64,
-    /// When it was done.
+    /// The time injection finished.
     pub at_us: u64,
-    /// Which step of the schedule; `None` for what is of none, such as healing everything.
+    /// The step's index in the schedule; `None` for unscheduled actions, such as healing everything.
     #[serde(default)]
     pub step: Option<usize>,
-    /// What.
     pub fault: Fault,
     /// Whether it ends what an earlier mark of the same step began.
     #[serde(default)]
     pub is_end: bool,
-    /// What came of it.
     #[serde(flatten)]
     pub applied: Applied,
 }
@@ -88,18 +84,14 @@ pub struct FaultMark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PhaseMark {
-    /// When.
     pub at_us: u64,
-    /// Which.
     pub phase: Phase,
 }
 
 /// Something seen at a time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sighting {
-    /// When.
     pub at_us: u64,
-    /// What.
     #[serde(flatten)]
     pub what: Observed,
 }
@@ -107,15 +99,12 @@ pub struct Sighting {
 /// Everything of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
-    /// What it was.
     pub header: Header,
-    /// What clients did, in the order in which they called or were written down.
+    /// Client operations, in call or recording order.
     pub operations: Vec<Operation>,
-    /// What was done to the cluster.
     pub faults: Vec<FaultMark>,
-    /// When which phase began.
+    /// The start of each phase.
     pub phases: Vec<PhaseMark>,
-    /// What was seen.
     pub observed: Vec<Sighting>,
 }
 
@@ -141,7 +130,7 @@ impl History {
         self.observed.push(Sighting { at_us, what });
     }
 
-    /// When a phase began, if it did.
+    /// The start time of a phase, if it was reached.
     pub fn began_us(&self, phase: Phase) -> Option<u64> {
         self.phases.iter().find(|mark| mark.phase == phase).map(|mark| mark.at_us)
     }
@@ -152,7 +141,7 @@ impl History {
         begun.max_by_key(|mark| mark.at_us).map_or(Phase::Baseline, |mark| mark.phase)
     }
 
-    /// What was seen of the cluster's roles, for reports.
+    /// The recorded snapshots of the cluster's roles, for reports.
     pub fn scenes(&self) -> impl Iterator<Item = (u64, &Scene)> {
         self.observed.iter().filter_map(|sighting| match &sighting.what {
             Observed::Scene { scene } => Some((sighting.at_us, scene)),

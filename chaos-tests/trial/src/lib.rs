@@ -1,4 +1,4 @@
-//! What a trial of a cluster is made of: faults, schedules, histories, and the checkers that judge them.
+//! The building blocks of a cluster trial: faults, schedules, histories, and the checkers that judge them.
 //!
 //! Pure: no clock, no I/O, no threads, no hash order. Two worlds (the simulation and the lab of real processes) and the drills of an
 //! operator carry out what is described here, write down what they saw as a [`history::History`], and have it judged by [`check`].

@@ -8,11 +8,11 @@ use crate::world::WorldKind;
 pub struct Row {
     /// Its name, as in [`crate::Scenario::name`].
     pub name: &'static str,
-    /// What is done, in words.
+    /// A description of the scenario.
     pub what: &'static str,
     /// The worlds in which it is owed.
     pub worlds: &'static [WorldKind],
-    /// What Docent itself lacks for it.
+    /// The feature that Docent lacks for it, if any.
     pub lacks: Option<&'static str>,
 }
 
@@ -94,7 +94,7 @@ pub const MATRIX: &[Row] = &[
 ];
 
 named! {
-    /// How a row stands in a world.
+    /// The implementation status of a row in a world.
     "state of a scenario" State {
         /// It can be run.
         Built = "built",
@@ -108,16 +108,13 @@ named! {
 /// A row in one world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Which.
     pub row: &'static Row,
-    /// Where.
     pub world: WorldKind,
-    /// How it stands.
     pub state: State,
 }
 
 impl Standing {
-    /// Why it is missing; empty where it is not.
+    /// The reason the scenario is missing; empty if it is built.
     pub fn why(&self) -> String {
         match self.state {
             State::Built => String::new(),

@@ -1,11 +1,10 @@
-//! What things are called in faults, histories and reports: members, raft groups, positions.
+//! Names of members, Raft groups and log positions, as used in faults, histories and reports.
 
 use crate::text::{ParseError, as_text, named};
 use std::fmt;
 use std::str::FromStr;
 
 named! {
-    /// What a member is.
     "role" Role {
         /// Holds shards and answers clients.
         Node = "node",
@@ -20,17 +19,15 @@ named! {
 pub struct Member {
     /// Node or coordinator.
     pub role: Role,
-    /// From 1.
+    /// Starts at 1.
     pub number: u32,
 }
 
 impl Member {
-    /// `node-{number}`.
     pub fn node(number: u32) -> Member {
         Member { role: Role::Node, number }
     }
 
-    /// `coordinator-{number}`.
     pub fn coordinator(number: u32) -> Member {
         Member { role: Role::Coordinator, number }
     }
@@ -55,9 +52,9 @@ impl FromStr for Member {
 /// A raft group: a shard, or the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// `users/3`.
+    /// A user shard, written `users/3`.
     Users(u16),
-    /// `items/0`.
+    /// An item shard, written `items/0`.
     Items(u16),
     /// `catalog`, of the coordinators.
     Catalog,
@@ -89,9 +86,8 @@ impl FromStr for Group {
 /// A place in the log of a group: `users/3@42`, and with its term, where that is known, `users/3@42t7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// Whose log.
     pub group: Group,
-    /// The entry.
+    /// The log index.
     pub index: u64,
     /// The entry's term. Clients are not told.
     pub term: Option<u64>,

@@ -23,7 +23,7 @@ use crate::world::{Phase, WorldKind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A trial.
+/// The definition of a trial: cluster, workload, faults and expectations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -31,25 +31,21 @@ pub struct Scenario {
     pub name: String,
     /// The promise that it attacks, in one sentence.
     pub shows: String,
-    /// Where it can run.
+    /// The worlds in which it can run.
     #[serde(default = "every_world")]
     pub worlds: Vec<WorldKind>,
-    /// What is done; times from the beginning of the chaos phase. Either this or `space`.
+    /// A fixed schedule, timed from the start of the chaos phase. Set either this or `space`.
     #[serde(default)]
     pub steps: Vec<Step>,
-    /// What kind of cluster it needs.
     #[serde(default)]
     pub cluster: Needs,
-    /// How long what lasts.
     #[serde(default)]
     pub phases: Lengths,
-    /// What clients do.
     #[serde(default)]
     pub workload: Workload,
     /// From what the steps are drawn, by the seed of the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<Space>,
-    /// What must come of it.
     #[serde(default)]
     pub expect: Expect,
 }
@@ -64,13 +60,10 @@ fn every_world() -> Vec<WorldKind> {
 pub struct Needs {
     /// Nodes at the start.
     pub nodes: u32,
-    /// Coordinators.
     pub coordinators: u32,
     /// Replicas of a shard.
     pub replication: u32,
-    /// User shards.
     pub user_shards: u16,
-    /// Item shards.
     pub item_shards: u16,
     /// Zones, given to nodes in turn; empty for one zone.
     pub zones: Vec<String>,
@@ -95,13 +88,11 @@ impl Default for Needs {
     }
 }
 
-/// How long the phases are.
+/// Durations of the phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Lengths {
-    /// [`Phase::Baseline`].
     pub baseline_ms: u64,
-    /// [`Phase::Chaos`].
     pub chaos_ms: u64,
     /// [`Phase::Converge`], at most: it ends when everything came back and was seen for a moment.
     pub converge_ms: u64,
@@ -113,13 +104,13 @@ impl Default for Lengths {
     }
 }
 
-/// What must come of a run; else it fails.
+/// The conditions that a run must meet to pass.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
     /// Queries that may fail through living nodes.
     pub queries_fail_max: u64,
-    /// What the 99th percentile of answered queries may be without a fault; `None` judges no time.
+    /// Maximum p99 latency of answered queries while no fault is active; `None` disables the check.
     pub p99_ms_max: Option<u64>,
     /// So many times longer than in the baseline may queries take in the chaos phase, by the 90th percentile; `None` judges no time.
     pub slower_max: Option<f64>,
@@ -127,11 +118,10 @@ pub struct Expect {
     pub writes_after_heal_ms: u64,
     /// Moves of replicas must be over at the end.
     pub moves_end: bool,
-    /// Who judges.
     pub checkers: Vec<Checker>,
-    /// What the run must have seen, and how often at least; else it is vacuous and fails.
+    /// Minimum counts of observed events. A run below them is vacuous and fails.
     pub sights: BTreeMap<Sight, u64>,
-    /// What must have been done, and how often at least; else it is vacuous and fails.
+    /// Minimum counts of injected faults. A run below them is vacuous and fails.
     pub faults: BTreeMap<Kind, u64>,
     /// Lines of logs that this scenario explains, beside those that its faults explain by themselves: parts of lines.
     pub logs: Vec<String>,
@@ -153,7 +143,7 @@ impl Default for Expect {
     }
 }
 
-/// Why a file is no scenario.
+/// An error in parsing or validating a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScenarioError {
@@ -165,7 +155,7 @@ pub enum ScenarioError {
     Field {
         /// The path of the key.
         field: String,
-        /// What is wrong, and what it may be.
+        /// The problem and the allowed values.
         why: String,
     },
 }
@@ -185,7 +175,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// The file.
+    /// Serialises the scenario in its file format.
     ///
     /// # Errors
     /// A number that TOML cannot hold (above 2^63).
@@ -245,7 +235,7 @@ impl Scenario {
         self.steps.is_empty() && self.space.is_none()
     }
 
-    /// What is done in the run of a seed.
+    /// The schedule for `seed`: generated from `space`, or else the fixed steps.
     ///
     /// # Errors
     /// Those of [`Space::generate`].
@@ -258,7 +248,7 @@ impl Scenario {
         }
     }
 
-    /// How long a phase is planned to be; 0 for those that end by themselves.
+    /// A phase's planned duration; 0 for phases that end by themselves.
     pub fn length_ms(&self, phase: Phase) -> u64 {
         match phase {
             Phase::Baseline => self.phases.baseline_ms,

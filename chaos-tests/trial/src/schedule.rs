@@ -21,7 +21,7 @@ use std::fmt;
 use std::str::FromStr;
 
 named! {
-    /// How far the move of a replica is.
+    /// The progress of a replica move.
     "phase of a move" MovePhase {
         /// The new replica was allocated; it may be empty.
         Begun = "begun",
@@ -34,14 +34,11 @@ named! {
     }
 }
 
-/// What a step waits for from its time on.
+/// A condition that a step waits for once it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trigger {
     /// `training 90%`: a job has done so much of its epochs.
-    Training {
-        /// Of 100.
-        percent: u8,
-    },
+    Training { percent: u8 },
     /// `move joint`: a replica is on its way and so far.
     Move(MovePhase),
     /// `model staged`: a version waits for its activation.
@@ -89,7 +86,6 @@ pub struct Step {
     pub for_ms: Option<u64>,
     /// From its time on it waits for this; where that does not come before the phase ends, it is skipped.
     pub when: Option<Trigger>,
-    /// What is done.
     pub fault: Fault,
 }
 
@@ -109,7 +105,7 @@ impl Step {
         Step { when: Some(trigger), ..self }
     }
 
-    /// When it is over, were it not to wait; `None` where it stays.
+    /// The end time, ignoring any wait for a trigger; `None` if the step has no duration.
     pub fn until_ms(&self) -> Option<u64> {
         self.for_ms.map(|length| self.at_ms.saturating_add(length))
     }
@@ -141,7 +137,7 @@ impl FromStr for Step {
 
 as_text!(Trigger, Step);
 
-/// What is done to a cluster, in the order of time.
+/// The faults to inject into a cluster, in chronological order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
@@ -167,7 +163,7 @@ impl Schedule {
         })
     }
 
-    /// When the last step is over, were none to wait.
+    /// The time by which all steps have ended, ignoring waits for triggers.
     pub fn length_ms(&self) -> u64 {
         self.steps.iter().map(|step| step.until_ms().unwrap_or(step.at_ms)).max().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Whom a fault hits: by name, or by the role that somebody plays at the moment when it happens.
+//! Fault targets: members selected by name, or by their role at the moment of injection.
 
 use crate::name::{Group, Member, Role};
 use crate::text::{ParseError, as_text};
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// Whom a fault hits.
+/// Selects the members that a fault hits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     /// `node-2`, `coordinator-1`.
@@ -56,7 +56,6 @@ pub enum Target {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Actor {
-    /// Who.
     pub member: Member,
     /// Its failure domain; empty where there are none.
     #[serde(default)]
@@ -87,7 +86,7 @@ pub struct Scene {
     /// Source and target of a replica on its way.
     #[serde(default)]
     pub moving: Option<(Option<Member>, Option<Member>)>,
-    /// Who drives the training job that runs.
+    /// The driver of the running training job.
     #[serde(default)]
     pub driver: Option<Member>,
 }
@@ -118,7 +117,7 @@ impl Scene {
 }
 
 impl Target {
-    /// Who it is now. Empty where nobody plays the role; [`Target::Rest`] alone is everybody.
+    /// The members that match in `scene`. Empty if none has the role; [`Target::Rest`] alone matches all.
     ///
     /// `seed` decides what `random(n)` draws: give the schedule's seed and the step's place, so that a replay draws the same.
     pub fn resolve(&self, scene: &Scene, seed: u64) -> BTreeSet<Member> {

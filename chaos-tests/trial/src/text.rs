@@ -4,15 +4,14 @@ use crate::name::Group;
 use crate::target::Target;
 use std::str::FromStr;
 
-/// Why a text is not what it should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be read from `{text}`: {why}")]
 pub struct ParseError {
-    /// What was looked for: `target`, `fault`, `step`, ...
+    /// The construct being parsed: `target`, `fault`, `step`, ...
     pub what: &'static str,
-    /// What was there, cut to 120 characters.
+    /// The input, truncated to 120 characters.
     pub text: String,
-    /// What was expected instead.
+    /// A description of the expected input.
     pub why: String,
 }
 
@@ -108,7 +107,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// What is left, as it stands in the line.
+    /// The remainder of the line, verbatim.
     pub(crate) fn rest(mut self) -> &'a str {
         match self.words.next() {
             // `word` is a slice of `line`, so its place in it is the difference of their addresses.

@@ -1,4 +1,4 @@
-//! What clients do during a run: rates and shares, and the calls that follow from a seed.
+//! The client workload of a run: rates, shares, and the calls generated from a seed.
 
 use crate::history::{Call, Consent};
 use rand_chacha::ChaCha8Rng;
@@ -14,9 +14,7 @@ pub struct Workload {
     pub writes_per_s: f64,
     /// Queries and reads a second, of all kinds together.
     pub reads_per_s: f64,
-    /// Users.
     pub users: u32,
-    /// Items.
     pub items: u32,
     /// Items of an answer.
     pub n: u32,
@@ -86,7 +84,6 @@ pub struct Crawler {
 pub struct Surge {
     /// From the beginning of the chaos phase.
     pub at_ms: u64,
-    /// How long.
     pub for_ms: u64,
     /// So many times the rates.
     pub factor: f64,
@@ -166,7 +163,7 @@ impl Workload {
         ]
     }
 
-    /// How many times the rates are sent at a time of the chaos phase.
+    /// The rate multiplier at a given time in the chaos phase.
     pub fn factor_at(&self, at_ms: u64) -> f64 {
         let now =
             self.surges.iter().filter(|surge| (surge.at_ms..surge.at_ms.saturating_add(surge.for_ms)).contains(&at_ms));

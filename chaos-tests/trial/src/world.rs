@@ -1,4 +1,4 @@
-//! What carries a schedule out: the simulation, the lab, or a cluster that an engineer named.
+//! The environment that executes a schedule: the simulation, the lab, or a cluster that an engineer named.
 
 use crate::fault::{Fault, Kind};
 use crate::name::Member;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 named! {
-    /// Where a trial runs.
+    /// The environment in which a trial runs.
     "world" WorldKind {
         /// A whole cluster in one process, time and chance included: the same seed gives the same run.
         Sim = "sim",
@@ -36,7 +36,8 @@ named! {
     }
 }
 
-/// What came of a fault. Anything else voids a run: a world that cannot say which of the three it was has to end it.
+/// The outcome of injecting a fault. A world that cannot report one of these three must abort the run, which is then
+/// void.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "applied", rename_all = "snake_case")]
 pub enum Applied {
@@ -44,19 +45,13 @@ pub enum Applied {
     Installed {
         /// In words, for a report: `killed node-2 (pid 4711)`.
         what: String,
-        /// Whom it hit; what [`Fault::undone`] needs.
+        /// The affected members, as needed by [`Fault::undone`].
         on: BTreeSet<Member>,
     },
     /// Nothing was done, on purpose: nobody plays the role, or this world cannot do it.
-    Skipped {
-        /// Why.
-        why: String,
-    },
+    Skipped { why: String },
     /// It may be so or not; checkers take it for either.
-    Indeterminate {
-        /// Why.
-        why: String,
-    },
+    Indeterminate { why: String },
 }
 
 impl Applied {
@@ -96,7 +91,6 @@ impl std::fmt::Display for Applied {
 /// Everything that a world does is told in what it returns; an error inside is [`Applied::Indeterminate`] where the fault may have happened,
 /// and [`Applied::Skipped`] where it surely did not.
 pub trait World {
-    /// Which of them it is.
     fn kind(&self) -> WorldKind;
 
     /// Whether it can do such a fault at all, and why not.

@@ -17,7 +17,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// What is compared, with the flags of `docent train`. Few passes: a query costs the same whatever the model is worth.
+/// The models to compare, with their `docent train` flags. Few epochs suffice: query cost does not depend on model
+/// quality.
 const MODELS: [(&str, &str); 4] = [
     ("ials 64", "--algorithm ials --dim 64 --epochs 2 --holdout 0"),
     ("ials 256", "--algorithm ials --dim 256 --epochs 2 --holdout 0"),
@@ -26,12 +27,12 @@ const MODELS: [(&str, &str); 4] = [
 ];
 /// Clients that ask without a pause.
 const CLIENTS: usize = 2;
-/// How long a cluster is asked in each way before it is the other's turn.
+/// Duration of each kind of load on one cluster before switching to the other.
 const TURN: Duration = Duration::from_secs(5);
 
 type Figure = fn(&Turn) -> f64;
 
-/// What one turn tells of a cluster.
+/// One cluster's measurements in one turn.
 struct Turn {
     cpu_ms: f64,
     p99_ms: f64,

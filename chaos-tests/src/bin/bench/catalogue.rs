@@ -17,7 +17,7 @@ use std::process::Command;
 /// 20 events each.
 const USERS: &str = "30000";
 const EVENTS: &str = "600000";
-/// How many times what it takes with the first number of items an event may take with another.
+/// Maximum CPU time per event, relative to that with the first catalogue size.
 const RATIO_MAX: f64 = 1.2;
 
 /// A generated data set.

@@ -31,13 +31,13 @@ struct Args {
     /// Imports, each into a fresh cluster
     #[arg(long, default_value_t = 3)]
     repeats: usize,
-    /// How long nothing is asked of the cluster
+    /// Duration of the idle measurement
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
     /// Queries a second
     #[arg(long, default_value_t = 100.0)]
     rate: f64,
-    /// How long each node is asked
+    /// Duration of the query load on each node
     #[arg(long, default_value_t = 30)]
     query_seconds: u64,
     /// Generated data even where gowalla is here; the acceptance's figures are not about it

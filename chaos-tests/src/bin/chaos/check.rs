@@ -13,7 +13,8 @@ pub(crate) struct Args {
     /// The history, JSON lines
     #[arg(long, value_name = "FILE")]
     history: PathBuf,
-    /// What must come of it: a scenario's name or file [default: the one that the history names, else every judge with its defaults]
+    /// Scenario whose expectations apply, by name or file [default: the one that the history names, else every checker
+    /// with its defaults]
     #[arg(long, value_name = "NAME|FILE")]
     scenario: Option<String>,
     /// Writes the report here: a page, or JSON where the name ends in .json

@@ -7,7 +7,7 @@ use docent_trial::WorldKind;
 use docent_trial::matrix::{Standing, State, standings};
 use serde_json::json;
 
-/// How every row stands in every world, by this program and the simulation's.
+/// The status of every matrix row in every world. Simulation rows count as built only if `docent-sim` exists.
 pub(crate) fn all() -> Result<Vec<Standing>> {
     let mut built = scenarios::built()?;
     if crate::sim::program().is_err() {

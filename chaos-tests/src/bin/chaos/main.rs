@@ -30,7 +30,7 @@ struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// Text
+    /// Human-readable text
     Text,
     /// One JSON document on stdout; everything else on stderr
     Json,
@@ -50,7 +50,7 @@ enum Command {
     Suite(suite::Args),
 }
 
-/// How a command ended that did what it was asked to.
+/// The verdict of a command that ran to completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
     Passed,
@@ -69,7 +69,7 @@ impl std::fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// What needs more than this machine allows, such as root.
+/// The error for a run that needs something this machine lacks, such as root.
 #[derive(Debug)]
 struct NotHere(String);
 

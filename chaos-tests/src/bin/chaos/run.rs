@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Which: a name of `docent-chaos list`, or a file
+    /// Scenario to run: a name from `docent-chaos list`, or a file
     #[arg(long, value_name = "NAME|FILE")]
     scenario: String,
     #[command(flatten)]
@@ -64,7 +64,7 @@ enum Where {
 
 #[derive(Debug, clap::Args)]
 struct Place {
-    /// Where it runs [default: lab, or cluster where --cluster is given]
+    /// Environment to run in [default: lab, or cluster if --cluster is given]
     #[arg(long, value_enum)]
     world: Option<Where>,
     /// The cluster to break: a file that names its members and how each is reached (docs/drills.md)
@@ -224,7 +224,7 @@ fn announce(scenario: &Scenario, schedule: &Schedule) {
     schedule.steps.iter().for_each(|step| eprintln!("  {step}"));
 }
 
-/// Why a world cannot do what a scenario must have done; what it may skip is no reason.
+/// Lists the required faults that the world cannot inject, with reasons. Optional faults are ignored.
 fn lacks(world: &impl World, scenario: &Scenario, schedule: &Schedule) -> Vec<String> {
     let planned: BTreeSet<Kind> = schedule.steps.iter().map(|step| step.fault.kind()).collect();
     let needed =
@@ -232,7 +232,7 @@ fn lacks(world: &impl World, scenario: &Scenario, schedule: &Schedule) -> Vec<St
     needed.filter_map(|kind| world.can(kind).err().map(|why| format!("{kind}: {why}"))).collect()
 }
 
-/// Who would be hit if it were done now.
+/// Prints the members that each role-based target resolves to now.
 fn aim(drill: &mut Drill, schedule: &Schedule) {
     let scene = drill.scene();
     for step in &schedule.steps {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Where it is: beside this program.
+/// Finds `docent-sim` next to this executable.
 pub(crate) fn program() -> Result<PathBuf> {
     let path = std::env::current_exe()?.with_file_name("docent-sim");
     if path.is_file() {
@@ -18,7 +18,7 @@ pub(crate) fn program() -> Result<PathBuf> {
     bail!("there is no {}: run `cargo build --release -p docent-sim` first", path.display())
 }
 
-/// What a batch says of itself in its last line.
+/// The summary that a batch prints as its last line.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Batch {
     pub(crate) seeds: usize,

@@ -33,7 +33,7 @@ enum Profile {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How much
+    /// Size of the suite
     #[arg(long, value_enum, default_value_t = Profile::Full)]
     profile: Profile,
     /// Seeds of the simulation [default: 200, or 12 of the smoke]
@@ -48,10 +48,10 @@ pub(crate) struct Args {
     /// Seconds after which nothing more is begun: what is left then has not passed
     #[arg(long, default_value_t = 1_800)]
     time_limit: u64,
-    /// What this machine does not allow is told, and is no failure
+    /// Report runs that this machine cannot perform as skipped, not failed
     #[arg(long)]
     may_skip: bool,
-    /// Where histories and reports of the runs go
+    /// Directory for the histories and reports of the runs
     #[arg(long, value_name = "DIR", default_value = "target/chaos")]
     dir: PathBuf,
     /// Seeds that failed once and must not again, one a line
@@ -214,7 +214,7 @@ fn lab_process(name: &str, dir: &Path, left: Duration) -> Result<(Verdict, Strin
     }
 }
 
-/// What a run saw, in a line: who complained first, then the figures.
+/// Summarises a run in one line: the checkers' complaints, then the figures.
 fn of_trial(text: &str) -> String {
     let trial: Value = serde_json::from_str(text).unwrap_or_default();
     let figures = &trial["figures"];

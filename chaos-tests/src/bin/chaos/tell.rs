@@ -1,4 +1,4 @@
-//! What a run was and what came of it, as text.
+//! Formats a run and its result as text.
 
 use crate::Output;
 use anyhow::{Context, Result};

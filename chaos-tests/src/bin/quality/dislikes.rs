@@ -11,7 +11,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// The cut-off.
+/// The top-k cut-off.
 const K: usize = 10;
 /// Asked for, as what was rated without an opinion is shown again, and is not what anybody likes later.
 const DEPTH: usize = 1_000;
@@ -23,7 +23,7 @@ const SCALE: (f64, f64) = (0.5, 5.0);
 const LIKES_FROM: f64 = 4.0;
 const DISLIKES_BELOW: f64 = 2.5;
 
-/// By user.
+/// Item sets by user.
 type Sets = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Default)]
@@ -144,7 +144,7 @@ fn ndcg(lists: &Lists, later: &Sets) -> Vec<f64> {
     later.iter().map(of).collect()
 }
 
-/// How many of a list are in `near`, in the mean.
+/// The mean number of a user's top `K` items that are in `near`.
 fn shown(lists: &Lists, near: &Sets) -> f64 {
     let of = |(user, near): (&String, &BTreeSet<String>)| {
         lists.get(user).into_iter().flatten().take(K).filter(|item| near.contains(*item)).count()

@@ -13,9 +13,8 @@ use std::collections::BTreeMap;
 
 /// A model to measure.
 pub(crate) struct Model {
-    /// What to call it.
     pub(crate) name: String,
-    /// What else takes the settings that are found for it.
+    /// Models of the same family share the settings that the search finds.
     family: String,
     /// Flags that make it what it is, but for its dimensions.
     fixed: Vec<(&'static str, String)>,
@@ -24,7 +23,7 @@ pub(crate) struct Model {
     tried_dim: Option<u32>,
     /// Flags to choose, each with its values; the procedure begins with the first.
     space: Vec<(&'static str, &'static [&'static str])>,
-    /// What was chosen for gowalla, flag by flag.
+    /// The flag values chosen for gowalla.
     of_gowalla: Vec<(&'static str, String)>,
     /// The acceptance's least Recall@20 and NDCG@20 on gowalla.
     pub(crate) least: Option<(f64, f64)>,
@@ -36,7 +35,7 @@ pub(crate) struct Model {
     holds_out: bool,
 }
 
-/// What was found, by family, so that nothing is searched for twice.
+/// Search results by family, so that no search runs twice.
 pub(crate) type Found = BTreeMap<String, Flags>;
 
 /// Flags with their values.

@@ -20,13 +20,13 @@ use std::process::Command;
 /// The cut-off of the protocol.
 const K: usize = 20;
 
-/// What one system took and reached, over the repeats.
+/// One system's timings and quality over all repeats.
 #[derive(Default)]
 struct Runs {
     seconds: Vec<f64>,
     /// Of its passes.
     passes: Vec<f64>,
-    /// When the phases of each ended; nothing for implicit.
+    /// The end times of each run's phases; empty for implicit.
     courses: Vec<String>,
     figures: Vec<Figures>,
 }

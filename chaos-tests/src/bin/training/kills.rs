@@ -1,5 +1,5 @@
-//! What a killed node costs a job: CPU time against an undisturbed run. And whether the model is the same: after kills, with every request between
-//! trainers made twice, and on one, two and four nodes.
+//! Measures the CPU time that a killed node costs a job, relative to an undisturbed run. Also checks that the model is
+//! identical after kills, with every trainer request duplicated, and on one, two and four nodes.
 
 use crate::{Args, THREADS, text};
 use anyhow::{Context, Result, bail};
@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many times the CPU time of an undisturbed run a disturbed one may take.
+/// Maximum CPU time of a disturbed run, relative to an undisturbed one.
 const RATIO_MAX: f64 = 1.3;
 /// Far above what a job takes.
 const GUARD: Duration = Duration::from_secs(1_200);
 
-/// What happens in the middle of a job.
+/// The fault injected during a job.
 #[derive(Clone, Copy, PartialEq)]
 enum Event {
     Nothing,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How many times the idle p99 that of a training cluster may be.
+/// Limit on the p99 latency during training, relative to the idle p99.
 const RATIO_MAX: f64 = 3.0;
 
 /// Idle and training in turn, for each niceness and each of the dimensions. What is wrong with the last niceness, docent's own, fails it.
@@ -31,7 +31,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     Ok(())
 }
 
-/// What is wrong with a cluster that trains so.
+/// Measures queries on a cluster that trains at `niceness` and returns the violations.
 fn cluster(args: &Args, split: &Split, niceness: u8) -> Result<Vec<String>> {
     let node_settings = format!("[train]\nthreads = {THREADS}\nniceness = {niceness}\n");
     let lab = Lab::start(&Options { node_settings, ..Options::default() })?;

@@ -1,4 +1,5 @@
-//! What one account with a very long history costs everybody else: a crawler, a monitoring probe, `anonymous`.
+//! Measures the cost to other users of one account with a very long history: a crawler, a monitoring probe,
+//! `anonymous`.
 //!
 //! The same events are in the cluster twice: as those of one account, and spread over a thousand. By turns one side takes part in training and is asked for
 //! recommendations, and the other is not; what counts is the ratio of each pair of turns.
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 const EVENTS: usize = 100_000;
 /// Accounts that have the same events together.
 const ACCOUNTS: usize = 1_000;
-/// How many times those of the spread events the seconds of a job, and the latencies of others, may be.
+/// Maximum job duration and latency for other users, relative to the same events spread over many accounts.
 const RATIO_MAX: f64 = 1.2;
 /// Queries a second for the accounts, beside those of others.
 const VISITS: f64 = 10.0;

@@ -24,16 +24,16 @@ const THREADS: &str = "2";
 /// Trains the same model with Docent and with implicit, side by side.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Dimensions
+    /// Embedding dimensions to measure
     #[arg(long, value_delimiter = ',', default_value = "64,128,256")]
     dims: Vec<u32>,
     /// Times that each is trained, or that queries are measured
     #[arg(long, default_value_t = 3)]
     repeats: u64,
-    /// Where `.ci/implicit` put it
+    /// Path at which `.ci/implicit` installed the implicit library
     #[arg(long, default_value = "target/implicit")]
     implicit: PathBuf,
-    /// Docent alone
+    /// Measure only Docent
     #[arg(long)]
     without_implicit: bool,
     /// Queries of a cluster that trains meanwhile
@@ -51,7 +51,7 @@ struct Args {
     /// Jobs and others' queries beside one account with 100,000 events, and beside the same events spread over 1,000 accounts
     #[arg(long, conflicts_with_all = ["live", "scaling", "kills"])]
     long: bool,
-    /// How a pass grows from 5 to 50 million events of a million users and 200,000 items, on three nodes
+    /// Measure pass time from 5 to 50 million events, with a million users and 200,000 items on three nodes
     #[arg(long, conflicts_with_all = ["live", "scaling", "kills", "long"])]
     size: bool,
     /// With --size: millions of events
@@ -72,7 +72,7 @@ struct Args {
     /// With --live: how far training steps back behind serving, one cluster each
     #[arg(long, value_delimiter = ',', default_value = "10,20", requires = "live")]
     niceness: Vec<u8>,
-    /// What ours rounds rows to between half passes: bf16 or f32
+    /// Precision to which Docent rounds rows between half passes: bf16 or f32
     #[arg(long, default_value = "bf16")]
     row_precision: String,
     /// Generated data even where gowalla is here

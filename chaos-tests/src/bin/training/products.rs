@@ -1,4 +1,4 @@
-//! How fast a node's gradient steps of sampled softmax are beside matrix products of OpenBLAS, in GFLOP/s of as many threads.
+//! Compares a node's sampled softmax gradient steps with OpenBLAS matrix products, in GFLOP/s at equal thread counts.
 //!
 //! Ours are the mean of all steps of an epoch, so they are held against what OpenBLAS sustains just before and after: the median of its fastest
 //! shape. Its best run, a moment in which the neighbours were quiet, is told beside that.

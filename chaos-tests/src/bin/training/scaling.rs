@@ -1,5 +1,5 @@
-//! What one more node costs: CPU time and network bytes of a sample (a positive in one pass), and memory of a node, on one to four nodes, each with a
-//! network of its own.
+//! Measures scaling from one to four nodes, each with its own network. Reports CPU time and network bytes per sample
+//! (one positive in one pass), and memory per node.
 //!
 //! The least that must travel with histories that stay where they are, of iALS: each pass, every item row once to each other host with a user that has
 //! the item, and every user row once to each other owner of an item that the user has, `4 d` bytes each (`2 d` in bf16), and before the first pass the
@@ -21,7 +21,7 @@ use serde_json::Value;
 /// Nodes with as many threads as their one machine has cores would take turns on them and find others' rows in the caches, which is not what a node
 /// more costs.
 pub(crate) const THREADS_OF_NODE: &str = "1";
-/// How many times the least bytes the interfaces may carry.
+/// Maximum bytes on the network interfaces, relative to the theoretical minimum.
 const BYTES_MAX: f64 = 1.25;
 /// The least efficiency on four nodes: CPU time of a sample on one, as a share of that on four.
 const EFFICIENCY_MIN: f64 = 0.75;
@@ -37,7 +37,7 @@ struct Family {
     rows: String,
 }
 
-/// What a job took, per sample.
+/// A job's cost per sample, and its peak memory.
 struct Spent {
     cpu_us: f64,
     bytes: f64,

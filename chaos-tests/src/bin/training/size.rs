@@ -1,4 +1,4 @@
-//! How the time of a pass grows with the events: a million users and 200,000 items on three nodes, each event generated.
+//! Measures pass time against the number of generated events, with a million users and 200,000 items on three nodes.
 
 use crate::scaling::peak_mib;
 use crate::{Args, THREADS};

@@ -1,4 +1,4 @@
-//! What an operator does, by the `docent` tool against the nodes that are up.
+//! Operator actions, run with the `docent` CLI against the live nodes.
 
 use super::{Hit, LabWorld, list};
 use crate::client::Client;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// What one call of the tool may take, in seconds.
+/// Time-out for one CLI call, in seconds.
 const CALL_S: &str = "10";
 /// Until the coordinators count a killed node as dead: their `node_timeout_ms`, and room.
 const DEATH: Duration = Duration::from_secs(15);

@@ -1,4 +1,5 @@
-//! Who is who now, and what is under way: from the nodes' own gauges, the cluster's state, and the coordinators' logs.
+//! Derives current roles and operations in progress from the nodes' gauges, the cluster state and the coordinators'
+//! logs.
 
 use super::LabWorld;
 use crate::client::Client;
@@ -28,7 +29,7 @@ impl LabWorld {
         }
     }
 
-    /// Everything.
+    /// Builds the complete scene.
     pub(super) fn look(&mut self) -> Scene {
         self.watch.read(&self.lab);
         let mut scene = self.actors();
@@ -60,7 +61,7 @@ impl LabWorld {
         scene
     }
 
-    /// What every node that is up says of its replicas.
+    /// Polls every live node for the state of its replicas.
     pub(super) fn gauges(&self) -> BTreeMap<Member, Replicas> {
         let nodes = self.members().into_iter().filter(|name| name.role == Role::Node && self.is_up(*name));
         let ask = |name: Member| {

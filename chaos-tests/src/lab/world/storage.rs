@@ -79,7 +79,7 @@ impl LabWorld {
         Ok(Applied::installed(format!("rotten: {}", told.join(", ")), on))
     }
 
-    /// What is read-only can be repaired only while nobody uses it: who runs there is ended and started again.
+    /// Clears disk faults. A read-only disk can be repaired only while unused, so its member is killed and restarted.
     pub(super) fn heal_disks(&mut self, on: &BTreeSet<Member>) -> Result<()> {
         for name in on {
             self.forgetful.remove(name);

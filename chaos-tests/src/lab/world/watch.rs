@@ -1,4 +1,4 @@
-//! What the lab saw: new lines of every log, and counts that nobody else has.
+//! The lab's observations: new log lines, and counts that only the lab has.
 
 use super::LabWorld;
 use crate::lab::Lab;
@@ -9,17 +9,17 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-/// Where the lab's eyes are.
+/// Read offsets into the logs, and the observations collected so far.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// Bytes of each log that were read.
     read: BTreeMap<Member, u64>,
-    /// What was not told yet, such as loud lines.
+    /// Observations not yet reported, such as warnings and errors.
     untold: Vec<Observed>,
     counts: BTreeMap<Sight, u64>,
-    /// What was told of counts that only grow.
+    /// The last reported values of monotonic counters.
     told: BTreeMap<Sight, u64>,
-    /// Who said last that it leads the coordinators, and in which term.
+    /// The term and member of the latest claim to lead the coordinators.
     leading: Option<(u64, Member)>,
     /// The last change of each shard's group, by the name of its step.
     steps: BTreeMap<String, String>,
@@ -124,7 +124,7 @@ fn field<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split(key).nth(1)?.split(' ').next()
 }
 
-/// What is there behind `from`, up to the last end of a line, which `from` then is.
+/// Reads complete lines after offset `from` and advances it.
 fn whole_lines(path: &Path, from: &mut u64) -> String {
     let mut bytes = Vec::new();
     // A log that is not there yet has no lines.
@@ -139,7 +139,7 @@ fn whole_lines(path: &Path, from: &mut u64) -> String {
 }
 
 impl LabWorld {
-    /// What was seen since this was asked last.
+    /// Takes the observations since the last call.
     pub fn observe(&mut self) -> Vec<Observed> {
         self.watch.read(&self.lab);
         let mut seen = std::mem::take(&mut self.watch.untold);

@@ -1,4 +1,5 @@
-//! What every query is owed: an answer, of one version that it names, with a coverage that is true, well formed, the best there is, in time.
+//! Checks that every query gets a timely, well-formed and optimal answer, from the one version it names, with accurate
+//! coverage.
 
 mod figures;
 mod form;
@@ -12,7 +13,6 @@ use crate::name::Group;
 use crate::scenario::Expect;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Checks it.
 pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     let spans = spans(history);
     let unserved = Unserved::of(history);
@@ -77,7 +77,7 @@ fn is_failure(operation: &Operation, spans: &[Span]) -> bool {
     !is_of_gateway && !spans.iter().any(suffers)
 }
 
-/// When no replica of a group could serve.
+/// The intervals, in microseconds, in which no replica of a group could serve.
 struct Unserved(BTreeMap<Group, Vec<(u64, u64)>>);
 
 impl Unserved {

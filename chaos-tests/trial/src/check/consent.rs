@@ -70,7 +70,6 @@ fn by_key<T>(writes: BTreeMap<&str, Vec<Write<T>>>) -> BTreeMap<&str, Writers<T>
     writes.into_iter().map(|(key, writes)| (key, Writers::new(writes))).collect()
 }
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let writes = Writes::of(history);
     let judge = Judge {

@@ -8,7 +8,7 @@ use crate::scenario::Expect;
 use crate::world::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often each thing was seen, by what the history holds and what its world told.
+/// Counts each [`Sight`], from the history's records and the counts that the world reported.
 pub fn sights(history: &History) -> BTreeMap<Sight, u64> {
     let mut sights: BTreeMap<Sight, u64> = BTreeMap::new();
     let mut add = |sight: Sight, count: u64| *sights.entry(sight).or_default() += count;
@@ -26,7 +26,7 @@ pub fn sights(history: &History) -> BTreeMap<Sight, u64> {
     sights
 }
 
-/// How many faults of each kind were installed for certain; ends are not counted.
+/// Counts the faults that were definitely installed, by kind. End marks are excluded.
 pub fn faults(history: &History) -> BTreeMap<Kind, u64> {
     let mut faults: BTreeMap<Kind, u64> = BTreeMap::new();
     for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.applied.is_installed()) {
@@ -89,7 +89,6 @@ fn of_observed(history: &History) -> Vec<(Sight, u64)> {
     found
 }
 
-/// Checks it.
 pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     let (sights, faults) = (sights(history), faults(history));
     let mut findings = Findings::default();

@@ -39,7 +39,6 @@ fn is_kept(operation: &Operation) -> bool {
     said(operation).is_some_and(|(outcome, _)| outcome.is_kept())
 }
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let mut sent: BTreeMap<&str, Sent<'_>> = BTreeMap::new();
     let mut erasures: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
@@ -186,7 +185,7 @@ fn judge_absent(
     findings.add("lost", what, sent.ids(), kept.returned_us);
 }
 
-/// What was said of one event id must fit together: it is new once.
+/// Checks that the acks for one event id are consistent: it is accepted as new only once.
 fn judge_acks(findings: &mut Findings, event_id: &str, sent: &Sent<'_>, removed: &[&Operation]) {
     let accepted = |operation: &&&Operation| matches!(said(operation), Some((EventOutcome::Accepted, _)));
     let mut accepted: Vec<&&Operation> = sent.operations.iter().filter(accepted).collect();
@@ -200,7 +199,7 @@ fn judge_acks(findings: &mut Findings, event_id: &str, sent: &Sent<'_>, removed:
     // Nothing follows from a duplicate: a gateway sends a write again by itself, so that any call may meet its own first try.
 }
 
-/// What was erased with its user is refused when it is sent again.
+/// Checks that an event erased with its user is refused when resent.
 fn judge_return(
     findings: &mut Findings,
     event_id: &str,

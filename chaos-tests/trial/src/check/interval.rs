@@ -1,4 +1,4 @@
-//! When which fault lasted, and for whom: from the marks of a history.
+//! Derives each fault's time span and affected members from a history's marks.
 
 use crate::fault::{Fault, Kind, Layer};
 use crate::history::{FaultMark, History};
@@ -10,13 +10,12 @@ use std::collections::BTreeSet;
 /// A fault while it lasted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// What.
     pub fault: Fault,
-    /// Whom it hit; everybody where that is not known for certain.
+    /// The affected members; all members if uncertain.
     pub on: BTreeSet<Member>,
-    /// When it began to be installed.
+    /// The time installation began.
     pub from_us: u64,
-    /// When it was undone; `None` where nothing says so.
+    /// The time the fault was undone; `None` if not recorded.
     pub until_us: Option<u64>,
     /// Whether it was installed for certain.
     pub is_certain: bool,

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 /// Steps of all searches together; a history that needs more is not decided.
 const STEPS_MAX: u64 = 20_000_000;
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let mut findings = Findings::default();
     let (mut undecided, mut steps_left) = (Vec::new(), STEPS_MAX);

@@ -9,11 +9,10 @@ use crate::scenario::Expect;
 use crate::world::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long elections may take after healing, in longest election time-outs, and beyond them.
+/// Time allowed for elections after healing, in maximum election time-outs. `ELECTIONS_MORE_US` is added to it.
 const ELECTIONS: u64 = 4;
 const ELECTIONS_MORE_US: u64 = 1_000_000;
 
-/// Checks it.
 pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     let Some(healed) = history.began_us(Phase::Converge) else {
         return Verdict::NotApplicable { why: "the run has no phase `converge`".to_owned() };
@@ -55,7 +54,8 @@ fn groups(history: &History) -> BTreeSet<Group> {
     groups
 }
 
-/// When each group was first seen to be led after healing: told by a replica, by a look at the cluster, or by a write that was acked.
+/// The time each group first had a leader after healing, in microseconds. The evidence is a replica's report, a cluster
+/// poll or an acked write.
 fn first_led(history: &History, healed: u64) -> BTreeMap<Group, u64> {
     let mut led: BTreeMap<Group, u64> = BTreeMap::new();
     let mut note = |group: Group, at_us: u64| {

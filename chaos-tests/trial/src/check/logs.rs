@@ -6,11 +6,10 @@ use crate::fault::{Kind, Layer};
 use crate::history::{History, Level, Observed};
 use crate::scenario::Expect;
 
-/// What may explain a line.
+/// The faults that may explain a log line.
 enum Cause {
     /// Any fault of these layers.
     Layers(&'static [Layer]),
-    /// These faults.
     Kinds(&'static [Kind]),
 }
 
@@ -83,7 +82,6 @@ fn is_explained(line: &str, at_us: u64, begun: &[(u64, Kind)]) -> bool {
     EXPLAINED.iter().filter(|(part, _)| line.contains(part)).any(|(_, cause)| has_cause(cause))
 }
 
-/// Checks it.
 pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     let done = history.faults.iter().filter(|mark| !matches!(mark.applied, crate::world::Applied::Skipped { .. }));
     let begun: Vec<(u64, Kind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();

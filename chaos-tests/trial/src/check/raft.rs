@@ -1,4 +1,4 @@
-//! What raft promises, from what replicas say of themselves (Ongaro and Ousterhout 2014, figure 3).
+//! Checks Raft's safety properties against the replicas' own reports (Ongaro and Ousterhout 2014, figure 3).
 
 use super::{Findings, Span, Verdict, at, spans};
 use crate::fault::{Kind, Layer};
@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 /// A replica: its member too, because a world may not know its id.
 type Whose = (Group, Member, u64);
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let mut findings = Findings::default();
     let leaders = one_leader_a_term(history, &mut findings);

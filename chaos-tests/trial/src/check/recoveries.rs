@@ -1,4 +1,5 @@
-//! What an operator's order gave up: of a shard that went on from one survivor, all that was acked beyond the end of its log.
+//! The writes that an operator gave up by recovering a shard from one survivor: all those acked beyond the end of its
+//! log.
 
 use crate::history::{History, Observed, Operation};
 use crate::name::{Group, Position};

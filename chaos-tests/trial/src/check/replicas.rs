@@ -5,10 +5,9 @@ use crate::history::{History, Observed};
 use crate::name::{Group, Member};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whose replica said what, and when.
+/// Digest reports: (digest, member, replica id, time in microseconds).
 type Said<'a> = Vec<(&'a str, Member, u64, u64)>;
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let mut digests: BTreeMap<(Group, u64), Said<'_>> = BTreeMap::new();
     for sighting in &history.observed {

@@ -1,5 +1,5 @@
-//! What one client sees never goes back: positions of its writes, the catalog of a gateway, model versions. Positions are held to more:
-//! an acked write lies before every write that anybody began afterwards.
+//! Checks that a client's view is monotonic: its write positions, a gateway's catalog, and model versions. Positions
+//! must also respect real time: an acked write precedes every write that any client began afterwards.
 
 use super::recoveries::Recoveries;
 use super::{Findings, Span, Verdict, at, spans};
@@ -9,7 +9,6 @@ use crate::name::{Group, Member};
 use crate::world::Phase;
 use std::collections::BTreeMap;
 
-/// Checks it.
 pub(super) fn check(history: &History) -> Verdict {
     let mut findings = Findings::default();
     let spans = spans(history);
@@ -109,7 +108,7 @@ fn catalogs_rise(history: &History, spans: &[Span], findings: &mut Findings) {
     }
 }
 
-/// How long a gateway that nothing disturbs may show an older schema than one that was acked.
+/// Maximum time for which a healthy gateway may serve a schema older than an acked one.
 const SCHEMA_KNOWN_WITHIN_US: u64 = 5_000_000;
 
 /// A revision of the schema is one schema for all; no gateway goes back that keeps its disk, started anew or not; and once everything is healed, every

@@ -1,4 +1,4 @@
-//! Which write of a register may be the one that a read sees: the last before it, or any beside it.
+//! Finds the writes to a register that a read may observe: the last one before it, or any concurrent one.
 
 /// A write of one key.
 #[derive(Clone, Debug)]

@@ -8,24 +8,22 @@ pub const FORMAT: u32 = 1;
 /// Far above any record of ours: a line beyond it is refused before it is held.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// Why a history cannot be read.
+/// An error in reading a history.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineError {
     /// A line is no record.
     #[error("line {line} of the history is no record: {why}")]
     Bad {
-        /// From 1.
+        /// One-based line number.
         line: usize,
-        /// What is wrong.
         why: String,
     },
     /// It cannot be read at all.
     #[error("line {line} of the history cannot be read")]
     Io {
-        /// From 1.
+        /// One-based line number.
         line: usize,
-        /// Why.
         #[source]
         source: io::Error,
     },
@@ -40,7 +38,6 @@ pub struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Over lines.
     pub fn new(from: R) -> Reader<R> {
         Reader { from, line: 0, is_over: false }
     }
@@ -124,7 +121,7 @@ impl History {
         self.observed.iter().try_for_each(|sighting| write(to, &Record::Observed(sighting.clone())))
     }
 
-    /// Reads one.
+    /// Reads a complete history.
     ///
     /// # Errors
     /// As [`Reader::history`].

@@ -1,4 +1,4 @@
-//! What a world sees of its cluster beside what clients are told.
+//! A world's observations of its cluster, beyond the responses to clients.
 
 use crate::name::{Group, Member};
 use crate::target::Scene;
@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 named! {
-    /// How loud a line of a log is.
+    /// The severity of a log line.
     "level" Level {
-        /// Worth knowing.
         Info = "info",
         /// Something is wrong and was dealt with.
         Warn = "warn",
@@ -21,8 +20,8 @@ named! {
 }
 
 named! {
-    /// What a run may have to see so that it proves something. Those that follow from a history are counted by its checker
-    /// ([`crate::check::coverage`]); the others are told by the world with [`Observed::Seen`].
+    /// An event that a run may be required to observe in order to prove anything. [`crate::check::coverage`] counts
+    /// those derivable from the history; the world reports the others with [`Observed::Seen`].
     "sight" Sight {
         /// Leaders that were elected after the first of each group; from [`Observed::Leader`].
         Elections = "elections",
@@ -103,29 +102,18 @@ named! {
     }
 }
 
-/// Something seen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "seen", rename_all = "snake_case")]
 pub enum Observed {
     /// A replica says that it leads.
-    Leader {
-        /// What.
-        group: Group,
-        /// In which term.
-        term: u64,
-        /// Who.
-        member: Member,
-    },
+    Leader { group: Group, term: u64, member: Member },
     /// A replica says where it is.
     Replica {
-        /// Of what.
         group: Group,
-        /// Whose.
         member: Member,
         /// Its id; never reused. 0 where it is not known.
         #[serde(default)]
         replica: u64,
-        /// Its term.
         term: u64,
         /// The last entry of its log.
         last: u64,
@@ -142,25 +130,19 @@ pub enum Observed {
     },
     /// A replica applied an entry.
     Applied {
-        /// Of what.
         group: Group,
-        /// Whose.
         member: Member,
         /// Its id; 0 where it is not known.
         #[serde(default)]
         replica: u64,
-        /// Which entry.
         index: u64,
-        /// Its term.
         term: u64,
         /// Of its content.
         hash: String,
     },
     /// A replica's state as of an entry.
     Digest {
-        /// Of what.
         group: Group,
-        /// Whose.
         member: Member,
         /// Its id; 0 where it is not known.
         #[serde(default)]
@@ -172,13 +154,10 @@ pub enum Observed {
     },
     /// The committed membership of a group.
     Membership {
-        /// Of what.
         group: Group,
         /// The entry that made it.
         index: u64,
-        /// Who votes.
         voters: BTreeSet<Member>,
-        /// Who learns.
         #[serde(default)]
         learners: BTreeSet<Member>,
         /// Two sets of voters have to agree.
@@ -186,85 +165,56 @@ pub enum Observed {
     },
     /// A replica is on its way, or arrived, or was given up.
     Move {
-        /// Of what.
         shard: Group,
         /// From whom; `None` where the shard only grows.
         #[serde(default)]
         from: Option<Member>,
-        /// To whom.
         to: Member,
         /// Whether it is over.
         is_over: bool,
     },
     /// A shard went on from one survivor of those that were lost for good: what had been acked beyond the end of its log is gone.
     Recovered {
-        /// Which.
         shard: Group,
-        /// Where that log ended.
+        /// The last index in the survivor's log.
         last: u64,
     },
     /// Whether any replica of a group can serve, by what the world knows of its processes: false only where all of them are dead, paused or
     /// cut off from every gateway for certain.
     Served {
-        /// What.
         group: Group,
         /// From now on.
         is_served: bool,
     },
-    /// What scores of answers of a version can be, where the world scaled its vectors so that a mixture shows.
-    ScoreRange {
-        /// Of which version.
-        version: u64,
-        /// The lowest.
-        min: f32,
-        /// The highest.
-        max: f32,
-    },
+    /// The range of a version's scores, if the world scaled its vectors so that mixed versions are detectable.
+    ScoreRange { version: u64, min: f32, max: f32 },
     /// A line of a member's log.
     Log {
-        /// Whose.
         member: Member,
-        /// How loud.
         level: Level,
         /// The whole line.
         line: String,
     },
     /// A member's log was read to its end: what it says was told line by line, at least from [`Level::Warn`] on.
     LogEnd {
-        /// Whose.
         member: Member,
-        /// How many lines it had.
+        /// Total number of lines in the log.
         lines: u64,
     },
     /// An event that the cluster has at the audit.
-    Exported {
-        /// Its id.
-        event_id: String,
-        /// Whose.
-        user: String,
-        /// Of what.
-        item: String,
-    },
+    Exported { event_id: String, user: String, item: String },
     /// The export was complete.
     ExportEnd {
         /// Of how many events.
         events: u64,
     },
     /// A thing that happened so many more times.
-    Seen {
-        /// What.
-        what: Sight,
-        /// How often.
-        count: u64,
-    },
+    Seen { what: Sight, count: u64 },
     /// The cluster's roles, when they changed.
     Scene {
         /// As they are.
         scene: Scene,
     },
-    /// What a person should read in the report.
-    Note {
-        /// In words.
-        text: String,
-    },
+    /// A remark for the reader of the report.
+    Note { text: String },
 }

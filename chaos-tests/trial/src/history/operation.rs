@@ -1,4 +1,4 @@
-//! What clients called, and what they were told.
+//! Client calls and their outcomes.
 
 use crate::name::{Group, Member, Position};
 use crate::text::named;
@@ -11,18 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Operation {
     /// Unique in a history.
     pub id: u64,
-    /// Who called. A client waits for an answer before it calls again; the events of one batch are operations with the same times.
+    /// The caller. A client waits for an answer before its next call; the events of one batch are operations with
+    /// identical times.
     pub client: u32,
-    /// Through whom.
     pub gateway: Member,
-    /// What.
     pub call: Call,
-    /// When it was called.
     pub called_us: u64,
-    /// When the answer came, or the client gave up; `None` where the run ended before.
+    /// The time the answer arrived or the client gave up; `None` if the run ended first.
     #[serde(default)]
     pub returned_us: Option<u64>,
-    /// What came of it.
     pub outcome: Outcome,
 }
 
@@ -48,13 +45,13 @@ impl Operation {
         }
     }
 
-    /// How long the client waited.
+    /// The time the client waited.
     pub fn took_us(&self) -> Option<u64> {
         self.returned_us.map(|returned| returned.saturating_sub(self.called_us))
     }
 }
 
-/// What a user allows.
+/// A user's consent flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Consent {
@@ -73,7 +70,7 @@ impl Default for Consent {
     }
 }
 
-/// What a client asks for.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
@@ -81,96 +78,43 @@ pub enum Call {
     Event {
         /// Unique among all that the run sends.
         event_id: String,
-        /// Whose.
         user: String,
-        /// Of what.
         item: String,
         /// `click`, `view`, ...
         #[serde(rename = "type")]
         event_type: String,
     },
     /// Takes an event back.
-    TakeBack {
-        /// Which.
-        event_id: String,
-        /// Whose.
-        user: String,
-    },
+    TakeBack { event_id: String, user: String },
     /// Sets all three of a user's consent.
-    SetConsent {
-        /// Whose.
-        user: String,
-        /// To what.
-        consent: Consent,
-    },
-    /// Reads them.
-    ReadConsent {
-        /// Whose.
-        user: String,
-    },
+    SetConsent { user: String, consent: Consent },
+    /// Reads a user's consent flags.
+    ReadConsent { user: String },
     /// Replaces the block list.
-    SetBlocks {
-        /// Whose.
-        user: String,
-        /// With these.
-        items: BTreeSet<String>,
-    },
-    /// Reads it.
-    ReadBlocks {
-        /// Whose.
-        user: String,
-    },
+    SetBlocks { user: String, items: BTreeSet<String> },
+    /// Reads a user's block list.
+    ReadBlocks { user: String },
     /// Replaces the attributes of a user.
-    PutUser {
-        /// Whose.
-        user: String,
-        /// With these.
-        attributes: BTreeMap<String, String>,
-    },
+    PutUser { user: String, attributes: BTreeMap<String, String> },
     /// Reads everything kept about a user in one.
-    ReadUser {
-        /// Whose.
-        user: String,
-    },
+    ReadUser { user: String },
     /// Erases everything kept about a user.
-    EraseUser {
-        /// Whose.
-        user: String,
-    },
+    EraseUser { user: String },
     /// Replaces an item's metadata.
-    PutItem {
-        /// Which.
-        item: String,
-        /// With this.
-        title: String,
-    },
+    PutItem { item: String, title: String },
     /// Reads an item.
-    ReadItem {
-        /// Which.
-        item: String,
-    },
+    ReadItem { item: String },
     /// Removes an item, until somebody puts it again.
-    DeleteItem {
-        /// Which.
-        item: String,
-    },
+    DeleteItem { item: String },
     /// Takes an item down.
-    TakeDown {
-        /// Which.
-        item: String,
-    },
+    TakeDown { item: String },
     /// Shows it again.
-    Restore {
-        /// Which.
-        item: String,
-    },
+    Restore { item: String },
     /// The best items for a user.
     Recommend {
-        /// For whom.
         user: String,
-        /// How many.
+        /// Number of items requested.
         n: u32,
-        /// Not these.
         #[serde(default)]
         exclude: BTreeSet<String>,
         /// The token of an earlier answer, if one was sent.
@@ -179,14 +123,13 @@ pub enum Call {
     },
     /// Items like another.
     Similar {
-        /// Like which.
         item: String,
-        /// How many.
+        /// Number of items requested.
         n: u32,
     },
-    /// What everybody likes.
+    /// Requests the most popular items.
     Popular {
-        /// How many.
+        /// Number of items requested.
         n: u32,
     },
     /// Declares what likes weigh, and nothing else: answered with [`Answer::Schema`].
@@ -199,10 +142,7 @@ pub enum Call {
     /// Reads the state of the cluster: answered with [`Answer::Catalog`].
     ReadCatalog {},
     /// Makes a version live: answered with [`Answer::Activated`].
-    Activate {
-        /// Which.
-        version: u64,
-    },
+    Activate { version: u64 },
     /// Makes the version before live: answered with [`Answer::Activated`].
     RollBack {},
     /// Begins a training job.
@@ -258,7 +198,7 @@ impl Call {
         reads || self.is_query()
     }
 
-    /// Whose user it is about.
+    /// The user that the call concerns, if any.
     pub fn user(&self) -> Option<&str> {
         match self {
             Call::Event { user, .. } | Call::SetConsent { user, .. } | Call::ReadConsent { user } => Some(user),
@@ -270,7 +210,7 @@ impl Call {
     }
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
@@ -282,7 +222,7 @@ pub enum Outcome {
     Unknown(Refusal),
 }
 
-/// Why there is no answer.
+/// The reason a call has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Refusal {
@@ -304,7 +244,7 @@ impl Refusal {
 }
 
 named! {
-    /// What was said of an event.
+    /// The status that the cluster returned for an event.
     "outcome of an event" EventOutcome {
         /// It is kept.
         Accepted = "accepted",
@@ -324,27 +264,26 @@ impl EventOutcome {
     }
 }
 
-/// What a client was told.
+/// The response to a successful call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
     /// A write is done.
     Done {},
-    /// An event.
+    /// Answers [`Call::Event`].
     Event {
-        /// What became of it.
         outcome: EventOutcome,
-        /// Where it is.
+        /// The event's position in its shard's log.
         #[serde(default)]
         position: Option<Position>,
     },
     /// There is no such user, item or version: an answer, not a failure.
     Absent {},
-    /// [`Call::ReadConsent`].
+    /// Answers [`Call::ReadConsent`].
     Consent(Consent),
-    /// [`Call::ReadBlocks`].
+    /// Answers [`Call::ReadBlocks`].
     Blocks(BTreeSet<String>),
-    /// [`Call::ReadUser`].
+    /// Answers [`Call::ReadUser`].
     User {
         /// As it is.
         consent: Consent,
@@ -356,7 +295,7 @@ pub enum Answer {
         /// Events that are kept.
         events: u64,
     },
-    /// [`Call::ReadItem`].
+    /// Answers [`Call::ReadItem`].
     Item {
         /// As it is.
         #[serde(default)]
@@ -368,36 +307,33 @@ pub enum Answer {
     },
     /// Recommended items.
     Listing(Listing),
-    /// [`Call::ReadCatalog`].
+    /// Answers [`Call::ReadCatalog`].
     Catalog {
-        /// What is live; 0 for none.
+        /// The live model version; 0 for none.
         live_version: u64,
-        /// How much of the catalog the node has heard.
+        /// The latest catalog index that the node knows.
         index: u64,
     },
-    /// [`Call::SetSchema`], [`Call::ReadSchema`].
+    /// Answers [`Call::SetSchema`] and [`Call::ReadSchema`].
     Schema {
         /// Rises with every change.
         revision: u64,
-        /// What likes weigh.
+        /// The weight of a like.
         weight: u32,
     },
-    /// [`Call::Activate`], [`Call::RollBack`].
+    /// Answers [`Call::Activate`] and [`Call::RollBack`].
     Activated {
-        /// What is live.
+        /// The model version that is now live.
         version: u64,
         /// Of the activation.
         epoch: u64,
     },
-    /// [`Call::Train`].
-    Job {
-        /// Its id.
-        job: u64,
-    },
+    /// Answers [`Call::Train`].
+    Job { job: u64 },
 }
 
 named! {
-    /// Why an item is in an answer.
+    /// The retrieval source of an item in an answer.
     "source" Source {
         /// The user's own vector: the only personal one.
         Model = "model",
@@ -412,16 +348,14 @@ named! {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scored {
-    /// Which.
     pub id: String,
     /// Higher is better.
     pub score: f32,
-    /// Why.
     pub source: Source,
 }
 
 named! {
-    /// What an answer is missing.
+    /// The data that a degraded answer lacks.
     "degradation" Missing {
         /// A shard did not answer.
         MissingShard = "missing_shard",
@@ -436,13 +370,11 @@ named! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Degraded {
-    /// What.
     pub what: Missing,
-    /// Of which shard.
     pub shard: Group,
 }
 
-/// How much an answer saw.
+/// The extent of the data on which an answer is based.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Coverage {
@@ -453,7 +385,6 @@ pub struct Coverage {
     /// Items that they hold.
     #[serde(default)]
     pub items: u64,
-    /// What was missing.
     #[serde(default)]
     pub degraded: Vec<Degraded>,
 }

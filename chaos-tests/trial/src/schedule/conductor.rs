@@ -5,20 +5,19 @@ use crate::fault::Fault;
 use crate::world::{Applied, World};
 use std::collections::VecDeque;
 
-/// What a conductor did: for the marks of a history.
+/// An action of the conductor, to be recorded as a mark in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// Which step, counted in the schedule.
+    /// The step's index in the schedule.
     pub step: usize,
-    /// What was done: the step's fault, or what undoes it.
+    /// The step's fault, or the one that undoes it.
     pub fault: Fault,
     /// Whether it is the end of the step.
     pub is_end: bool,
-    /// What came of it.
     pub applied: Applied,
 }
 
-/// Where the carrying out of a schedule is. Pure: the caller has the clock.
+/// Tracks the execution of a schedule. Pure: the caller owns the clock.
 #[derive(Clone, Debug)]
 pub struct Conductor {
     schedule: Schedule,
@@ -26,7 +25,7 @@ pub struct Conductor {
     ahead: VecDeque<usize>,
     /// Steps whose time has come and that wait for something.
     waiting: Vec<usize>,
-    /// When what undoes a step is due.
+    /// Pending undo actions: (due time in milliseconds, step index, fault).
     ends: Vec<(u64, usize, Fault)>,
 }
 
@@ -37,7 +36,7 @@ impl Conductor {
         Conductor { schedule, ahead, waiting: Vec::new(), ends: Vec::new() }
     }
 
-    /// When something is due next, in milliseconds of the phase; `None` where only triggers are waited for, or nothing.
+    /// The next due time, in milliseconds since the phase began; `None` if only triggers are pending, or nothing is.
     pub fn next_ms(&self) -> Option<u64> {
         let step = self.ahead.front().and_then(|place| self.schedule.steps.get(*place)).map(|step| step.at_ms);
         let end = self.ends.iter().map(|(at_ms, ..)| *at_ms).min();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Space {
-    /// Which faults; one that is there twice comes twice as often.
+    /// The fault kinds to draw from. A kind listed twice is drawn twice as often.
     pub kinds: Vec<Kind>,
     /// Steps of a schedule, at least.
     pub steps_min: u32,
@@ -20,9 +20,9 @@ pub struct Space {
     pub steps_max: u32,
     /// Faults that last at the same time, at most.
     pub at_once: u32,
-    /// How long a fault lasts, at least.
+    /// Minimum duration of a fault.
     pub fault_ms_min: u64,
-    /// How long a fault lasts, at most.
+    /// Maximum duration of a fault.
     pub fault_ms_max: u64,
     /// The time in which everything begins and ends.
     pub length_ms: u64,
@@ -34,7 +34,6 @@ pub struct Space {
     pub may_lose_majority: bool,
     /// User shards, for faults that name one.
     pub user_shards: u16,
-    /// Item shards.
     pub item_shards: u16,
 }
 
@@ -57,13 +56,11 @@ impl Default for Space {
     }
 }
 
-/// Why no schedule can be drawn.
+/// An invalid [`Space`], from which no schedule can be drawn.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("space.{field} {why}")]
 pub struct SpaceError {
-    /// The key.
     pub field: &'static str,
-    /// What is wrong with it.
     pub why: String,
 }
 
@@ -133,7 +130,7 @@ impl Space {
         })
     }
 
-    /// How many nodes and coordinators a fault takes down, at most.
+    /// The maximum numbers of nodes and coordinators that a fault takes down.
     fn hits(&self, fault: &Fault) -> (u32, u32) {
         fault.target().map_or((0, 0), |target| self.counted(target))
     }
@@ -246,7 +243,7 @@ impl Space {
     }
 }
 
-/// Draws.
+/// The seeded source of random choices.
 struct Dice(ChaCha8Rng);
 
 impl Dice {

@@ -5,12 +5,12 @@ use crate::fault::Fault;
 use crate::target::Target;
 use std::collections::BTreeSet;
 
-/// What came of shrinking.
+/// The result of shrinking a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Minimised {
     /// The smallest schedule found that still fails.
     pub schedule: Schedule,
-    /// How often it was tried.
+    /// Number of runs tried.
     pub tries: u32,
     /// Nothing smaller of what this knows to make fails; false where the budget ended first.
     pub is_minimal: bool,
@@ -36,7 +36,8 @@ pub fn minimise(schedule: &Schedule, mut still_fails: impl FnMut(&Schedule) -> b
 
 struct Search {
     best: Schedule,
-    /// What was run and did not fail: a run is dear, and ways to smaller schedules meet.
+    /// Schedules that ran without failing. Cached because runs are expensive and different reductions reach the same
+    /// schedule.
     tried: BTreeSet<Schedule>,
     tries: u32,
     budget: u32,

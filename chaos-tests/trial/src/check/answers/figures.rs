@@ -23,7 +23,6 @@ pub struct ClassFigures {
     pub p50_us: u64,
     /// 99 of 100.
     pub p99_us: u64,
-    /// All.
     pub max_us: u64,
 }
 

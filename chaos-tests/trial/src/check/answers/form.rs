@@ -1,10 +1,10 @@
-//! What can be seen of an answer by itself: its version, order, length, scores, and the true answer where it is known.
+//! Checks a single answer: version, order, length, scores, and equality with the exact answer if that is known.
 
 use super::super::Findings;
 use crate::history::{Call, History, Listing, Observed, Operation, Scored, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What answers are held against.
+/// Reference data for checking answers.
 pub(super) struct Form<'a> {
     /// Lowest and highest score of a version.
     ranges: BTreeMap<u64, (f32, f32)>,
@@ -83,7 +83,7 @@ impl<'a> Form<'a> {
         listing.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
     }
 
-    /// How many items an answer that saw everything can surely have; `None` where that is not known.
+    /// A lower bound on the items available to an answer with full coverage; `None` if unknown.
     fn least(&self, operation: &Operation, listing: &Listing) -> Option<usize> {
         let held = usize::try_from(listing.coverage.as_ref().filter(|_| listing.is_full())?.items).ok()?;
         let (_, excluded) = asked(&operation.call);
@@ -96,7 +96,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// How many items were asked for, and without which.
+/// The requested number of items and the exclusions.
 fn asked(call: &Call) -> (usize, Option<&BTreeSet<String>>) {
     match call {
         Call::Recommend { n, exclude, .. } => (*n as usize, Some(exclude)),
@@ -116,7 +116,7 @@ fn out_of_order(items: &[Scored]) -> Option<(&Scored, &Scored)> {
     items.windows(2).find_map(|pair| is_wrong(&pair[0], &pair[1]).then_some((&pair[0], &pair[1])))
 }
 
-/// Where an answer differs from the true one: ids, and scores to the bit.
+/// Describes the first difference from the exact answer, comparing ids and the bits of scores.
 fn difference(items: &[Scored], oracle: &[Scored]) -> Option<String> {
     if items.len() != oracle.len() {
         return Some(format!("{} items; by brute force {}", items.len(), oracle.len()));

@@ -1,5 +1,5 @@
-//! What one client does must not slow the others down: queries of the chaos phase against those of the baseline of the same run, so that the
-//! machine does not matter.
+//! Checks that one client does not slow down the others. Chaos phase queries are compared with the same run's baseline,
+//! so machine speed does not matter.
 
 use super::super::Findings;
 use crate::history::{History, Operation};
@@ -11,7 +11,6 @@ const UNNOTICED_US: u64 = 40_000;
 /// Fewer answers have no 90th percentile.
 const ANSWERS_MIN: usize = 50;
 
-/// Checks it.
 pub(super) fn check(history: &History, slower_max: f64, findings: &mut Findings) {
     let [baseline, chaos, healed] =
         [Phase::Baseline, Phase::Chaos, Phase::Heal].map(|phase| history.began_us(phase).unwrap_or(u64::MAX));

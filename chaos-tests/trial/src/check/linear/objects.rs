@@ -19,7 +19,7 @@ pub(super) trait Object {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Register<V>(std::marker::PhantomData<V>);
 
-/// What is done with a register.
+/// An operation on a register.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Access<V> {
     Write(V),
@@ -46,11 +46,11 @@ impl<V: Clone + Ord + Default> Object for Register<V> {
     }
 }
 
-/// How many events of a user are kept, each of them once.
+/// Models the number of distinct events stored for a user.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counter;
 
-/// What is done with it.
+/// An operation on a [`Counter`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Tally {
     /// An event that was sent once.
@@ -59,14 +59,14 @@ pub(super) enum Tally {
     Try { event: usize, is_new: bool },
     /// An event was taken back; `is_there`: it was said to be there, or not; `None` where nobody knows.
     TakeBack { event: usize, is_there: Option<bool> },
-    /// The count.
+    /// A read that returned this count.
     Read(u64),
     /// The user was erased.
     Erase,
 }
 
 impl Object for Counter {
-    /// How many, and which of those that were sent more than once or taken back.
+    /// The count, and the stored events among those that were resent or taken back.
     type State = (u64, BTreeSet<usize>);
     type Action = Tally;
 

@@ -19,7 +19,7 @@ pub(super) struct Entry<A> {
     pub(super) action: A,
 }
 
-/// What came of a search.
+/// The result of a linearizability search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     /// There is an order.
@@ -30,7 +30,7 @@ pub(super) enum Found {
     GaveUp,
 }
 
-/// What happened of the calls in progress: those that will return, and the unknown ones.
+/// The pending calls that have taken effect: those that will return, and those with an unknown outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Happened {
     returning: BTreeSet<usize>,
@@ -121,7 +121,7 @@ impl Open {
         }
     }
 
-    /// What may happen next.
+    /// The calls that may take effect next.
     fn choices(&self, happened: &Happened) -> Vec<usize> {
         let returning = self.returning.difference(&happened.returning).copied();
         let first_unused = |same: &Vec<usize>| same.iter().find(|place| !happened.unknown.contains(place)).copied();

@@ -1,4 +1,4 @@
-//! What a user has seen is not recommended again: a set that only grows, read by answers that must leave it out.
+//! Checks that seen items are not recommended again. They form a grow-only set that answers must exclude.
 
 use super::super::Findings;
 use super::super::writers::{Write, Writers};

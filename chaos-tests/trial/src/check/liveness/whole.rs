@@ -1,5 +1,5 @@
-//! What a cluster comes to once nobody troubles it: every shard has all of its replicas, and each has all that the others have. Judged where
-//! the world tells how far replicas are, at the end of a run that was given the time for it.
+//! Checks convergence after the faults end: every shard has all its replicas, and all have caught up. Applies at the
+//! end of a run that had time to converge, if the world reports replica progress.
 
 use super::super::Findings;
 use crate::fault::Kind;
@@ -8,7 +8,7 @@ use crate::name::{Group, Member, Role};
 use crate::world::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How far a replica was when it was last seen.
+/// A replica's progress when last observed.
 #[derive(Clone, Copy)]
 struct Place {
     at_us: u64,
@@ -19,7 +19,6 @@ struct Place {
 /// From a commit until every replica has it and was looked at again.
 const ON_ITS_WAY_US: u64 = 500_000;
 
-/// Checks it.
 pub(super) fn check(history: &History, findings: &mut Findings) {
     let audit = history.began_us(Phase::Audit).unwrap_or(u64::MAX);
     // What was committed in the last moment may be on its way still.
@@ -51,7 +50,8 @@ pub(super) fn check(history: &History, findings: &mut Findings) {
     }
 }
 
-/// Where each replica was last seen before `end`: the audit's reads go through the log too.
+/// Each replica's last observed progress before `end`. The cut-off is needed because the audit's reads go through the
+/// log too.
 fn places(history: &History, end: u64) -> BTreeMap<(Group, Member), Place> {
     let mut places: BTreeMap<(Group, Member), Place> = BTreeMap::new();
     for sighting in history.observed.iter().filter(|sighting| sighting.at_us < end) {

@@ -101,6 +101,9 @@ impl Handler {
                     other => Err(unexpected(&other)),
                 }
             }
+            Request::ChangeScenarios(changes) => {
+                self.propose(Command::ChangeScenarios(changes), deadline).await.map(|_| self.index())
+            }
             Request::RecordImport(import) => {
                 import.validate()?;
                 match self.propose(Command::RecordImport(import), deadline).await? {
@@ -404,6 +407,7 @@ fn name(request: &Request) -> &'static str {
         Request::Greet(_) => "greet",
         Request::Problems => "problems",
         Request::SetSchema(_) => "set_schema",
+        Request::ChangeScenarios(_) => "change_scenarios",
         Request::RecordImport(_) => "record_import",
     }
 }

@@ -4,7 +4,7 @@ use crate::histories::Histories;
 use crate::rows::ItemRows;
 use crate::shards::{Hosted, Users};
 use docent_proto::internal::query::Query;
-use docent_proto::internal::shard::UserState;
+use docent_proto::internal::shard::{FoldIn, Folded, UserState};
 use docent_runtime::Deadline;
 use docent_serving::cache::By;
 use docent_serving::family::{Kept, Rows, Said, Shares};
@@ -118,8 +118,32 @@ impl Personal {
         let (known, _) = self.histories.read(hosted, users, tenant, user, &schema, deadline).await?;
         let none = || Ok(vec![Vec::new(); candidates.len()]);
         let Some(known) = known.filter(|known| known.person.consent.recommend) else { return none() };
-        let (version, history) = (self.models.get(version)?, known.history?);
-        let (said, model) = (&history.said, &version.model);
+        self.reasons(&known.history?.said, tenant, version, candidates, reasons, deadline).await
+    }
+
+    /// Reads a basket as a user's history would be read.
+    pub async fn fold_in(&self, basket: FoldIn, deadline: Deadline) -> Result<Folded> {
+        let FoldIn { tenant, version, words, candidates, reasons } = basket;
+        let history = History::of_words(&words)?;
+        let said = self.histories.said(history.positives, history.negatives);
+        let reasons = match candidates.is_empty() {
+            true => Vec::new(),
+            false => self.reasons(&said, &tenant, version, &candidates, reasons as usize, deadline).await?,
+        };
+        Ok(Folded { query: self.query(&said, &tenant, version, deadline).await?, reasons })
+    }
+
+    async fn reasons(
+        &self,
+        said: &Said,
+        tenant: &TenantId,
+        version: u64,
+        candidates: &[ItemId],
+        reasons: usize,
+        deadline: Deadline,
+    ) -> Result<Vec<Vec<(ItemId, f32)>>> {
+        let version = self.models.get(version)?;
+        let model = &version.model;
         let rows = self.rows(said, tenant, &version, deadline).await?;
         let mut kept = Vec::new();
         for question in model.asks(said) {

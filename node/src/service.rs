@@ -19,6 +19,7 @@ use docent_serving::family::{self, Kept};
 use docent_serving::index::Index;
 use docent_serving::pool::{Pool, Priority};
 use docent_serving::popularity;
+use docent_serving::select::Selected;
 use docent_serving::together::Together;
 use docent_shard::View;
 use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
@@ -43,6 +44,10 @@ const LONG_BYTES: usize = 6 << 10;
 /// Items times bytes of the query, which stand for its dimensions, up to which a search runs on the thread that serves: 65,000 items of 64 dimensions,
 /// some 0.3 ms (decision 0044).
 const INLINE_WORK_MAX: usize = 1 << 24;
+/// Tiers of boosts above which a search is long.
+const PASSES_MAX: usize = 8;
+/// Bytes of about a dozen clauses.
+const SHORT_SELECTION_BYTES: usize = 256;
 
 /// Serves requests about this node's shards.
 #[derive(Clone)]
@@ -146,7 +151,7 @@ impl ShardService {
                 Ok(Response::Cut(self.cuts.pin(&self.shards, (job, epoch, schema), &positions, deadline).await?))
             }
             Request::Pinned { job } => Ok(Response::Cut(self.cuts.held(job))),
-            other => self.answer_items(other).await,
+            other => self.answer_items(other, deadline).await,
         }
     }
 
@@ -174,12 +179,15 @@ impl ShardService {
         Ok(Response::User(sabotage::user_with_cached_consent(&users, user)))
     }
 
-    async fn answer_items(&self, request: Request) -> Result<Response> {
+    async fn answer_items(&self, request: Request, deadline: Deadline) -> Result<Response> {
         match request {
             Request::Search(search) => self.search(search).await,
             Request::Read(read) => {
                 let is_long = is_long_read(&read);
                 aside(is_long, || self.read(read))
+            }
+            Request::FoldIn { shard, basket } => {
+                Ok(Response::Folded(vec![(shard, self.personal.fold_in(basket, deadline).await)]))
             }
             Request::Applied { shards } => {
                 Ok(Response::Applied(shards.into_iter().map(|id| (id, self.applied(id))).collect()))
@@ -203,15 +211,27 @@ impl ShardService {
 
     /// A window has to be looked for among all items, and an account may have a history of thousands.
     fn priority(&self, search: &Search) -> Priority {
+        let passes = match &search.selection {
+            None => Some(1),
+            Some(selection) => search.shards.iter().try_fold(1, |most, filter| {
+                let (_, items) = self.shards.items(filter.shard).ok()?;
+                let known = items.serving.selected(selection).map(|selected| selected.searches());
+                Some(known.or((selection.bytes() <= SHORT_SELECTION_BYTES).then_some(PASSES_MAX))?.max(most))
+            }),
+        };
+        // A long filter that has not been evaluated yet may take a pass over all items for each clause.
+        let Some(passes @ ..=PASSES_MAX) = passes else { return Priority::Low };
         match &search.wanted {
-            Wanted::Popular(Among { window_days: None, category: None }) => Priority::Inline,
+            Wanted::Popular(Among { window_days: None, category: None }) if search.selection.is_none() => {
+                Priority::Inline
+            }
             Wanted::Popular(Among { window_days: None, .. }) => Priority::Usual,
             Wanted::Popular(_) => Priority::Low,
             Wanted::Model { query, .. } if query.bytes() > LONG_BYTES => Priority::Low,
             Wanted::Model { version, query } => {
                 let indexes = search.shards.iter().filter_map(|filter| self.index(*version, filter.shard).ok());
                 let items: usize = indexes.map(|index| index.retriever().len()).sum();
-                if items * query.bytes() <= INLINE_WORK_MAX { Priority::Inline } else { Priority::Usual }
+                if passes * items * query.bytes() <= INLINE_WORK_MAX { Priority::Inline } else { Priority::Usual }
             }
         }
     }
@@ -219,11 +239,18 @@ impl ShardService {
     fn popular(&self, Among { window_days, category }: &Among, search: &Search) -> PerShard<ShardHits> {
         let popular = |ShardFilter { shard, exclude, seen }: &ShardFilter| {
             let (window_days, category) = (*window_days, category.as_deref());
-            let wanted = popularity::Wanted { exclude, seen: seen.as_slice(), window_days, category };
-            let found = self.found(*shard, |items| items.serving.popular(search.n.min(HITS_MAX) as usize, &wanted));
-            (*shard, found.map(|(hits, rest)| ShardHits { hits, ..rest }))
+            let wanted =
+                popularity::Wanted { exclude, seen: seen.as_slice(), window_days, category, ..Default::default() };
+            let selected = self.select(*shard, search.selection.as_ref())?;
+            let n = search.n.min(HITS_MAX) as usize;
+            let (hits, rest) = self.found(*shard, |items| items.serving.popular(n, &wanted, selected.as_deref()))?;
+            Ok(ShardHits { hits, absent: absent(selected.as_deref()), ..rest })
         };
-        search.shards.iter().map(popular).collect()
+        search.shards.iter().map(|filter| (filter.shard, popular(filter))).collect()
+    }
+
+    fn select(&self, shard: ShardId, selection: Option<&Query>) -> Result<Option<Arc<Selected>>> {
+        selection.map(|selection| self.shards.items(shard)?.1.serving.select(selection)).transpose()
     }
 
     fn read(&self, Read { tenant, what, shards }: Read) -> Result<Response> {
@@ -251,35 +278,35 @@ impl ShardService {
     /// pass over its rows.
     fn scan(&self, searches: &[Search]) -> Vec<PerShard<ShardHits>> {
         let mut parts: Vec<(usize, Asked<'_>)> = Vec::new();
+        let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
         for (at, search) in searches.iter().enumerate() {
-            if let Wanted::Model { version, query } = &search.wanted {
-                let n = search.n.min(HITS_MAX) as usize;
-                let of_shards = search.shards.iter();
-                parts.extend(
-                    of_shards.map(|filter| (at, Asked { shard: filter.shard, version: *version, n, query, filter })),
-                );
+            let Wanted::Model { version, query } = &search.wanted else { continue };
+            let (version, n) = (*version, search.n.min(HITS_MAX) as usize);
+            for &ShardFilter { shard, ref exclude, ref seen } in &search.shards {
+                let selected = self.select(shard, search.selection.as_ref());
+                let search = family::Search { query, exclude, seen: seen.as_slice(), among: None };
+                match selected {
+                    Ok(selected) => parts.push((at, Asked { shard, version, n, search, selected })),
+                    Err(error) => found[at].push((shard, Err(error))),
+                }
             }
         }
         let alike = |(_, asked): &(usize, Asked<'_>)| (asked.shard, asked.version, asked.n);
         parts.sort_by_key(alike);
-        let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
         for together in parts.chunk_by(|left, right| alike(left) == alike(right)) {
             let (shard, version, n) = alike(&together[0]);
-            let searches: Vec<family::Search<'_>> = together
-                .iter()
-                .map(|(_, Asked { query, filter, .. })| family::Search {
-                    query,
-                    exclude: &filter.exclude,
-                    seen: filter.seen.as_slice(),
-                })
-                .collect();
+            let searches: Vec<_> =
+                together.iter().map(|(_, asked)| (asked.search, asked.selected.as_deref())).collect();
             let hits: Vec<Result<ShardHits>> = match self
                 .found(shard, |items| items.serving.scan(version, &searches, n))
             {
                 Ok((all, rest)) => all.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..rest.clone() })).collect(),
                 Err(error) => vec![Err(error); searches.len()],
             };
-            together.iter().zip(hits).for_each(|((at, _), hits)| found[*at].push((shard, hits)));
+            for ((at, asked), hits) in together.iter().zip(hits) {
+                let absent = absent(asked.selected.as_deref());
+                found[*at].push((shard, hits.map(|hits| ShardHits { absent, ..hits })));
+            }
         }
         found
     }
@@ -301,7 +328,7 @@ impl ShardService {
         let started = tokio::time::Instant::now();
         let (found, items) = find(&items)?;
         metrics::histogram!("docent_index_search_seconds").record(started.elapsed().as_secs_f64());
-        Ok((found, ShardHits { hits: Vec::new(), items, applied, is_stale }))
+        Ok((found, ShardHits { hits: Vec::new(), items, applied, is_stale, absent: Vec::new() }))
     }
 
     fn items(&self, tenant: &TenantId, id: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
@@ -326,13 +353,16 @@ impl ShardService {
 }
 
 /// The part of a search that addresses one shard.
-#[derive(Clone, Copy)]
 struct Asked<'a> {
     shard: ShardId,
     version: u64,
     n: usize,
-    query: &'a Query,
-    filter: &'a ShardFilter,
+    search: family::Search<'a>,
+    selected: Option<Arc<Selected>>,
+}
+
+fn absent(selected: Option<&Selected>) -> Vec<String> {
+    selected.map(|selected| selected.absent.clone()).unwrap_or_default()
 }
 
 impl Staleness {

@@ -1,10 +1,12 @@
 //! The library's codec, with a bound on what a message grows to: an empty entry has two bytes on the wire and hundreds in memory.
 
 use crate::convert::error::status;
+use crate::v1;
 use bytes::Buf;
 use docent_types::Error;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use std::any::TypeId;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
@@ -41,13 +43,13 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec f
 #[derive(Debug)]
 pub struct Counting<U>(ProstDecoder<U>);
 
-impl<U: Message + Default> Decoder for Counting<U> {
+impl<U: Message + Default + 'static> Decoder for Counting<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // Messages lie in one piece.
-        if fields(bytes.chunk()) > FIELDS_MAX {
+        if fields(bytes.chunk(), nested::<U>()) > FIELDS_MAX {
             let message = format!("the message has more than {FIELDS_MAX} entries; send smaller batches");
             return Err(status(Error::invalid("message", message)));
         }
@@ -59,10 +61,23 @@ impl<U: Message + Default> Decoder for Counting<U> {
     }
 }
 
-/// Counts a message's fields. Stops at malformed input, which decoding then reports.
-fn fields(mut message: &[u8]) -> usize {
+/// The field numbers that lead from a request to the lists of its `Emphasis`.
+fn nested<U: 'static>() -> &'static [u32] {
+    let paths: [(TypeId, &[u32]); 6] = [
+        (TypeId::of::<v1::RecommendRequest>(), &[14]),
+        (TypeId::of::<v1::SimilarRequest>(), &[8]),
+        (TypeId::of::<v1::PopularRequest>(), &[9]),
+        (TypeId::of::<v1::RecommendBatchRequest>(), &[1, 14]),
+        (TypeId::of::<v1::ExplainRequest>(), &[1, 14]),
+        (TypeId::of::<v1::ChangeScenariosRequest>(), &[1, 2, 4]),
+    ];
+    paths.into_iter().find(|(of, _)| *of == TypeId::of::<U>()).map_or(&[], |(_, path)| path)
+}
+
+/// Counts the fields of a message and of those along `path`. Stops at malformed input, which decoding then reports.
+fn fields(mut message: &[u8], path: &[u32]) -> usize {
     let mut count = 0;
-    while let Ok((_, wire)) = decode_key(&mut message) {
+    while let Ok((number, wire)) = decode_key(&mut message) {
         count += 1;
         let length = match wire {
             WireType::Varint => decode_varint(&mut message).map(|_| 0),
@@ -72,8 +87,9 @@ fn fields(mut message: &[u8]) -> usize {
             // What is within is counted too.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
-        let rest = length.ok().and_then(|length| message.get(usize::try_from(length).ok()?..));
-        let Some(rest) = rest else { break };
+        let parts = length.ok().and_then(|length| message.split_at_checked(usize::try_from(length).ok()?));
+        let Some((value, rest)) = parts else { break };
+        count += path.strip_prefix(&[number]).map_or(0, |deeper| fields(value, deeper));
         message = rest;
     }
     count
@@ -85,7 +101,27 @@ mod tests {
     use crate::v1;
 
     #[test]
+    fn lists_inside_queries_and_scenarios_count_too() {
+        fn count<U: Message + 'static>(message: &U) -> usize {
+            fields(&message.encode_to_vec(), nested::<U>())
+        }
+        let emphasis = || Some(v1::Emphasis { pins: vec![v1::Pin::default(); 10], ..Default::default() });
+        let query = v1::RecommendRequest { emphasis: emphasis(), ..Default::default() };
+        let set = [(String::new(), v1::Scenario { emphasis: emphasis(), ..Default::default() })].into();
+        let counts = [
+            count(&query),
+            count(&v1::SimilarRequest { emphasis: emphasis(), ..Default::default() }),
+            count(&v1::PopularRequest { emphasis: emphasis(), ..Default::default() }),
+            count(&v1::RecommendBatchRequest { queries: vec![query.clone(); 2] }),
+            count(&v1::ExplainRequest { query: Some(query), ..Default::default() }),
+            count(&v1::ChangeScenariosRequest { set, ..Default::default() }),
+        ];
+        assert_eq!(counts, [11, 11, 11, 24, 12, 13]);
+    }
+
+    #[test]
     fn each_entry_of_a_list_counts() {
+        let fields = |message: &[u8]| fields(message, &[]);
         let event = v1::Event { user_id: "u".to_owned(), value: Some(1.0), ..Default::default() };
         let request =
             v1::IngestEventsRequest { events: vec![event, Default::default(), Default::default()], replace: false };

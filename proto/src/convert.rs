@@ -8,6 +8,7 @@
 //! | [`user`] | profiles, consent, users |
 //! | [`item`] | items |
 //! | [`query`] | requests for recommendations, answers, coverage |
+//! | [`steering`] | steering and scenarios |
 //! | [`catalog`] | cluster, shards, models, jobs, training settings |
 //! | [`import`] | the register of imports |
 //! | [`schema`] | what events mean |
@@ -21,6 +22,7 @@ pub mod import;
 pub mod item;
 pub mod query;
 pub mod schema;
+pub mod steering;
 pub mod study;
 pub mod user;
 

@@ -80,6 +80,7 @@ fn back_up(dir: &Path) -> Source {
         ("/v1/users/u1/consent", json!({ "collect": true, "recommend": false, "train": false })),
         ("/v1/users/u2/blocks", json!({ "item_ids": ["i7"] })),
         ("/v1/items/i3", json!({ "title": "The third" })),
+        ("/v1/scenarios/home", json!({ "filter": "in_stock" })),
     ] {
         assert_eq!(client.put(path, &body).unwrap().0, 200, "{path}");
     }
@@ -179,6 +180,7 @@ fn judge(lab: &Lab, source: &Source) {
     assert_eq!(client.get("/v1/users/u2/blocks").unwrap().1["item_ids"], json!(["i7"]));
     let item = client.get("/v1/items/i3").unwrap().1;
     assert_eq!(item["title"], "The third", "{item}");
+    assert_eq!(lab.client(0).get("/v1/scenarios/home").unwrap().1["filter"], "in_stock");
     // User shards publish their counts anew; every replica lists the items by them.
     let mut expected: Vec<(u64, String)> = counts.into_iter().map(|(id, count)| (count, id)).collect();
     expected.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));

@@ -80,6 +80,8 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     let (_, schema) = lab.client(0).get("/v1/schema").unwrap();
     let types = json!({ "sniff": { "meaning": "negative", "hides": "3 days" }, "rating": schema["types"]["rating"] });
     must(lab.client(0).put("/v1/schema", &json!({ "types": types })));
+    let home = json!({ "filter": "price < 20", "boost": [{ "filter": "on_sale", "factor": 1.1 }] });
+    let home = must(lab.client(0).put("/v1/scenarios/home", &home));
     let first = settled(&lab, &dir.join("first"), counted);
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
 
@@ -94,6 +96,7 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     }
     let client = next.client(0);
     assert_eq!(must(client.get("/v1/schema"))["types"], types, "what the events mean");
+    assert_eq!(must(client.get("/v1/scenarios/home")), home);
     let again = json!({ "events": [{ "event_id": "new", "user_id": "u1", "item_id": "i1" }] });
     assert_eq!(must(client.post("/v1/events", &again))["results"][0]["outcome"], "not_collected");
     // A new event does not bring back what was deleted before the export.

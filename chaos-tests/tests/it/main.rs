@@ -36,6 +36,7 @@ mod readme;
 mod recovery;
 mod rounds;
 mod schedule;
+mod steering;
 mod storage;
 mod tidy;
 mod training;

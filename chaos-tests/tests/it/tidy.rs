@@ -21,9 +21,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-index", &[]),
     ("docent-model", &[]),
     ("docent-train", &["types", "model", "runtime"]),
-    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index"]),
+    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "steering"]),
+    ("docent-steering", &["types", "placement"]),
     ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
-    ("docent-gateway", &["types", "api", "placement", "runtime", "proto", "rpc"]),
+    ("docent-gateway", &["types", "api", "placement", "runtime", "proto", "rpc", "steering"]),
     (
         "docent-node",
         &[
@@ -79,6 +80,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("lsm-tree", &["docent-store"]),
     ("faiss-sys", &["docent-index"]),
     ("siphasher", &["docent-placement"]),
+    ("peg", &["docent-steering"]),
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
     ("axum", &["docent-gateway"]),
@@ -91,8 +93,15 @@ const OWNERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that must stay pure, and what must not be below them at any depth.
-const PURE: &[&str] =
-    &["docent-types", "docent-api", "docent-placement", "docent-shard", "docent-index", "docent-model"];
+const PURE: &[&str] = &[
+    "docent-types",
+    "docent-api",
+    "docent-placement",
+    "docent-shard",
+    "docent-index",
+    "docent-model",
+    "docent-steering",
+];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 /// Code lines of a file: no blank lines, no comments, nothing from `#[cfg(test)]` on.
@@ -248,6 +257,7 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
     let rooms = [
         "node/train/src/",
         "node/serving/src/",
+        "node/steering/src/",
         "node/gateway/src/",
         "node/src/",
         "coordinator/src/",

@@ -1,11 +1,14 @@
 //! Queries and their answers: recommendations, similar items, popular items.
 
 use crate::endpoint::Endpoint;
+use crate::errors::Error;
 use crate::foreign;
 use crate::items::Item;
 use crate::list;
-use docent_types::Kind;
-use docent_types::query::{self, Source};
+use crate::steering::{Boost, Cap, Pin};
+use crate::time::Timestamp;
+use docent_types::query::{self, Source, Verdict};
+use docent_types::{ItemId, Kind};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -14,8 +17,45 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Recommend {
-    /// Id of the user. A user without usable history gets popular items.
-    pub user_id: String,
+    /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_id: Option<String>,
+    /// Basket to recommend to in place of the user's history: at most 200 ids, oldest first.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub item_ids: Option<Vec<String>>,
+    /// Session to recommend to, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub events: Option<Vec<BasketEvent>>,
+    /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub candidates: Option<Vec<String>>,
+    /// Name of a scenario. Its filter holds as well as `filter`; its other settings are defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scenario: Option<String>,
+    /// Expression that every item must satisfy, such as `price < 20 and in_stock`; at most 4,096 bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    /// Factors for the scores of some items; at most 6.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub boost: Option<Vec<Boost>>,
+    /// Items in fixed positions; at most 50.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub pins: Option<Vec<Pin>>,
+    /// Limits on items that share a value; at most 4.
+    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    pub caps: Option<Vec<Cap>>,
+    /// Item attribute that holds user ids: users do not get the items that name them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exclude_own: Option<String>,
+    /// Allows items that earlier events would hide. Default: false, but true with `candidates`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub include_seen: Option<bool>,
+    /// Fills a short list with popular items that pass the same rules. Default: true for recommendations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<bool>,
+    /// The `cursor` of the page before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
     /// Number of items, 1 to 1,000. Default: 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub n: Option<u32>,
@@ -35,15 +75,6 @@ pub struct Recommend {
     /// Reserved: refused as `unsupported` until it works, and so are the fields below.
     #[serde(skip_serializing)]
     #[schema(ignore)]
-    pub cursor: Option<IgnoredAny>,
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub scenario: Option<IgnoredAny>,
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub filter: Option<IgnoredAny>,
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
     pub context: Option<IgnoredAny>,
     #[serde(skip_serializing)]
     #[schema(ignore)]
@@ -60,9 +91,6 @@ impl Recommend {
     /// The reserved field that is set, if any.
     pub fn reserved(&self) -> Option<&'static str> {
         let fields = [
-            ("cursor", &self.cursor),
-            ("scenario", &self.scenario),
-            ("filter", &self.filter),
             ("context", &self.context),
             ("diversity", &self.diversity),
             ("exploration", &self.exploration),
@@ -87,6 +115,16 @@ pub struct Answer {
     pub session: String,
     /// Milliseconds on the node.
     pub took_ms: f32,
+    /// Scenario that steered it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scenario: Option<ScenarioRevision>,
+    /// Token for the next page; absent at the end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Number of popular items added because the ranking had too few.
+    pub backfilled: u32,
+    /// Parts of the request that had no effect, and the reason for a short list.
+    pub warnings: Vec<String>,
 }
 
 /// Item of an answer.
@@ -160,6 +198,106 @@ pub enum Lack {
     StaleItems,
 }
 
+/// Event of an anonymous session.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketEvent {
+    /// Id of the item.
+    #[schema(value_type = String)]
+    pub item_id: ItemId,
+    /// Type, read by the schema. Default: a like that hides the item, as in `item_ids`.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    pub event_type: Option<String>,
+    /// Stars of a rating, price of a purchase, seconds of a view.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<f32>,
+    /// Time of the event. Default: just now, in the order given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timestamp: Option<Timestamp>,
+}
+
+/// Revision of a scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ScenarioRevision {
+    pub name: String,
+    pub revision: u64,
+}
+
+/// Body of `POST /v1/recommend:batch`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Queries {
+    /// At most 100, for at most 10,000 items in all.
+    #[serde(deserialize_with = "list::bounded")]
+    #[schema(max_items = 100)]
+    pub queries: Vec<Recommend>,
+}
+
+/// Results of a batch, all by one model version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct QueryResults {
+    /// In the order of the queries.
+    pub results: Vec<QueryResult>,
+}
+
+/// Result of one query: exactly one field is present.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct QueryResult {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answer: Option<Answer>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<Error>,
+}
+
+/// Fate of one item in a user's list.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Explanation {
+    #[schema(value_type = foreign::Verdict)]
+    pub verdict: Verdict,
+    /// The verdict as a sentence.
+    pub message: String,
+    /// Part of the filter that the item fails, as it was written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clause: Option<String>,
+    /// From 1: its position if it is in the list, else its place by score, if that is among the first 1,000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rank: Option<u32>,
+    /// Score, source and reasons; absent if it was ruled out before scoring.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scored: Option<RecommendedItem>,
+    pub model: ModelVersion,
+    pub coverage: Coverage,
+}
+
+impl From<BasketEvent> for query::BasketEvent {
+    fn from(BasketEvent { item_id, event_type, value, timestamp }: BasketEvent) -> query::BasketEvent {
+        query::BasketEvent { item_id, event_type, value, timestamp_ms: timestamp.map(|time| time.0) }
+    }
+}
+
+impl From<docent_types::Result<query::Answer>> for QueryResult {
+    fn from(result: docent_types::Result<query::Answer>) -> QueryResult {
+        match result {
+            Ok(answer) => QueryResult { answer: Some(answer.into()), error: None },
+            Err(error) => QueryResult { answer: None, error: Some(error.into()) },
+        }
+    }
+}
+
+impl From<query::Explanation> for Explanation {
+    fn from(explanation: query::Explanation) -> Explanation {
+        let query::Explanation { verdict, message, clause, rank, scored, model, coverage } = explanation;
+        let (scored, model) = (scored.map(Into::into), ModelVersion { version: model.version });
+        Explanation { verdict, message, clause, rank, scored, model, coverage: coverage.into() }
+    }
+}
+
+impl From<query::Coverage> for Coverage {
+    fn from(query::Coverage { asked, answered, items, degraded }: query::Coverage) -> Coverage {
+        Coverage { asked, answered, items, degraded: degraded.into_iter().map(Into::into).collect() }
+    }
+}
+
 impl From<query::Degraded> for Degraded {
     fn from(degraded: query::Degraded) -> Degraded {
         let (what, shard, node) = match degraded {
@@ -190,14 +328,17 @@ impl From<query::RecommendedItem> for RecommendedItem {
 
 impl From<query::Answer> for Answer {
     fn from(answer: query::Answer) -> Answer {
-        let query::Coverage { asked, answered, items, degraded } = answer.coverage;
         Answer {
             recommendation_id: answer.recommendation_id,
             items: answer.items.into_iter().map(Into::into).collect(),
             model: ModelVersion { version: answer.model.version },
-            coverage: Coverage { asked, answered, items, degraded: degraded.into_iter().map(Into::into).collect() },
+            coverage: answer.coverage.into(),
             session: answer.session,
             took_ms: answer.took_ms,
+            scenario: answer.scenario.map(|(name, revision)| ScenarioRevision { name, revision }),
+            cursor: answer.cursor,
+            backfilled: answer.backfilled,
+            warnings: answer.warnings,
         }
     }
 }
@@ -207,18 +348,33 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         endpoint
             .query::<u32>("n", "Number of items, 1 to 1,000. Default: 10")
             .query::<Vec<String>>("exclude_ids", "Id of an item to leave out; repeated for several, at most 10,000")
+            .query::<String>("scenario", "Name of a scenario: its filter holds too, its other settings are defaults")
+            .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
+            .query::<String>("cursor", "`cursor` of the page before")
+            .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
             .query::<u32>("deadline_ms", "Milliseconds until the client gives up, at most 60,000. Default: 2,000")
             .answers::<Answer>("As many items as asked for, unless fewer are allowed")
     };
+    let personal = |endpoint: Endpoint| {
+        query(endpoint)
+            .query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
+            .query::<String>("exclude_own", "Item attribute that holds user ids: leaves out the user's own items")
+            .query::<bool>("explain", "Adds the reasons of each item. Default: false")
+            .query::<String>("session", "`session` of an earlier answer: this one is at least as fresh")
+            .refuses(Kind::Unsupported, "A reserved parameter is set")
+    };
     vec![
-        Endpoint::post("/v1/recommend", "recommend", "Recommend items to a user")
+        Endpoint::post("/v1/recommend", "recommend", "Recommend items to a user or a basket, or rank a list")
             .body::<Recommend>()
             .answers::<Answer>("As many items as asked for, unless fewer are allowed")
             .refuses(Kind::Unsupported, "A reserved field is set"),
-        query(Endpoint::get("/v1/users/{id}/recommendations", "get_recommendations", "Recommend items to a user"))
-            .query::<bool>("explain", "Adds the reasons of each item. Default: false")
-            .query::<String>("session", "`session` of an earlier answer: this one is at least as fresh")
-            .refuses(Kind::Unsupported, "A reserved parameter is set"),
+        personal(Endpoint::get("/v1/users/{id}/recommendations", "get_recommendations", "Recommend items to a user")),
+        Endpoint::post("/v1/recommend:batch", "recommend_batch", "Answer several queries in one call")
+            .body::<Queries>()
+            .answers::<QueryResults>("An answer or an error for each query"),
+        personal(Endpoint::get("/v1/explain/{user}/{item}", "explain", "Tell why an item is in a list, or why not"))
+            .answers::<Explanation>("The item's fate in the list that these parameters give")
+            .refuses(Kind::NotFound, "There is no such item or scenario"),
         query(Endpoint::get("/v1/items/{id}/similar", "get_similar_items", "List the items most similar to an item"))
             .refuses(Kind::NotFound, "There is no such item"),
         query(Endpoint::get("/v1/popular", "get_popular_items", "List the most popular items"))

@@ -3,7 +3,7 @@
 use crate::endpoint::{Endpoint, REFUSED};
 use crate::errors::{self, Refusal};
 use crate::foreign::Settings;
-use crate::{answers, cluster, events, imports, items, jobs, models, schedules, schema, studies, users};
+use crate::{answers, cluster, events, imports, items, jobs, models, schedules, schema, steering, studies, users};
 use docent_types::training::Families;
 use utoipa::openapi::path::PathsBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
@@ -15,12 +15,13 @@ use utoipa::{PartialSchema, ToSchema};
 
 type Room = (&'static str, &'static str, fn() -> Vec<Endpoint>);
 
-const ROOMS: [Room; 11] = [
+const ROOMS: [Room; 12] = [
     ("events", "What users did with items", events::endpoints),
     ("users", "Attributes, consent and blocked items", users::endpoints),
     ("items", "Metadata and take-down", items::endpoints),
     ("imports", "Files that came in", imports::endpoints),
     ("answers", "Recommendations, similar and popular items", answers::endpoints),
+    ("scenarios", "Steering stored under a name", steering::endpoints),
     ("schema", "What events mean", schema::endpoints),
     ("jobs", "Training", jobs::endpoints),
     ("schedules", "Training that begins by itself", schedules::endpoints),

@@ -17,13 +17,16 @@ pub(crate) const REFUSED: &str = "Refused";
 /// A parameter in paths: where it stands, name, type, description.
 type Segment = (&'static str, &'static str, fn() -> RefOr<Schema>, &'static str);
 
-const SEGMENTS: [Segment; 7] = [
+const SEGMENTS: [Segment; 10] = [
     ("/users/{id}", "id", String::schema, "Id of the user, 1 to 256 bytes"),
     ("/items/{id}", "id", String::schema, "Id of the item, 1 to 256 bytes"),
     ("/events/{event_id}", "event_id", String::schema, "Name of the event, 1 to 64 bytes"),
     ("/models/{version}", "version", u64::schema, "Version of the model"),
     ("/jobs/{job}", "job", u64::schema, "Id of the job"),
     ("/schedules/{name}", "name", String::schema, "Name of the schedule, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
+    ("/scenarios/{name}", "name", String::schema, "Name of the scenario, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
+    ("/{user}", "user", String::schema, "Id of the user, 1 to 256 bytes"),
+    ("/{item}", "item", String::schema, "Id of the item, 1 to 256 bytes"),
     ("/studies/{name}", "name", String::schema, "Name of the study, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
 ];
 

@@ -30,8 +30,10 @@ macro_rules! enumerations {
 }
 
 enumerations! {
-    /// Origin of an item: the live model, what is popular, or similarity to another item.
+    /// Origin of an item: the live model, popularity, similarity to another item, or a pin.
     Source: query::Source;
+    /// Reason that an item is or is not in a list; the first that applies.
+    Verdict: query::Verdict;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
     /// Stage of a model's life. Replicas fetch a `validated` one; a `staged` one can be activated; answers use the `live` one; a

@@ -8,6 +8,7 @@
 //! | [`events`], [`users`], [`items`] | data |
 //! | [`imports`] | the register of imports |
 //! | [`answers`] | queries, recommendations |
+//! | [`steering`] | boosts, pins, caps, scenarios |
 //! | [`schema`] | what events mean |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`cluster`] | members, shards, placement |
@@ -34,6 +35,7 @@ mod nothing;
 mod path;
 pub mod schedules;
 pub mod schema;
+pub mod steering;
 pub mod studies;
 mod time;
 mod told;

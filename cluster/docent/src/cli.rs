@@ -3,7 +3,7 @@
 use crate::client::Cluster;
 use crate::commands::{
     backup, demo, evaluate, export, generate, import, imports, items, member, models, placement, recommend, recover,
-    report, schedule, schema, secret, status, train, tune, up, users, verify,
+    report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::failure::{Exit, Failure, Result};
 use crate::json;
@@ -108,6 +108,11 @@ enum Command {
     Similar(recommend::SimilarArgs),
     /// List the most popular items
     Popular(recommend::PopularArgs),
+    /// Tell why an item is in a user's list, or why it is not
+    Explain(recommend::ExplainArgs),
+    /// Store filters, boosts, pins and caps under a name
+    #[command(subcommand)]
+    Scenario(scenario::Scenario),
     /// Train a model and make it live
     Train(train::TrainArgs),
     /// Evaluate a model version, or trial settings, on held-out data
@@ -192,6 +197,8 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Verify(args) => verify::run(shared, &args).await,
         Command::Backup(command) => backup::run(shared, &command).await,
         Command::Recommend(args) => recommend::recommend(shared, &args).await,
+        Command::Explain(args) => recommend::explain(shared, &args).await,
+        Command::Scenario(command) => scenario::run(shared, &command).await,
         Command::Similar(args) => recommend::similar(shared, &args).await,
         Command::Popular(args) => recommend::popular(shared, &args).await,
         Command::Train(args) => train::train(shared, &args).await,

@@ -11,6 +11,7 @@
 //! | [`show`] | tables for people, JSON for scripts, progress |
 //! | [`target`] | files that are complete or absent |
 //! | [`schema`] | what events mean, as a file |
+//! | [`scenarios`] | stored steering, as a file |
 //! | [`json`] | events, items, profiles and answers as JSON |
 //! | [`import`] | readers of every source format, and the pipeline into the cluster |
 //! | [`backup`] | backups: their files, creation, restoration |
@@ -29,6 +30,7 @@ pub mod import;
 pub mod json;
 pub mod local;
 pub mod report;
+pub mod scenarios;
 pub mod schema;
 pub mod show;
 pub mod target;

@@ -9,6 +9,7 @@ use crate::placement::{Change, Grave, NodeState};
 use crate::schedule::Scheduled;
 use crate::schema::Schema;
 use crate::shard::{Keyspace, Position, ShardId, Slot, SlotRange};
+use crate::steering::Scenario;
 use crate::study::Studied;
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub struct Catalog {
     pub schema: Arc<Schema>,
     /// Previous schemas by revision, kept while a job still needs them.
     pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
+    /// Stored steering, by name.
+    pub scenarios: BTreeMap<String, Arc<Scenario>>,
 }
 
 /// Parameters fixed at cluster creation.

@@ -18,6 +18,7 @@
 //! | [`study`] | search for settings |
 //! | [`quality`] | how model versions compare |
 //! | [`query`] | queries and answers: coverage, scored items, reasons |
+//! | [`steering`] | filters, boosts, pins, caps and scenarios as clients state them |
 //! | [`health`] | what a person should look after |
 //! | [`placement`] | how replicas come and go |
 //! | [`command`] | the commands of the shards' logs |
@@ -43,6 +44,7 @@ pub mod sabotage;
 pub mod schedule;
 pub mod schema;
 pub mod shard;
+pub mod steering;
 pub mod study;
 pub mod training;
 pub mod user;

@@ -32,3 +32,7 @@ pub const FUTURE_MS_MAX: i64 = 86_400_000;
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Visitors that were merged into one user: more share a device, or are a fault.
 pub const MERGED_MAX: usize = 1_000;
+/// Items or events of a basket.
+pub const BASKET_MAX: usize = 200;
+/// Queries of one batch.
+pub const QUERIES_MAX: usize = 100;

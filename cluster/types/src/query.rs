@@ -1,25 +1,109 @@
 //! Queries and answers as the domain knows them; the wire forms are converted at the edge.
 
+use crate::error::{Error, Result};
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
 use crate::shard::ShardId;
+use crate::steering::{Steering, each};
+use crate::{event, limits};
 use serde::{Deserialize, Serialize};
 
-/// A request for recommendations.
+/// A request for a list of items.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recommend {
-    /// Unknown users get popular items.
-    pub user_id: UserId,
-    /// Number of items, 1 to 1,000. Fewer are returned only if fewer are eligible.
-    pub n: u32,
+    pub subject: Subject,
+    /// The name of the scenario that `steering` builds on.
+    pub scenario: Option<String>,
+    pub steering: Steering,
+    /// The only items to rank, at most 1,000.
+    pub candidates: Option<Vec<ItemId>>,
     /// Items not to return, at most 10,000.
     pub exclude_ids: Vec<ItemId>,
-    /// Whether to say which history items contributed most.
+    /// The cursor of the page before.
+    pub cursor: Option<String>,
+    /// Names the history items that contributed most.
     pub explain: bool,
-    /// Milliseconds until the caller gives up.
+    /// Milliseconds until the caller gives up; 0 for the default.
     pub deadline_ms: u32,
     /// A client's session token from an earlier answer: the answer is at least as fresh as that one.
     pub session: Option<String>,
+}
+
+impl Recommend {
+    /// A request with every setting at its default.
+    pub fn new(subject: Subject) -> Recommend {
+        Recommend {
+            subject,
+            scenario: None,
+            steering: Steering::default(),
+            candidates: None,
+            exclude_ids: Vec::new(),
+            cursor: None,
+            explain: false,
+            deadline_ms: 0,
+            session: None,
+        }
+    }
+
+    /// The same request for `n` items.
+    #[must_use]
+    pub fn top(mut self, n: u32) -> Recommend {
+        self.steering.n = Some(n);
+        self
+    }
+}
+
+/// The basis of a ranking.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Subject {
+    /// A user's history. Unknown users get popular items.
+    User(UserId),
+    /// A history that comes with the query, oldest first, and is not stored. A user's blocks, seen items and consent hold.
+    Basket(Vec<BasketEvent>, Option<UserId>),
+    /// Nearness to an item.
+    Similar(ItemId),
+    Popular(Among),
+}
+
+impl Subject {
+    /// The subject of a request for recommendations, from its fields of these names.
+    ///
+    /// # Errors
+    /// `Invalid` if there is none, both kinds of basket, or a basket that is too long or has a bad event.
+    pub fn of(
+        user_id: Option<UserId>,
+        item_ids: Option<Vec<ItemId>>,
+        events: Option<Vec<BasketEvent>>,
+    ) -> Result<Subject> {
+        let liked = |item_id| BasketEvent { item_id, event_type: None, value: None, timestamp_ms: None };
+        let (field, basket) = match (item_ids, events) {
+            (None, None) => {
+                let nobody =
+                    || Error::invalid("user_id", "user_id is missing; without a user, send item_ids or events");
+                return user_id.map(Subject::User).ok_or_else(nobody);
+            }
+            (Some(_), Some(_)) => return Err(Error::invalid("events", "send either item_ids or events, not both")),
+            (Some(ids), None) => ("item_ids", ids.into_iter().map(liked).collect()),
+            (None, Some(events)) => ("events", events),
+        };
+        each(field, Some(&basket), limits::BASKET_MAX, |one, _| match (one.value, one.timestamp_ms) {
+            (Some(value), _) if !value.is_finite() => Err(Error::invalid("value", "value must be a finite number")),
+            (_, Some(..0)) => Err(Error::invalid("timestamp", "timestamp is before 1970")),
+            _ => one.event_type.as_ref().map_or(Ok(()), |name| event::name("type", name)),
+        })?;
+        Ok(Subject::Basket(basket, user_id))
+    }
+}
+
+/// An entry of a basket or an anonymous session.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BasketEvent {
+    pub item_id: ItemId,
+    /// Read by the schema. `None` is a like of weight 1 that hides the item.
+    pub event_type: Option<String>,
+    pub value: Option<f32>,
+    /// Milliseconds since 1970; by default just now, in the order given.
+    pub timestamp_ms: Option<i64>,
 }
 
 /// Among what the most popular items are looked for. By default all that people like, newer likes counting more.
@@ -41,6 +125,8 @@ pub enum Source {
     Popular,
     /// Nearest to another item.
     Similar,
+    /// Put in its position by a pin.
+    Pinned,
 }
 
 /// One history item's part in a recommendation.
@@ -128,6 +214,51 @@ pub struct Answer {
     pub session: String,
     /// Milliseconds this took on the gateway.
     pub took_ms: f32,
+    /// The name and revision of the scenario that steered it.
+    pub scenario: Option<(String, u64)>,
+    /// Popular items added because the ranking had too few.
+    pub backfilled: u32,
+    /// The token for the next page; `None` at the end.
+    pub cursor: Option<String>,
+    /// Parts of the request that had no effect, and the reason for a short list.
+    pub warnings: Vec<String>,
+}
+
+/// The fate of one item in a user's list.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Explanation {
+    /// The first of the verdicts that applies.
+    pub verdict: Verdict,
+    /// The same as a sentence.
+    pub message: String,
+    /// The part of the filter that the item fails, as it was written.
+    pub clause: Option<String>,
+    /// From 1: its position if it is in the list, else its place by score, if that is among the first 1,000.
+    pub rank: Option<u32>,
+    /// Its score, source and reasons, unless it was ruled out before scoring.
+    pub scored: Option<RecommendedItem>,
+    pub model: ModelRef,
+    pub coverage: Coverage,
+}
+
+/// The reason that an item is or is not in a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Recommended,
+    TakenDown,
+    /// Before its `available_from` or after its `expires_at`.
+    Unavailable,
+    Blocked,
+    /// By `exclude_ids`, `candidates` or an earlier page.
+    Excluded,
+    Seen,
+    Own,
+    Filtered,
+    Capped,
+    Outranked,
+    /// The model has no score for it, and back-fill is off.
+    Unscored,
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub fn check_name(name: &str) -> Result<()> {
         true => Ok(()),
         false => Err(Error::invalid(
             "name",
-            format!("a schedule's name has 1 to {NAME_BYTES_MAX} of a-z, 0-9, - and _; this one is {name:?}"),
+            format!("a name has 1 to {NAME_BYTES_MAX} of a-z, 0-9, - and _; this one is {name:?}"),
         )),
     }
 }

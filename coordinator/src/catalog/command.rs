@@ -8,6 +8,7 @@ use docent_types::import::Import;
 use docent_types::placement::{Cause, NodeState};
 use docent_types::schedule::Schedule;
 use docent_types::schema::Schema;
+use docent_types::steering::ScenarioChanges;
 use docent_types::study::Study;
 use docent_types::training::{Algorithm, TrainSettings};
 use docent_types::{ClusterId, NodeId, ReplicaId, ShardId};
@@ -40,7 +41,10 @@ pub enum Command {
         driver: NodeId,
     },
     /// The current attempt goes on.
-    JobStep { attempt: Attempt, step: Step },
+    JobStep {
+        attempt: Attempt,
+        step: Step,
+    },
     /// The current attempt has counted its input, and what the job's settings left to the data is decided.
     DecideJob {
         attempt: Attempt,
@@ -71,11 +75,18 @@ pub enum Command {
         shards: Vec<ShardId>,
     },
     /// A node cannot stage a version.
-    RefuseVersion { node: NodeId, version: u64, error: String },
+    RefuseVersion {
+        node: NodeId,
+        version: u64,
+        error: String,
+    },
     /// Enough replicas staged a validated version.
     Stage(u64),
     /// A version that is not live cannot be used.
-    FailModel { version: u64, error: String },
+    FailModel {
+        version: u64,
+        error: String,
+    },
     /// Makes a version live everywhere, as it was to be once it is staged.
     Activate(u64),
     /// The same because somebody says so: no version that is there by now goes live by itself after that.
@@ -98,7 +109,10 @@ pub enum Command {
         shards: Vec<ShardId>,
     },
     /// Sets a node's state, which determines whether it may hold replicas.
-    SetNodeState { node: NodeId, state: NodeState },
+    SetNodeState {
+        node: NodeId,
+        state: NodeState,
+    },
     /// A replica of a shard moves, or one is added. The new replica's id is made of this entry's index.
     BeginChange {
         shard: ShardId,
@@ -119,7 +133,10 @@ pub enum Command {
         replicas: Vec<Replica>,
     },
     /// Replicas that a node has destroyed.
-    Bury { node: NodeId, replicas: Vec<ReplicaId> },
+    Bury {
+        node: NodeId,
+        replicas: Vec<ReplicaId>,
+    },
     /// A removed node has nothing any more and is no member from now on.
     ForgetNode(NodeId),
     /// Training that begins by itself from now on; one of the same name does this instead.
@@ -159,11 +176,15 @@ pub enum Command {
         now_ms: i64,
     },
     /// The job of a trial is over.
-    EndTrial { name: String, trial: u32 },
+    EndTrial {
+        name: String,
+        trial: u32,
+    },
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// An import begins, or what became of it.
     RecordImport(Import),
+    ChangeScenarios(ScenarioChanges),
 }
 
 /// See [`Command::Join`]. The proposer has verified the token.

@@ -8,6 +8,7 @@
 //! | `jobs` | the life of a training job |
 //! | `imports` | the register of imports |
 //! | `schema` | what events mean |
+//! | `scenarios` | stored steering |
 //! | `schedules` | training that begins by itself |
 //! | `studies` | searches for settings |
 //! | `models` | the life of a model version |
@@ -20,6 +21,7 @@ mod models;
 mod placement;
 #[cfg(test)]
 pub(crate) mod properties;
+mod scenarios;
 mod schedules;
 mod schema;
 mod studies;
@@ -131,6 +133,7 @@ impl State {
             Command::EndTrial { name, trial } => self.end_trial(&name, trial),
             Command::SetSchedule { schedule, now_ms } => self.set_schedule(schedule, now_ms),
             Command::SetSchema(schema) => self.set_schema(schema),
+            Command::ChangeScenarios(changes) => self.change_scenarios(changes),
             Command::RecordImport(import) => self.record_import(import),
             Command::RemoveSchedule(name) => self.remove_schedule(&name),
             Command::QueueScheduled { name, run, now_ms, events } => self.queue_scheduled(&name, run, now_ms, events),

@@ -2,13 +2,12 @@
 //! sent before it is a part, and never looks like the whole.
 
 use crate::gateway::Gateway;
-use crate::recommend::Detail;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{Export, ExportPage, ExportWhat};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
-use docent_types::query::{Answer, Degraded, Recommend, Source};
+use docent_types::query::{Answer, Degraded, Recommend, Source, Subject};
 use docent_types::user::User;
 use docent_types::{Error, ItemId, Keyspace, Kind, Result, ShardId, UserId, codec};
 use futures::stream::BoxStream;
@@ -122,15 +121,8 @@ impl Gateway {
     }
 
     async fn export_answer(&self, user_id: UserId, n: u32, version: u64) -> Result<Option<(UserId, Vec<ItemId>)>> {
-        let request = Recommend {
-            user_id,
-            n,
-            exclude_ids: Vec::new(),
-            explain: false,
-            deadline_ms: ANSWER_DEADLINE_MS,
-            session: None,
-        };
-        let answer = self.answer(&request, Detail::Ids).await?;
+        let request = Recommend::new(Subject::User(user_id.clone())).top(n);
+        let answer = self.recommend_ids(&Recommend { deadline_ms: ANSWER_DEADLINE_MS, ..request }).await?;
         if answer.model.version != version {
             let message = format!(
                 "version {} went live during the export of version {version}; export again",
@@ -141,7 +133,7 @@ impl Gateway {
         is_whole(&answer)?;
         let is_known = answer.items.iter().any(|item| item.source == Source::Model);
         let ids = answer.items.into_iter().map(|item| item.item_id).collect();
-        Ok(is_known.then_some((request.user_id, ids)))
+        Ok(is_known.then_some((user_id, ids)))
     }
 
     fn live_version(&self) -> Result<u64> {

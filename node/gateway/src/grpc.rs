@@ -6,11 +6,10 @@ mod named;
 use crate::admin::{ClusterStatus, Listed};
 use crate::events::{Draft, EventResult, Ingested};
 use crate::gateway::Gateway;
-use crate::recommend::{Popular, Similar};
 use crate::recovery::SurveyedReplica;
 use crate::schema::SchemaChange;
 use docent_proto::convert::error::status;
-use docent_proto::convert::query::{self, count_or_default, deadline_ms, exclude_ids};
+use docent_proto::convert::query::count_or_default;
 use docent_proto::convert::{absent_if_empty, catalog, item_ids, keyspace, position_text, study};
 use docent_proto::v1;
 use docent_proto::v1::docent_server::Docent;
@@ -18,7 +17,7 @@ use docent_types::command::Which;
 use docent_types::health::Problem;
 use docent_types::import::Import;
 use docent_types::item::{Item, ItemState};
-use docent_types::query::{Among, Recommend};
+use docent_types::query::Recommend;
 use docent_types::schedule::Scheduled;
 use docent_types::study::Studied;
 use docent_types::user::{Profile, User, UserChange};
@@ -257,35 +256,37 @@ impl Docent for Grpc {
     }
 
     async fn recommend(&self, request: Request<v1::RecommendRequest>) -> Answer<v1::RecommendResponse> {
-        let request = Recommend::try_from(request.into_inner()).map_err(status)?;
-        answer(self.0.recommend(request).await, Into::into)
+        answer(self.0.recommend(request.into_inner().try_into().map_err(status)?).await, Into::into)
     }
 
     async fn similar(&self, request: Request<v1::SimilarRequest>) -> Answer<v1::RecommendResponse> {
-        let request = request.into_inner();
-        let request = Similar {
-            item_id: item_id(request.item_id)?,
-            n: count_or_default(request.n).map_err(status)?,
-            exclude_ids: exclude_ids(request.exclude_ids).map_err(status)?,
-            deadline_ms: deadline_ms(request.deadline_ms).map_err(status)?,
-        };
-        answer(self.0.similar(request).await, Into::into)
+        answer(self.0.recommend(request.into_inner().try_into().map_err(status)?).await, Into::into)
     }
 
     async fn popular(&self, request: Request<v1::PopularRequest>) -> Answer<v1::RecommendResponse> {
+        answer(self.0.recommend(request.into_inner().try_into().map_err(status)?).await, Into::into)
+    }
+
+    async fn recommend_batch(&self, request: Request<v1::RecommendBatchRequest>) -> Answer<v1::RecommendBatchResponse> {
+        let queries = request.into_inner().queries.into_iter().map(Recommend::try_from).collect();
+        answer(self.0.recommend_batch(queries).await, |results| v1::RecommendBatchResponse {
+            results: results.into_iter().map(Into::into).collect(),
+        })
+    }
+
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::Explanation> {
         let request = request.into_inner();
-        let window_days = Some(request.window_days).filter(|days| *days > 0);
-        let category = Some(request.category).filter(|category| !category.is_empty());
-        let request = Popular {
-            n: count_or_default(request.n).map_err(status)?,
-            among: Among {
-                window_days: window_days.map(query::window_days).transpose().map_err(status)?,
-                category: category.map(query::category).transpose().map_err(status)?,
-            },
-            exclude_ids: exclude_ids(request.exclude_ids).map_err(status)?,
-            deadline_ms: deadline_ms(request.deadline_ms).map_err(status)?,
-        };
-        answer(self.0.popular(request).await, Into::into)
+        let query = request.query.unwrap_or_default().try_into().map_err(status)?;
+        answer(self.0.explain(query, item_id(request.item_id)?).await, Into::into)
+    }
+
+    async fn change_scenarios(&self, request: Request<v1::ChangeScenariosRequest>) -> Answer<v1::Scenarios> {
+        let (is_restore, changes) = (request.get_ref().is_restore, request.into_inner().try_into().map_err(status)?);
+        answer(self.0.change_scenarios(changes, is_restore).await, v1::Scenarios::from_iter)
+    }
+
+    async fn list_scenarios(&self, _request: Request<v1::ListScenariosRequest>) -> Answer<v1::Scenarios> {
+        answer(self.0.scenarios().await, v1::Scenarios::from_iter)
     }
 
     async fn get_cluster(&self, _request: Request<v1::GetClusterRequest>) -> Answer<v1::Cluster> {

@@ -9,7 +9,7 @@
 //! | [`data`] | handlers of events, users, items |
 //! | [`ask`] | handlers of queries |
 //! | [`admin`] | handlers of cluster, models, jobs, health |
-//! | [`schema`], [`schedule`], [`study`] | handlers of these |
+//! | [`schema`], [`scenario`], [`schedule`], [`study`] | handlers of these |
 
 mod admin;
 mod ask;
@@ -18,6 +18,7 @@ mod data;
 mod guard;
 pub(crate) mod problem;
 mod query;
+mod scenario;
 mod schedule;
 mod schema;
 mod study;
@@ -48,7 +49,7 @@ struct App {
 }
 
 type Answer<T> = Result<axum::Json<T>, Problem>;
-type Segment = Result<axum::extract::Path<String>, PathRejection>;
+type Segment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
 
 const GET: MethodFilter = MethodFilter::GET;
 const PUT: MethodFilter = MethodFilter::PUT;
@@ -71,6 +72,7 @@ fn asking() -> Vec<Route> {
         route(DELETE, "/v1/users/{id}/events", data::delete_events_of_item),
         route(GET, "/v1/items/{id}/similar", ask::similar),
         route(GET, "/v1/popular", ask::popular),
+        route(GET, "/v1/explain/{user}/{item}", ask::explain),
         route(POST, "/v1/models/{version}", admin::model_action),
         route(GET, "/healthz", admin::healthz),
         route(GET, "/readyz", admin::readyz),
@@ -103,6 +105,11 @@ fn plain() -> Vec<Route> {
         route(DELETE, "/v1/items/{id}", data::delete_item),
         route(POST, "/v1/items/{id}", data::item_action),
         route(POST, "/v1/recommend", ask::recommend),
+        route(POST, "/v1/recommend:batch", ask::batch),
+        route(GET, "/v1/scenarios", scenario::list),
+        route(GET, "/v1/scenarios/{name}", scenario::get),
+        route(PUT, "/v1/scenarios/{name}", scenario::set),
+        route(DELETE, "/v1/scenarios/{name}", scenario::remove),
         route(GET, "/v1/cluster", admin::cluster),
         route(POST, "/v1/placement", admin::change_placement),
         route(GET, "/v1/models", admin::models),
@@ -148,7 +155,7 @@ async fn no_parameters(request: Request, next: Next) -> Result<Response, Problem
 }
 
 /// A path segment's text, percent-decoded.
-fn segment(segment: Segment) -> Result<String, Problem> {
+fn segment<T>(segment: Segment<T>) -> Result<T, Problem> {
     match segment {
         Ok(axum::extract::Path(text)) => Ok(text),
         Err(_) => Err(Problem::from(Error::invalid("path", "the path is not percent-encoded UTF-8"))),

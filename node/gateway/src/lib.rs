@@ -9,6 +9,7 @@
 //! | [`guard`] | writes that count only while their object is as the client saw it |
 //! | [`merge`] | a visitor who turns out to be a user |
 //! | [`recommend`] | queries: plan, scatter, merge, fill, hydrate |
+//! | [`scenarios`] | stored steering |
 //! | [`export`] | everything out, as streams |
 //! | [`verify`] | replicas compared by digest |
 //! | [`backup`] | whole shards out, and into an empty cluster |
@@ -46,6 +47,7 @@ mod queue;
 pub mod recommend;
 pub mod recovery;
 mod route;
+pub mod scenarios;
 pub mod schema;
 pub mod service;
 pub mod settings;

@@ -129,7 +129,7 @@ impl Gateway {
         self.admit_write("remove_study", work).await
     }
 
-    async fn change(&self, ask: Ask) -> Result<()> {
+    pub(crate) async fn change(&self, ask: Ask) -> Result<()> {
         match self.shared.coordinators.call(ask, self.write_deadline()).await? {
             Told::Index(index) => {
                 self.wait_catalog(SEEN, |catalog| catalog.index >= index).await;

@@ -1,5 +1,7 @@
 //! A bitmap of the segment positions that a query may return, 64 to a word.
 
+use std::ops::{BitAnd, BitOr, Not};
+
 /// A fixed-length set of positions. Bits at and beyond `len` are always clear, so whole words may be trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bitmap {
@@ -28,10 +30,15 @@ impl Bitmap {
     #[must_use]
     pub fn from_positions(len: usize, positions: impl IntoIterator<Item = u32>) -> Self {
         let mut bitmap = Self::none(len);
-        for position in positions {
-            bitmap.set(position);
-        }
+        positions.into_iter().for_each(|position| bitmap.set(position));
         bitmap
+    }
+
+    /// The positions for which `is_set` holds.
+    #[must_use]
+    pub fn from_fn(len: usize, is_set: impl Fn(usize) -> bool) -> Self {
+        let word = |first: usize| (first..len.min(first + 64)).rfold(0, |word, at| word << 1 | u64::from(is_set(at)));
+        Self { len, words: (0..len).step_by(64).map(word).collect() }
     }
 
     /// Number of positions, set or not.
@@ -46,6 +53,7 @@ impl Bitmap {
     }
 
     /// Adds a position; one at or beyond `len` is ignored.
+    #[inline]
     pub fn set(&mut self, position: u32) {
         if let Some((word, bit)) = self.locate(position) {
             self.words[word] |= bit;
@@ -88,9 +96,40 @@ impl Bitmap {
         self.words.iter().enumerate().flat_map(|(index, &word)| Bits(word).map(move |bit| index as u32 * 64 + bit))
     }
 
+    #[inline]
     fn locate(&self, position: u32) -> Option<(usize, u64)> {
         let position = position as usize;
         (position < self.len).then(|| (position / 64, 1 << (position % 64)))
+    }
+}
+
+impl BitAnd for Bitmap {
+    type Output = Self;
+
+    fn bitand(mut self, other: Self) -> Self {
+        self.and(&other);
+        self
+    }
+}
+
+impl BitOr for Bitmap {
+    type Output = Self;
+
+    /// As long as the longer one.
+    fn bitor(self, other: Self) -> Self {
+        let (mut longer, shorter) = if self.len < other.len { (other, self) } else { (self, other) };
+        longer.words.iter_mut().zip(shorter.words).for_each(|(word, other)| *word |= other);
+        longer
+    }
+}
+
+impl Not for Bitmap {
+    type Output = Self;
+
+    fn not(self) -> Self {
+        let mut others = Self::all(self.len);
+        others.words.iter_mut().zip(self.words).for_each(|(word, own)| *word ^= own);
+        others
     }
 }
 

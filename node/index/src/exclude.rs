@@ -5,6 +5,7 @@
 
 use crate::bitmap::Bitmap;
 use crate::ids::Ids;
+use crate::subset::Subset;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -15,17 +16,19 @@ pub struct Exclude<'a> {
     pub ids: &'a [&'a str],
     /// Fingerprints, ascending.
     pub prints: &'a [u64],
+    /// All items outside this set.
+    pub among: Option<&'a Subset>,
 }
 
 impl<'a> From<&'a [&'a str]> for Exclude<'a> {
     fn from(ids: &'a [&'a str]) -> Self {
-        Self { ids, prints: &[] }
+        Self { ids, ..Self::default() }
     }
 }
 
 impl<'a, const N: usize> From<&'a [&'a str; N]> for Exclude<'a> {
     fn from(ids: &'a [&'a str; N]) -> Self {
-        Self { ids, prints: &[] }
+        Self { ids, ..Self::default() }
     }
 }
 
@@ -33,20 +36,26 @@ impl<'a, const N: usize> From<&'a [&'a str; N]> for Exclude<'a> {
 pub(crate) struct Excluded<'a> {
     ids: BTreeSet<&'a str>,
     prints: &'a [u64],
+    among: Option<&'a Subset>,
 }
 
 impl<'a> Excluded<'a> {
     pub(crate) fn new(exclude: Exclude<'a>) -> Self {
-        Self { ids: exclude.ids.iter().copied().collect(), prints: exclude.prints }
+        Self { ids: exclude.ids.iter().copied().collect(), prints: exclude.prints, among: exclude.among }
     }
 
     pub(crate) fn has(&self, id: &str, print: u64) -> bool {
-        self.ids.contains(id) || self.prints.binary_search(&print).is_ok()
+        self.ids.contains(id)
+            || self.prints.binary_search(&print).is_ok()
+            || self.among.is_some_and(|subset| !subset.contains(id))
     }
 
     /// The positions of `live` that are not excluded.
     pub(crate) fn allowed<'l>(&self, ids: &Ids, prints: &Prints, live: &'l Bitmap) -> Cow<'l, Bitmap> {
         let mut allowed = Cow::Borrowed(live);
+        if let Some(subset) = self.among {
+            allowed.to_mut().and(&subset.positions(ids));
+        }
         let by_id = self.ids.iter().filter_map(|id| prints.position(ids, id));
         by_id.for_each(|position| allowed.to_mut().clear(position));
         prints.each(self.prints, |position| allowed.to_mut().clear(position));
@@ -146,7 +155,7 @@ mod tests {
             let seen: Vec<u64> = seen.into_iter().collect();
             let named: Vec<String> = named.iter().map(u64::to_string).collect();
             let named: Vec<&str> = named.iter().map(String::as_str).collect();
-            let excluded = Excluded::new(Exclude { ids: &named, prints: &seen });
+            let excluded = Excluded::new(Exclude { ids: &named, prints: &seen, among: None });
             let live = Bitmap::all(names.len());
             let allowed = excluded.allowed(&ids, &prints, &live);
             for (at, name) in (0..).zip(&names) {

@@ -11,6 +11,7 @@
 //! | [`exact`] | the exact engine: a coarse scan with AVX2, then exact scores of what is left |
 //! | `hnsw` | the approximate engine on faiss (feature `faiss`), with a recall floor |
 //! | [`exclude`] | what an answer must not hold |
+//! | [`subset`] | searches among some items only |
 //! | [`settings`] | which engine, and its numbers |
 //! | [`items`] | [`ItemIndex`]: segment + overlay + take-downs under item ids; [`NeighbourIndex`]: the same under lists of neighbours |
 //! | `conformance` | the suite that every engine passes (tests and feature `testing`) |
@@ -30,6 +31,7 @@ mod sample;
 pub mod score;
 pub mod segment;
 pub mod settings;
+pub mod subset;
 pub mod top;
 
 pub use bitmap::Bitmap;
@@ -43,4 +45,5 @@ pub use items::{ItemIndex, Query, ScoredItem};
 pub use score::{COMPONENT_MAX, DIM_MAX, dot};
 pub use segment::{Probe, Segment};
 pub use settings::{EngineChoice, HnswSettings, Settings};
+pub use subset::{Numbering, Subset};
 pub use top::{Hit, TopK};

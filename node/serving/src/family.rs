@@ -2,7 +2,7 @@
 //!
 //! All else asks [`Model`] and [`Retriever`] and names no family. A query is made by the one and answered by the other, and nobody between them can read it.
 
-use docent_index::{EngineChoice, Exclude, ScoredItem, Settings};
+use docent_index::{EngineChoice, Exclude, ScoredItem, Settings, Subset};
 use docent_proto::internal::query::Query;
 use docent_shard::Opinion;
 use docent_types::item::{Item, ItemState};
@@ -115,6 +115,8 @@ pub struct Search<'a> {
     pub exclude: &'a [ItemId],
     /// Nor the items of these fingerprints, which ascend.
     pub seen: &'a [u64],
+    /// The only items that may be found.
+    pub among: Option<&'a Subset>,
 }
 
 /// Something that a version keeps of an item.
@@ -158,7 +160,7 @@ pub fn ids_of<'s>(searches: &[Search<'s>]) -> Vec<Vec<&'s str>> {
 
 /// Converts each search's exclusions to the form that indexes take. `ids` comes from [`ids_of`].
 pub fn excluded<'s>(searches: &[Search<'s>], ids: &'s [Vec<&'s str>]) -> Vec<Exclude<'s>> {
-    searches.iter().zip(ids).map(|(search, ids)| Exclude { ids, prints: search.seen }).collect()
+    searches.iter().zip(ids).map(|(search, ids)| Exclude { ids, prints: search.seen, among: search.among }).collect()
 }
 
 /// Something was asked that a version of this family does not keep.

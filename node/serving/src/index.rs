@@ -35,7 +35,7 @@ impl Index {
     /// Answers a query that some item must answer, so that a version that cannot score is not told as staged.
     pub fn probe(&self, version: u64) -> Result<()> {
         let query = self.0.probe();
-        let hits = self.search(&[Search { query: &query, exclude: &[], seen: &[] }], 10).swap_remove(0)?;
+        let hits = self.search(&[Search { query: &query, exclude: &[], seen: &[], among: None }], 10).swap_remove(0)?;
         match hits.iter().all(|hit| hit.score.is_finite()) {
             true => Ok(()),
             false => Err(Error::new(Kind::Corrupt, format!("model {version} gives scores that are not numbers"))),

@@ -6,6 +6,7 @@
 //! | [`table`] | an item shard's items: standing, popularity, an index for each version |
 //! | [`index`] | those items under one model version |
 //! | [`popularity`] | those items by popularity |
+//! | `facets`, [`select`] | those items by their metadata; filters and boosts over it |
 //! | [`seasons`] | the times at which items are available |
 //! | [`models`] | model versions that this node can answer with |
 //! | [`cache`], [`changes`] | users and items kept within stated bytes, and when they changed |
@@ -14,11 +15,13 @@
 
 pub mod cache;
 pub mod changes;
+mod facets;
 pub mod family;
 pub mod index;
 pub mod models;
 pub mod pool;
 pub mod popularity;
 pub mod seasons;
+pub mod select;
 pub mod table;
 pub mod together;

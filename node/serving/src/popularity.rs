@@ -3,6 +3,7 @@
 //!
 //! What people said comes from the user shards ([`docent_shard::tally`]) and is kept for every id that it names: an item that is put back has its counts.
 
+use docent_index::Subset;
 use docent_placement::hash::fingerprint;
 use docent_shard::tally::{Day, Tally};
 use docent_types::ItemId;
@@ -32,6 +33,7 @@ pub struct Popularity {
     categories: BTreeMap<Arc<str>, u32>,
     shown: u64,
     today: i32,
+    revision: u64,
 }
 
 /// An id with its first bytes beside it, ordered as ids are. A tree of a million items is far from the processor, and so is each text: comparing most of them
@@ -123,6 +125,10 @@ pub struct Wanted<'a> {
     pub window_days: Option<u32>,
     /// Only items of this category.
     pub category: Option<&'a str>,
+    /// Only items of this set.
+    pub among: Option<&'a Subset>,
+    /// Only these items, which are looked up one by one: faster than `among` if they are few.
+    pub listed: Option<&'a [ItemId]>,
 }
 
 /// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
@@ -173,6 +179,7 @@ impl Popularity {
             self.items.values_mut().for_each(|entry| entry.score = score(&entry.tally.days, today));
             let ranked = self.items.iter().filter_map(|(id, entry)| Some((Reverse(entry.rank()?), id.clone())));
             self.ranked = ranked.collect();
+            self.revision += 1;
         }
     }
 
@@ -207,6 +214,7 @@ impl Popularity {
         // The key as it is known: one allocation an item.
         let key = found.key();
         if ranked_before != ranked {
+            self.revision += 1;
             let before = ranked_before.and_then(|score| self.ranked.take(&(Reverse(score), id.into())));
             // Moved where it can be: a clone has to fetch its count from memory.
             self.ranked
@@ -248,10 +256,19 @@ impl Popularity {
             let is_seen = || !wanted.seen.is_empty() && wanted.seen.binary_search(&fingerprint(id.as_str())).is_ok();
             let is_there =
                 |category: Option<u32>| category.is_some_and(|category| entry.categories.contains(&category));
-            entry.is_shown() && category.is_none_or(is_there) && wanted.exclude.binary_search(id).is_err() && !is_seen()
+            entry.is_shown()
+                && category.is_none_or(is_there)
+                && wanted.exclude.binary_search(id).is_err()
+                && !is_seen()
+                && wanted.among.is_none_or(|subset| subset.contains(id.as_str()))
         };
-        if let Some(days) = wanted.window_days {
-            return self.top_within(n, days, &is_wanted);
+        let is_kept = |(key, entry): &(&Key, &Entry)| is_wanted(&key.id, entry);
+        if let Some(ids) = wanted.listed {
+            let listed = ids.iter().filter_map(|id| self.items.get_key_value(&id.into()));
+            return self.best(n, wanted.window_days, listed.filter(is_kept));
+        }
+        if wanted.window_days.is_some() {
+            return self.best(n, wanted.window_days, self.items.iter().filter(is_kept));
         }
         let entry = |key: &Key| self.items.get(key);
         let ranked = self.ranked.iter().map(|(Reverse(score), key)| (key, *score));
@@ -261,20 +278,36 @@ impl Popularity {
             liked.take_while(|(_, score)| *score > 0).chain(rest).chain(disliked.skip_while(|(_, score)| *score > 0));
         let found = all
             .filter(|(key, score)| entry(key).is_some_and(|entry| entry.score == *score && is_wanted(&key.id, entry)));
-        found.take(n).map(|(key, score)| scored(&key.id, score as f32 / PERSON as f32)).collect()
+        found.take(n).map(|(key, score)| scored(&key.id, score)).collect()
     }
 
-    fn top_within(&self, n: usize, days: u32, is_wanted: &dyn Fn(&ItemId, &Entry) -> bool) -> Vec<ScoredItem> {
-        let first = self.today.saturating_sub_unsigned(days.saturating_sub(1));
-        let people = |entry: &Entry| -> i64 {
+    /// The best `n` of items in any order.
+    fn best<'a>(
+        &self,
+        n: usize,
+        window_days: Option<u32>,
+        items: impl Iterator<Item = (&'a Key, &'a Entry)>,
+    ) -> Vec<ScoredItem> {
+        let score = |entry: &Entry| {
+            let Some(days) = window_days else { return Some(entry.score) };
+            let first = self.today.saturating_sub_unsigned(days.saturating_sub(1));
             let within = entry.tally.days.iter().filter(|day| day.day >= first);
-            within.map(|day| i64::from(day.likes) - i64::from(day.dislikes)).sum()
+            let people: i64 = within.map(|day| i64::from(day.likes) - i64::from(day.dislikes)).sum();
+            (people > 0).then_some(people * PERSON)
         };
-        let found = self.items.iter().filter(|(key, entry)| is_wanted(&key.id, entry));
-        let mut found: Vec<(Reverse<i64>, &Key)> =
-            found.map(|(key, entry)| (Reverse(people(entry)), key)).filter(|(people, _)| people.0 > 0).collect();
+        let mut found: Vec<_> = items.filter_map(|(key, entry)| Some((Reverse(score(entry)?), key))).collect();
         found.sort_unstable();
-        found.into_iter().take(n).map(|(people, key)| scored(&key.id, people.0 as f32)).collect()
+        found.into_iter().take(n).map(|(Reverse(score), key)| scored(&key.id, score)).collect()
+    }
+
+    /// The items that may be shown and have a score other than 0, with their scores as in [`Popularity::top`].
+    pub(crate) fn scores(&self) -> impl Iterator<Item = (&ItemId, f32)> {
+        self.ranked.iter().map(|(Reverse(score), key)| (&key.id, in_people(*score)))
+    }
+
+    /// Rises when [`Popularity::scores`] changes.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Number of visible items.
@@ -287,8 +320,12 @@ fn is_stranger(entry: &Entry) -> bool {
     entry.standing == Standing::Unknown && entry.tally.events > 0
 }
 
-fn scored(id: &ItemId, score: f32) -> ScoredItem {
-    ScoredItem { item_id: id.clone(), score }
+fn in_people(score: i64) -> f32 {
+    score as f32 / PERSON as f32
+}
+
+fn scored(id: &ItemId, score: i64) -> ScoredItem {
+    ScoredItem { item_id: id.clone(), score: in_people(score) }
 }
 
 #[cfg(test)]

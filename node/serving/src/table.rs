@@ -4,8 +4,10 @@ use crate::family::{Catalogue, Model, Part, Search};
 use crate::index::Index;
 use crate::popularity::{Popularity, Standing, Wanted};
 use crate::seasons::Seasons;
-use docent_index::{EngineChoice, Settings};
+use crate::select::{Selected, Selector};
+use docent_index::{EngineChoice, Settings, Subset};
 use docent_placement::initial::WORKER_SLOTS;
+use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::TallyPart;
 use docent_shard::Effects;
 use docent_shard::item::{deleted, items};
@@ -28,6 +30,7 @@ pub struct ItemTable {
     settings: Settings,
     engine: EngineChoice,
     popularity: RwLock<Popularity>,
+    selector: Selector,
     /// The latest tallies from each user shard, by virtual worker of the items.
     heard: Mutex<BTreeMap<(ShardId, u16), TallyPart>>,
     /// Rounds of asking user shards until all had answered; [`ROUNDS_MAX`] from then on.
@@ -56,6 +59,7 @@ impl ItemTable {
             settings,
             engine,
             popularity: RwLock::default(),
+            selector: Selector::default(),
             heard: Mutex::default(),
             rounds: AtomicU32::new(0),
             indexes: RwLock::default(),
@@ -71,12 +75,15 @@ impl ItemTable {
         seasons.clear();
         let mut popularity = self.popularity.write().unwrap_or_else(PoisonError::into_inner);
         popularity.forget_items();
+        let mut facets = self.selector.facets_mut();
+        facets.clear();
         items(view, &TenantId::default(), self.slots, &mut |state| {
             popularity.set_item(&state.item.item_id, seasons.enter(&state), &state.item.categories);
+            facets.set(&state.item);
             Ok(ControlFlow::Continue(()))
         })?;
         deleted(view, &TenantId::default(), self.slots, &mut |id| popularity.set_standing(&id, Standing::Deleted))?;
-        drop(popularity);
+        drop((facets, popularity));
         self.indexes.write().unwrap_or_else(PoisonError::into_inner).clear();
         Ok(())
     }
@@ -101,6 +108,9 @@ impl ItemTable {
     }
 
     fn enter(&self, effects: &[Cow<'_, Effects>]) {
+        // Before an item is shown, or a filter could pass it on its old values. Deleted ones lose theirs once hidden.
+        let upserted = effects.iter().flat_map(|effect| &effect.items_upserted);
+        upserted.for_each(|state| self.selector.facets_mut().set(&state.item));
         let mut popularity = self.popularity.write().unwrap_or_else(PoisonError::into_inner);
         for effect in effects {
             for ItemState { item, is_taken_down, .. } in &effect.items_upserted {
@@ -114,6 +124,11 @@ impl ItemTable {
         let indexes: Vec<Arc<Index>> =
             self.indexes.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         indexes.iter().for_each(|index| effects.iter().for_each(|effect| index.follow(effect)));
+        for id in effects.iter().flat_map(|effect| &effect.items_deleted) {
+            if self.popularity().standing(id) == Standing::Deleted {
+                self.selector.facets_mut().remove(id);
+            }
+        }
     }
 
     /// The index of a version; an error that says that another replica may have it.
@@ -173,12 +188,37 @@ impl ItemTable {
         self.indexes.write().unwrap_or_else(PoisonError::into_inner).retain(|version, _| keep(*version));
     }
 
-    /// The best `n` items of `version` for each of some searches, and how many there are to choose from.
-    pub fn scan(&self, version: u64, searches: &[Search<'_>], n: usize) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
+    /// Evaluates the filter and boosts of a search.
+    ///
+    /// # Errors
+    /// `Corrupt` if they cannot be decoded.
+    pub fn select(&self, selection: &Query) -> Result<Arc<Selected>> {
+        self.selector.select(selection, &self.popularity)
+    }
+
+    /// The same, if it takes no work.
+    pub fn selected(&self, selection: &Query) -> Option<Arc<Selected>> {
+        self.selector.cached(selection, &self.popularity)
+    }
+
+    /// The best `n` items of `version` for each search, and the number of items to choose from.
+    pub fn scan(
+        &self,
+        version: u64,
+        searches: &[(Search<'_>, Option<&Selected>)],
+        n: usize,
+    ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
         let index = self.index(version)?;
+        let by_tier =
+            searches.iter().flat_map(|(search, selected)| subsets(*selected).map(|among| Search { among, ..*search }));
         let item = |hit: docent_index::ScoredItem| Ok(ScoredItem { item_id: ItemId::new(&hit.id)?, score: hit.score });
-        let found = index.search(searches, n).into_iter().map(|found| found?.into_iter().map(item).collect());
-        Ok((found.collect(), index.retriever().len() as u64))
+        let found = index.search(&by_tier.collect::<Vec<_>>(), n);
+        let mut found = found.into_iter().map(|found| found?.into_iter().map(item).collect());
+        let lists = searches.iter().map(|(_, selected)| {
+            let own: Vec<Result<_>> = found.by_ref().take(subsets(*selected).count()).collect();
+            Ok(merged(*selected, own.into_iter().collect::<Result<_>>()?, n))
+        });
+        Ok((lists.collect(), index.retriever().len() as u64))
     }
 
     fn popularity(&self) -> RwLockReadGuard<'_, Popularity> {
@@ -189,12 +229,29 @@ impl ItemTable {
     ///
     /// # Errors
     /// `Unavailable` while this replica has not heard yet what users like.
-    pub fn popular(&self, n: usize, wanted: &Wanted<'_>) -> Result<(Vec<ScoredItem>, u64)> {
+    pub fn popular(
+        &self,
+        n: usize,
+        wanted: &Wanted<'_>,
+        selected: Option<&Selected>,
+    ) -> Result<(Vec<ScoredItem>, u64)> {
         if !self.is_counted() {
             return Err(Error::new(Kind::Unavailable, "what is popular is still being counted for this replica"));
         }
-        let popularity = self.popularity();
-        Ok((popularity.top(n, wanted), popularity.shown()))
+        // A window has no ranking to walk down. The lock is taken for each tier, so that the log is not held up.
+        let depth = if wanted.window_days.is_some() { usize::MAX } else { n };
+        let lists = subsets(selected).map(|among| match among.and_then(|subset| self.listed(subset, depth)) {
+            Some(ids) => self.popularity().top(n, &Wanted { listed: Some(&ids), ..*wanted }),
+            None => self.popularity().top(n, &Wanted { among, ..*wanted }),
+        });
+        Ok((merged(selected, lists.collect(), n), self.popularity().shown()))
+    }
+
+    /// A subset's ids, if they are fewer than the items that a walk down the ranking would pass to find `n` of them.
+    fn listed(&self, subset: &Subset, n: usize) -> Option<Vec<ItemId>> {
+        let (members, facets) = (subset.members(), self.selector.facets());
+        let is_sparse = members.count().pow(2) <= n.saturating_mul(members.len());
+        is_sparse.then(|| members.positions().map(|number| facets.id(number).clone()).collect())
     }
 
     /// Whether every user shard said what its users like, or would not for long.
@@ -273,4 +330,18 @@ impl ItemTable {
 /// The tallies of a part, sorted by id.
 fn said(items: &[u8]) -> Result<Vec<(&str, Tally)>> {
     if items.is_empty() { Ok(Vec::new()) } else { decode("part of a user shard's tallies", items) }
+}
+
+/// The sets to search one by one; `None` stands for all items.
+fn subsets(selected: Option<&Selected>) -> impl Iterator<Item = Option<&Subset>> {
+    let tiers = selected.into_iter().flat_map(|selected| &selected.tiers);
+    tiers.map(|(subset, _)| Some(subset)).chain(selected.is_none().then_some(None))
+}
+
+/// One list from those of the [`subsets`].
+fn merged(selected: Option<&Selected>, mut lists: Vec<Vec<ScoredItem>>, n: usize) -> Vec<ScoredItem> {
+    match selected {
+        Some(selected) => selected.merge(lists, n),
+        None => lists.pop().unwrap_or_default(),
+    }
 }

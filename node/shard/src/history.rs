@@ -60,6 +60,19 @@ impl Default for History {
     }
 }
 
+impl History {
+    /// The opinions of events that are not stored: items with their [word](Schema::word) and time in milliseconds.
+    pub fn of_words(words: &[(ItemId, f32, i64)]) -> Result<History> {
+        let mut gathered = Gathered::default();
+        for &(ref item_id, word, timestamp_ms) in words {
+            let start = gathered.text.len();
+            gathered.text.push_str(item_id.as_str());
+            gathered.rows.push(Row { item: start..gathered.text.len(), word, timestamp_ms, hidden_until_ms: None });
+        }
+        gathered.finish()
+    }
+}
+
 /// By what events are read.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading<'a> {

@@ -1,8 +1,12 @@
 //! Requests for recommendations and their answers.
 
+use super::steering::{given, steering};
 use super::{absent_if_empty, item_ids};
 use crate::v1;
-use docent_types::query::{Answer, Coverage, Degraded, ModelRef, Reason, Recommend, RecommendedItem, Source};
+use docent_types::query::{
+    Among, Answer, BasketEvent, Coverage, Degraded, Explanation, ModelRef, Reason, Recommend, RecommendedItem, Source,
+    Subject, Verdict,
+};
 use docent_types::{Error, ItemId, Kind, NodeId, Result, UserId, limits};
 
 /// Items of an answer when the client does not say.
@@ -86,9 +90,6 @@ impl TryFrom<v1::RecommendRequest> for Recommend {
     /// Checks every field; reserved ones are refused as unsupported.
     fn try_from(request: v1::RecommendRequest) -> Result<Recommend> {
         let set = [
-            ("cursor", !request.cursor.is_empty()),
-            ("scenario", !request.scenario.is_empty()),
-            ("filter", !request.filter.is_empty()),
             ("context", !request.context.is_empty()),
             ("diversity", request.diversity.is_some()),
             ("exploration", request.exploration.is_some()),
@@ -97,13 +98,57 @@ impl TryFrom<v1::RecommendRequest> for Recommend {
         if let Some((field, _)) = set.into_iter().find(|(_, is_set)| *is_set) {
             return Err(reserved(field));
         }
+        let ids = |field, ids| given(ids).map(|ids| item_ids(field, ids)).transpose();
+        let event = |(i, v1::BasketEvent { item_id, r#type, value, timestamp_ms })| {
+            let item_id = ItemId::new(item_id).map_err(|error| error.at(&format!("events[{i}]")))?;
+            Ok(BasketEvent { item_id, event_type: absent_if_empty(r#type), value, timestamp_ms })
+        };
+        let events = given(request.events.into_iter().enumerate().map(event).collect::<Result<_>>()?);
+        let user_id = absent_if_empty(request.user_id).map(UserId::new).transpose()?;
         Ok(Recommend {
-            user_id: UserId::new(request.user_id)?,
-            n: count_or_default(request.n)?,
+            subject: Subject::of(user_id, ids("item_ids", request.item_ids)?, events)?,
+            scenario: absent_if_empty(request.scenario),
+            steering: steering(request.n, request.filter, request.emphasis)?,
+            candidates: ids("candidates", request.candidates)?,
+            cursor: absent_if_empty(request.cursor),
             exclude_ids: exclude_ids(request.exclude_ids)?,
             explain: request.explain,
             deadline_ms: deadline_ms(request.deadline_ms)?,
             session: absent_if_empty(request.session),
+        })
+    }
+}
+
+impl TryFrom<v1::SimilarRequest> for Recommend {
+    type Error = Error;
+
+    fn try_from(request: v1::SimilarRequest) -> Result<Recommend> {
+        Ok(Recommend {
+            scenario: absent_if_empty(request.scenario),
+            steering: steering(request.n, request.filter, request.emphasis)?,
+            cursor: absent_if_empty(request.cursor),
+            exclude_ids: exclude_ids(request.exclude_ids)?,
+            deadline_ms: deadline_ms(request.deadline_ms)?,
+            ..Recommend::new(Subject::Similar(ItemId::new(request.item_id)?))
+        })
+    }
+}
+
+impl TryFrom<v1::PopularRequest> for Recommend {
+    type Error = Error;
+
+    fn try_from(request: v1::PopularRequest) -> Result<Recommend> {
+        let among = Among {
+            window_days: (request.window_days > 0).then(|| window_days(request.window_days)).transpose()?,
+            category: absent_if_empty(request.category).map(category).transpose()?,
+        };
+        Ok(Recommend {
+            scenario: absent_if_empty(request.scenario),
+            steering: steering(request.n, request.filter, request.emphasis)?,
+            cursor: absent_if_empty(request.cursor),
+            exclude_ids: exclude_ids(request.exclude_ids)?,
+            deadline_ms: deadline_ms(request.deadline_ms)?,
+            ..Recommend::new(Subject::Popular(among))
         })
     }
 }
@@ -114,6 +159,7 @@ fn source_name(source: Source) -> &'static str {
         Source::Model => "model",
         Source::Popular => "popular",
         Source::Similar => "similar",
+        Source::Pinned => "pinned",
     }
 }
 
@@ -202,7 +248,40 @@ impl From<Answer> for v1::RecommendResponse {
             coverage: Some(answer.coverage.into()),
             session: answer.session,
             took_ms: answer.took_ms,
+            cursor: answer.cursor.unwrap_or_default(),
+            scenario: answer.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
+            backfilled: answer.backfilled,
+            warnings: answer.warnings,
         }
+    }
+}
+
+impl From<Result<Answer>> for v1::RecommendResult {
+    fn from(result: Result<Answer>) -> v1::RecommendResult {
+        match result {
+            Ok(answer) => v1::RecommendResult { answer: Some(answer.into()), error: None },
+            Err(error) => v1::RecommendResult { answer: None, error: Some(error.into()) },
+        }
+    }
+}
+
+impl From<Explanation> for v1::Explanation {
+    fn from(Explanation { verdict, message, clause, rank, scored, model, coverage }: Explanation) -> v1::Explanation {
+        let verdict = match verdict {
+            Verdict::Recommended => "recommended",
+            Verdict::TakenDown => "taken_down",
+            Verdict::Unavailable => "unavailable",
+            Verdict::Blocked => "blocked",
+            Verdict::Excluded => "excluded",
+            Verdict::Seen => "seen",
+            Verdict::Own => "own",
+            Verdict::Filtered => "filtered",
+            Verdict::Capped => "capped",
+            Verdict::Outranked => "outranked",
+            Verdict::Unscored => "unscored",
+        };
+        let (scored, model, coverage) = (scored.map(Into::into), Some(model.into()), Some(coverage.into()));
+        v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, model, coverage }
     }
 }
 
@@ -217,8 +296,11 @@ mod tests {
 
     #[test]
     fn n_of_zero_means_ten_and_other_values_are_checked() {
-        assert_eq!(Recommend::try_from(request()).unwrap().n, 10);
-        assert_eq!(Recommend::try_from(v1::RecommendRequest { n: 1_000, ..request() }).unwrap().n, 1_000);
+        assert_eq!(Recommend::try_from(request()).unwrap().steering.n, None);
+        assert_eq!(
+            Recommend::try_from(v1::RecommendRequest { n: 1_000, ..request() }).unwrap().steering.n,
+            Some(1_000)
+        );
         let error = Recommend::try_from(v1::RecommendRequest { n: 1_001, ..request() }).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("n"));
     }
@@ -226,9 +308,6 @@ mod tests {
     #[test]
     fn a_reserved_field_is_refused_as_unsupported_by_name() {
         for (field, request) in [
-            ("cursor", v1::RecommendRequest { cursor: "c".into(), ..request() }),
-            ("scenario", v1::RecommendRequest { scenario: "c".into(), ..request() }),
-            ("filter", v1::RecommendRequest { filter: "c".into(), ..request() }),
             ("context", v1::RecommendRequest { context: [("k".into(), "v".into())].into(), ..request() }),
             ("diversity", v1::RecommendRequest { diversity: Some(0.0), ..request() }),
             ("exploration", v1::RecommendRequest { exploration: Some(0.1), ..request() }),

@@ -7,6 +7,7 @@ use docent_types::import::Import;
 use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::schedule::Schedule;
 use docent_types::schema::Schema;
+use docent_types::steering::ScenarioChanges;
 use docent_types::study::Study;
 use docent_types::training::{Algorithm, TrainSettings};
 use docent_types::{ClusterId, NodeId, Position, ReplicaId, ShardId};
@@ -64,6 +65,7 @@ pub enum Request {
     SetSchema(Schema),
     /// An import begins, or what became of it.
     RecordImport(Import),
+    ChangeScenarios(ScenarioChanges),
 }
 
 /// See [`Request::Join`].

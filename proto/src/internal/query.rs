@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A query that only its family can read. A user's shard or an item's makes it, the version's indexes answer it, and whoever passes it on needs to know
 /// nothing of models.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Query(Arc<[u8]>);
 
 impl Query {

@@ -107,6 +107,8 @@ pub enum Request {
     },
     /// Lists a job's pins, whichever attempt made them.
     Pinned { job: u64 },
+    /// Makes a query from a history that is not stored; any replica of the item shard, as it has the version.
+    FoldIn { shard: ShardId, basket: FoldIn },
 }
 
 impl Request {
@@ -129,6 +131,8 @@ pub struct Search {
     pub n: u32,
     /// The shards and what each must not return.
     pub shards: Vec<ShardFilter>,
+    /// Filter and boosts: an encoded `docent_steering::filter::Selection`, which is also the key that shards cache by.
+    pub selection: Option<Query>,
 }
 
 /// The retrieval source of a search.
@@ -242,6 +246,8 @@ pub enum Response {
     ReplicaLog(ReplicaLog),
     /// To `Recover`: the log index from which on the replica is alone.
     Recovered(u64),
+    /// To `FoldIn`.
+    Folded(PerShard<Folded>),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.
@@ -322,6 +328,8 @@ pub struct ShardHits {
     pub applied: u64,
     /// The replica is more than a second behind its leader.
     pub is_stale: bool,
+    /// Attributes that the selection names and no item of the shard has.
+    pub absent: Vec<String>,
 }
 
 /// An export of one shard, as a stream of [`ExportPage`]s; leader only.
@@ -369,6 +377,28 @@ pub enum ExportPage {
     State(Vec<u8>),
     /// The last page of a state.
     StateEnd(StateEnd),
+}
+
+/// A basket or an anonymous session, for a model version to read.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FoldIn {
+    pub tenant: TenantId,
+    pub version: u64,
+    /// Items with the weight of a like (negative for a dislike) and its time in milliseconds since 1970.
+    pub words: Vec<(ItemId, f32, i64)>,
+    /// Items to find reasons for.
+    pub candidates: Vec<ItemId>,
+    /// Reasons for each candidate.
+    pub reasons: u32,
+}
+
+/// The answer to a [`FoldIn`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Folded {
+    /// `None` if the version can make nothing of these items.
+    pub query: Option<Query>,
+    /// As [`Response::Explained`].
+    pub reasons: Vec<Vec<(ItemId, f32)>>,
 }
 
 #[cfg(test)]

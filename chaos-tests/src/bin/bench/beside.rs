@@ -79,15 +79,15 @@ pub(crate) fn run(args: &Args, other: &Path, dir: &Path) -> Result<()> {
 }
 
 /// Imports the same into both clusters; gives users who have a history.
-fn data(args: &Args, dir: &Path, labs: &[(&Lab, std::path::PathBuf)]) -> Result<Vec<String>> {
+pub(crate) fn data(args: &Args, dir: &Path, labs: &[(&Lab, std::path::PathBuf)]) -> Result<Vec<String>> {
     let Some(items) = args.items else {
         let split = Split::find(dir, args.generated)?;
-        println!("{}; two clusters of three coordinators and three nodes, RF 3", split.name);
+        println!("{}; three coordinators and three nodes a cluster, RF 3", split.name);
         let file = split.train.to_str().context("path is not UTF-8")?;
         labs.iter().try_for_each(|(lab, program)| tool(lab, program, &["import", "adjacency", file]))?;
         return Ok(lists::read(&split.train)?.into_keys().collect());
     };
-    println!("{items} generated items; two clusters of three coordinators and three nodes, RF 3");
+    println!("{items} generated items; three coordinators and three nodes a cluster, RF 3");
     let out = World::generate(dir, items)?.dir.display().to_string();
     for (lab, program) in labs {
         tool(lab, program, &["import", "items", &format!("{out}/items.jsonl")])?;
@@ -114,7 +114,16 @@ fn tool(lab: &Lab, program: &Path, arguments: &[&str]) -> Result<()> {
 fn turn(args: &Args, lab: &Lab, users: &[String]) -> Result<Turn> {
     let clients: Vec<_> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
     let ask = |number: usize| query(&clients[number % clients.len()], &users[number * 7_919 % users.len()]);
-    let (before, end) = (Cost::now(lab)?, Instant::now() + TURN);
+    let cpu_ms = cpu_ms(lab, TURN, ask)?;
+    let open = open_loop(args.rate, TURN, ask)?;
+    let failure = open.failures.first();
+    ensure!(failure.is_none(), "a query failed: {}", failure.map_or("", String::as_str));
+    Ok(Turn { cpu_ms, p99_ms: open.percentile_ms(0.99) })
+}
+
+/// CPU-milliseconds of all members for a query, while clients ask without a pause.
+pub(crate) fn cpu_ms(lab: &Lab, span: Duration, ask: impl Fn(usize) -> Result<()> + Sync) -> Result<f64> {
+    let (before, end) = (Cost::now(lab)?, Instant::now() + span);
     let next = std::sync::atomic::AtomicUsize::new(0);
     let due = || {
         let now = Instant::now();
@@ -122,10 +131,8 @@ fn turn(args: &Args, lab: &Lab, users: &[String]) -> Result<Turn> {
     };
     let closed = drive(CLIENTS, due, ask)?;
     let spent = Cost::now(lab)?.since(&before).members();
-    let open = open_loop(args.rate, TURN, ask)?;
-    let failure = closed.failures.first().or(open.failures.first());
-    ensure!(failure.is_none(), "a query failed: {}", failure.map_or("", String::as_str));
-    Ok(Turn { cpu_ms: spent / closed.latencies.len() as f64 * 1e3, p99_ms: open.percentile_ms(0.99) })
+    ensure!(closed.failures.is_empty(), "a query failed: {}", closed.failures[0]);
+    Ok(spent / closed.latencies.len() as f64 * 1e3)
 }
 
 fn told(name: &str, rounds: &[[Turn; 2]]) {

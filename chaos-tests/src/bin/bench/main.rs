@@ -1,10 +1,12 @@
 //! `make bench`: import, idle and query figures of a three-node cluster, with the commands that made them. Fails where a figure misses
 //! its bound in the acceptance: 100 us of CPU an event, 15 % of a core when idle, no failed query. With `--catalogue` what an event costs
-//! with few items and with many, with `--against` what a query costs beside another build.
+//! with few items and with many, with `--against` what a query costs beside another build, with
+//! `--steering` what filters, boosts and caps add to it.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod beside;
 mod catalogue;
+mod steering;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
@@ -47,10 +49,13 @@ struct Args {
     #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
     catalogue: Vec<u64>,
     /// Instead of all that: what a query costs this build and that of another docent program, by turns
-    #[arg(long, value_name = "PROGRAM", conflicts_with = "catalogue")]
+    #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalogue")]
     against: Option<PathBuf>,
-    /// With --against: generated data with so many items
-    #[arg(long, requires = "against")]
+    /// Instead of all that: the CPU time of filtered, boosted and capped queries beside plain ones, by turns
+    #[arg(long, group = "queries", conflicts_with = "catalogue")]
+    steering: bool,
+    /// With --against or --steering: generated data with so many items
+    #[arg(long, requires = "queries")]
     items: Option<u64>,
     /// With --against: only these of ials 64, ials 256, graph and blend
     #[arg(long, requires = "against", value_delimiter = ',')]
@@ -63,6 +68,9 @@ fn main() -> Result<()> {
     let dir = tempfile::Builder::new().prefix("docent-bench-").tempdir()?;
     if !args.catalogue.is_empty() {
         return catalogue::run(&args, dir.path());
+    }
+    if args.steering {
+        return steering::run(&args, dir.path());
     }
     if let Some(other) = &args.against {
         return beside::run(&args, other, dir.path());

@@ -6,8 +6,8 @@ use crate::client::{self, Client, Cluster, Repeat};
 use crate::commands::flags;
 use crate::failure::{Failure, Result};
 use crate::import::register;
-use crate::schema;
 use crate::show::{self, Progress};
+use crate::{scenarios, schema};
 use docent_proto::v1;
 use docent_types::{Error, Kind};
 use futures::{StreamExt, TryStreamExt};
@@ -53,6 +53,7 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
         client.describe_placement(v1::DescribePlacementRequest { with_key: true }).await
     };
     let placement = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    let scenarios = scenarios::text(&scenarios::fetch(cluster).await?)?;
     let schema = schema::text(&schema::fetch(cluster).await.map_err(client::failure)?);
     let mut partial = Partial(Some(dir.join(format!(".{name}.{}.partial", std::process::id()))));
     let beside = partial.0.clone().unwrap_or_default();
@@ -80,6 +81,7 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
         placement_proof: placement.placement_proof,
         live_model: placement.live_model.map(model),
         schema,
+        scenarios,
         imports,
         shards,
     };

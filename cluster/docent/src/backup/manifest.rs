@@ -38,6 +38,8 @@ pub struct Manifest {
     pub live_model: Option<Model>,
     /// The schema at backup time, as `docent schema show` prints it.
     pub schema: String,
+    /// The scenarios, as `docent scenario show` prints them.
+    pub scenarios: String,
     /// The register of imports: events have their numbers.
     pub imports: Vec<Import>,
     /// One part per shard.
@@ -254,6 +256,7 @@ pub(crate) mod tests {
             placement_key: "00".repeat(16),
             placement_proof: "p".into(),
             live_model: None,
+            scenarios: String::new(),
             schema: "[types]\n".into(),
             imports: Vec::new(),
             shards: vec![shard],

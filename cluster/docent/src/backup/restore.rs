@@ -5,8 +5,8 @@ use crate::backup::{part, unhex};
 use crate::client::{self, Client, Cluster, Repeat};
 use crate::failure::{Failure, Result};
 use crate::import::register;
-use crate::schema;
 use crate::show::{self, Progress};
+use crate::{scenarios, schema};
 use docent_proto::v1;
 use docent_types::command::BackupId;
 use docent_types::{Error, Kind};
@@ -62,6 +62,7 @@ pub async fn restore(cluster: &Cluster, dir: &Path, manifest: &Manifest, backup:
     // Before the records: what is restored already must not lack it when this breaks off.
     let form = schema::parse(&dir.join(manifest::FILE), &manifest.schema)?;
     schema::apply(cluster, form, false).await.map_err(client::failure)?;
+    scenarios::restore(cluster, &dir.join(manifest::FILE), &manifest.scenarios).await?;
     for import in &manifest.imports {
         register::record(cluster, import.clone().into()).await.map_err(client::failure)?;
     }

@@ -5,9 +5,9 @@ use crate::client::{self, Client, Cluster, Repeat};
 use crate::failure::{Failure, Result};
 use crate::generate::write::{EventLines, Format};
 use crate::json;
-use crate::schema;
 use crate::show::{self, Progress};
 use crate::target::Target;
+use crate::{scenarios, schema};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +24,8 @@ pub const ITEMS: &str = "items.jsonl";
 pub const EVENTS: &str = "events.jsonl";
 /// The schema's file name in an export directory.
 pub const SCHEMA: &str = "schema.toml";
+/// The scenarios in a full export.
+pub const SCENARIOS: &str = "scenarios.toml";
 
 /// Flags of `docent export`.
 #[derive(Debug, clap::Args)]
@@ -112,7 +114,9 @@ async fn all(cluster: &Cluster, dir: &Path) -> Result<()> {
             .advise("name a directory that does not exist yet: an export is never mixed with another")
     })?;
     let schema = schema::text(&schema::fetch(cluster).await.map_err(client::failure)?);
-    std::fs::write(dir.join(SCHEMA), schema).map_err(|error| Failure::io("write", &dir.join(SCHEMA), &error))?;
+    for (name, text) in [(SCHEMA, schema), (SCENARIOS, scenarios::text(&scenarios::fetch(cluster).await?)?)] {
+        std::fs::write(dir.join(name), text).map_err(|error| Failure::io("write", &dir.join(name), &error))?;
+    }
     let open = |name: &str| Target::open(Some(&dir.join(name)));
     let mut target = open(EVENTS)?;
     let lines = events(cluster, Format::Jsonl, &mut target).await?;

@@ -24,7 +24,7 @@ use crate::import::several::Several;
 use crate::import::table::{Csv, Dialect};
 use crate::import::things::{self, Reading};
 use crate::import::time::{self, Times, Unit};
-use crate::{schema, show};
+use crate::{scenarios, schema, show};
 use clap::Parser;
 use docent_proto::v1::Event;
 use docent_runtime::{Clock, SystemClock};
@@ -475,6 +475,11 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
     };
     let (users, items, events) = (open(export::USERS)?, open(export::ITEMS)?, open(export::EVENTS)?);
     take_schema(to, &dir.join(export::SCHEMA), report).await?;
+    let file = dir.join(export::SCENARIOS);
+    if file.exists() && !to.is_dry_run {
+        let text = std::fs::read_to_string(&file).map_err(|error| Failure::io("read", &file, &error))?;
+        scenarios::restore(to.cluster, &file, &text).await?;
+    }
     let reading = Reading::default();
     pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
     pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;

@@ -1,5 +1,6 @@
-//! `docent recommend`, `similar`, `popular`.
+//! `docent recommend`, `similar`, `popular`, `explain`.
 
+use super::steering::{ListArgs, PersonalArgs};
 use crate::cli::Shared;
 use crate::client::{self, Cluster, Repeat};
 use crate::failure::Result;
@@ -11,17 +12,13 @@ use docent_proto::v1;
 #[derive(Debug, clap::Args)]
 pub struct RecommendArgs {
     /// The user's id
-    #[arg(allow_negative_numbers = true)]
-    user: String,
-    /// Number of items, 1 to 1000
-    #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    n: u32,
+    #[arg(allow_negative_numbers = true, required_unless_present = "basket")]
+    user: Option<String>,
+    #[command(flatten)]
+    list: PersonalArgs,
     /// Show which items in the user's history contributed most
     #[arg(long)]
     explain: bool,
-    /// Item to exclude; may be repeated
-    #[arg(long, value_name = "ITEM")]
-    exclude: Vec<String>,
 }
 
 /// Flags of `docent similar`.
@@ -30,17 +27,15 @@ pub struct SimilarArgs {
     /// The item's id
     #[arg(allow_negative_numbers = true)]
     item: String,
-    /// Number of items, 1 to 1000
-    #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    n: u32,
+    #[command(flatten)]
+    list: ListArgs,
 }
 
 /// Flags of `docent popular`.
 #[derive(Debug, clap::Args)]
 pub struct PopularArgs {
-    /// Number of items, 1 to 1000
-    #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    n: u32,
+    #[command(flatten)]
+    list: ListArgs,
     /// Count only likes from the last days or weeks, such as 7d or 2w
     #[arg(long, value_parser = |text: &str| docent_proto::convert::query::window(text).map_err(|error| error.message))]
     window: Option<u32>,
@@ -49,15 +44,43 @@ pub struct PopularArgs {
     category: Option<String>,
 }
 
-/// Recommends items to a user.
+/// Flags of `docent explain`.
+#[derive(Debug, clap::Args)]
+pub struct ExplainArgs {
+    /// The user's id
+    #[arg(allow_negative_numbers = true)]
+    user: String,
+    /// The item's id
+    #[arg(allow_negative_numbers = true)]
+    item: String,
+    #[command(flatten)]
+    list: PersonalArgs,
+}
+
+/// Tells why an item is in a user's list, or why not.
+pub async fn explain(shared: &Shared, args: &ExplainArgs) -> Result<()> {
+    let request = &v1::ExplainRequest { query: Some(args.list.request(args.user.clone())), item_id: args.item.clone() };
+    let call = |mut client: client::Client| async move { client.explain(request.clone()).await };
+    let why = shared.cluster()?.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    if shared.is_json() {
+        show::json(&json::write::explanation(&why));
+        return Ok(());
+    }
+    show::say(format!("{}: {}", why.verdict, why.message));
+    if let Some(scored) = &why.scored {
+        let because = if scored.reasons.is_empty() { "" } else { ", because of " };
+        show::say(format!("score {:.4} ({}){because}{}", scored.score, scored.source, reasons(&scored.reasons)));
+    }
+    for degraded in why.coverage.iter().flat_map(|coverage| &coverage.degraded) {
+        show::say(format!("degraded: {} {}", degraded.what, degraded.shard));
+    }
+    Ok(())
+}
+
+/// Recommends items to a user or a basket.
 pub async fn recommend(shared: &Shared, args: &RecommendArgs) -> Result<()> {
-    let request = v1::RecommendRequest {
-        user_id: args.user.clone(),
-        n: args.n,
-        exclude_ids: args.exclude.clone(),
-        explain: args.explain,
-        ..v1::RecommendRequest::default()
-    };
+    let request =
+        v1::RecommendRequest { explain: args.explain, ..args.list.request(args.user.clone().unwrap_or_default()) };
     print(shared, &ask(&shared.cluster()?, request).await?, NOTHING);
     Ok(())
 }
@@ -73,7 +96,18 @@ pub async fn ask(cluster: &Cluster, request: v1::RecommendRequest) -> Result<v1:
 
 /// Shows items like an item.
 pub async fn similar(shared: &Shared, args: &SimilarArgs) -> Result<()> {
-    let request = v1::SimilarRequest { item_id: args.item.clone(), n: args.n, ..v1::SimilarRequest::default() };
+    let v1::RecommendRequest { n, scenario, filter, emphasis, exclude_ids, cursor, deadline_ms, .. } =
+        args.list.request();
+    let request = v1::SimilarRequest {
+        item_id: args.item.clone(),
+        n,
+        scenario,
+        filter,
+        emphasis,
+        exclude_ids,
+        cursor,
+        deadline_ms,
+    };
     let call = |mut client: client::Client| {
         let request = request.clone();
         async move { client.similar(request).await }
@@ -85,7 +119,10 @@ pub async fn similar(shared: &Shared, args: &SimilarArgs) -> Result<()> {
 /// Shows the most popular items.
 pub async fn popular(shared: &Shared, args: &PopularArgs) -> Result<()> {
     let (window_days, category) = (args.window.unwrap_or(0), args.category.clone().unwrap_or_default());
-    let request = v1::PopularRequest { n: args.n, window_days, category, ..v1::PopularRequest::default() };
+    let v1::RecommendRequest { n, scenario, filter, emphasis, exclude_ids, cursor, deadline_ms, .. } =
+        args.list.request();
+    let request =
+        v1::PopularRequest { window_days, category, n, scenario, filter, emphasis, exclude_ids, cursor, deadline_ms };
     let call = |mut client: client::Client| {
         let request = request.clone();
         async move { client.popular(request).await }
@@ -151,6 +188,9 @@ pub fn footer(answer: &v1::RecommendResponse) -> String {
     };
     let shards = format!("{} of {} item shards", coverage.answered, coverage.asked);
     let mut line = format!("{model}, {shards}, {}, {:.1} ms", show::plural(coverage.items, "item"), answer.took_ms);
+    line.extend(answer.scenario.iter().map(|one| format!(", scenario {} at revision {}", one.name, one.revision)));
+    line.extend((answer.backfilled > 0).then(|| format!(", {} filled in by popularity", answer.backfilled)));
+    line.extend(answer.warnings.iter().map(|warning| format!("\nwarning: {warning}")));
     for degraded in &coverage.degraded {
         line.push_str(&format!("\ndegraded: {} {}", degraded.what, degraded.shard));
     }

@@ -88,29 +88,43 @@ pub fn user(user: &v1::User) -> Value {
     object
 }
 
-/// An answer with recommendations.
-pub fn answer(answer: &v1::RecommendResponse) -> Value {
-    let item_of = |one: &v1::RecommendedItem| {
-        let reasons: Vec<Value> = one
-            .reasons
-            .iter()
-            .map(|r| json!({ "item_id": r.item_id, "title": r.title, "contribution": f32(r.contribution) }))
-            .collect();
-        let item = one.item.as_ref().map(|i| item(i, false));
-        json!({ "id": one.id, "score": f32(one.score), "source": one.source, "reasons": reasons, "item": item })
-    };
-    let coverage = answer.coverage.clone().unwrap_or_default();
+fn recommended(one: &v1::RecommendedItem) -> Value {
+    let reason =
+        |r: &v1::Reason| json!({ "item_id": r.item_id, "title": r.title, "contribution": f32(r.contribution) });
+    let (reasons, item): (Vec<Value>, _) =
+        (one.reasons.iter().map(reason).collect(), one.item.as_ref().map(|i| item(i, false)));
+    json!({ "id": one.id, "score": f32(one.score), "source": one.source, "reasons": reasons, "item": item })
+}
+
+fn coverage(coverage: Option<&v1::Coverage>) -> Value {
+    let v1::Coverage { asked, answered, items, degraded } = coverage.cloned().unwrap_or_default();
     let degraded: Vec<Value> =
-        coverage.degraded.iter().map(|d| json!({ "what": d.what, "shard": d.shard, "node": d.node })).collect();
+        degraded.iter().map(|d| json!({ "what": d.what, "shard": d.shard, "node": d.node })).collect();
+    json!({ "asked": asked, "answered": answered, "items": items, "degraded": degraded })
+}
+
+/// An answer to a query.
+pub fn answer(answer: &v1::RecommendResponse) -> Value {
     let model = answer.model.clone().unwrap_or_default();
     json!({
         "recommendation_id": answer.recommendation_id,
-        "items": answer.items.iter().map(item_of).collect::<Vec<_>>(),
+        "items": answer.items.iter().map(recommended).collect::<Vec<_>>(),
         "model": { "version": model.version, "arm": model.arm },
-        "coverage": {
-            "asked": coverage.asked, "answered": coverage.answered, "items": coverage.items, "degraded": degraded,
-        },
+        "coverage": coverage(answer.coverage.as_ref()),
         "session": answer.session, "took_ms": f32(answer.took_ms),
+        "scenario": answer.scenario.as_ref().map(|one| json!({ "name": one.name, "revision": one.revision })),
+        "cursor": (!answer.cursor.is_empty()).then_some(&answer.cursor),
+        "backfilled": answer.backfilled, "warnings": answer.warnings,
+    })
+}
+
+/// The fate of an item in a list.
+pub fn explanation(why: &v1::Explanation) -> Value {
+    json!({
+        "verdict": why.verdict, "message": why.message, "clause": why.clause, "rank": why.rank,
+        "scored": why.scored.as_ref().map(recommended),
+        "model": { "version": why.model.as_ref().map_or(0, |model| model.version) },
+        "coverage": coverage(why.coverage.as_ref()),
     })
 }
 

@@ -5,6 +5,9 @@ use docent_families::graph::History;
 use docent_proto::internal::{coordinator, shard};
 use docent_serving::family::Kept;
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
+use docent_steering::cursor::Cursor;
+use docent_steering::field::Field;
+use docent_steering::filter::{Order, Postfix, Selection, Test};
 use docent_types::catalog::{JobState, ModelState};
 use docent_types::codec::VERSION;
 use docent_types::command::{ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome, Which};
@@ -22,7 +25,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (20, "bc9ba008be77466f");
+const KNOWN: (u8, &str) = (21, "bc9ba008be77466f");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -63,7 +66,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         shard::Wanted,
         shard::What
     );
-    inner!(Kept);
+    inner!(Kept, Field, Order, Test, Postfix);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     format!("{root:?} {:?}\n", tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}")))
@@ -94,6 +97,7 @@ fn layouts_change_with_the_number() {
         // What queries and questions are made of, which messages have as bytes.
         layout::<(Vec<f32>, History)>(),
         layout::<Kept>(),
+        layout::<(Selection, Cursor, shard::Folded)>(),
         layout::<shard::Export>(),
         layout::<shard::ExportPage>(),
     ];

@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The separator in a list of tags.
-const BETWEEN_TAGS: char = '|';
+pub const BETWEEN_TAGS: char = '|';
 /// Between the numbers of a place or a vector.
 const BETWEEN_NUMBERS: char = ',';
 /// The longest vector: its numbers, of up to 15 letters each, have to fit into [`crate::limits::TEXT_BYTES_MAX`].
@@ -40,11 +40,9 @@ impl AttributeType {
             AttributeType::Text => true,
             AttributeType::Tags => value.is_empty() || value.split(BETWEEN_TAGS).all(|tag| !tag.trim().is_empty()),
             AttributeType::Number => number(value).is_some(),
-            AttributeType::Time => is_time(value),
+            AttributeType::Time => time_ms(value).is_some(),
             AttributeType::Flag => matches!(value, "true" | "false"),
-            AttributeType::Place => {
-                matches!(numbers(value).as_deref(), Some([lat, lon]) if lat.abs() <= 90.0 && lon.abs() <= 180.0)
-            }
+            AttributeType::Place => place(value).is_some(),
             AttributeType::Vector(length) => numbers(value).is_some_and(|numbers| numbers.len() == usize::from(length)),
         };
         let form = match self {
@@ -73,7 +71,8 @@ impl AttributeType {
     }
 }
 
-fn number(text: &str) -> Option<f64> {
+/// Reads a finite number.
+pub fn number(text: &str) -> Option<f64> {
     text.trim().parse::<f64>().ok().filter(|number| number.is_finite())
 }
 
@@ -81,8 +80,18 @@ fn numbers(text: &str) -> Option<Vec<f64>> {
     text.split(BETWEEN_NUMBERS).map(number).collect()
 }
 
-fn is_time(text: &str) -> bool {
-    text.parse::<i64>().is_ok() || text.parse::<jiff::Timestamp>().is_ok() || text.parse::<jiff::civil::Date>().is_ok()
+/// Reads a latitude and a longitude in degrees.
+pub fn place(text: &str) -> Option<[f64; 2]> {
+    <[f64; 2]>::try_from(numbers(text)?).ok().filter(|[lat, lon]| lat.abs() <= 90.0 && lon.abs() <= 180.0)
+}
+
+/// Reads a time as milliseconds since 1970. Without an offset it is UTC, and a date is its midnight.
+pub fn time_ms(text: &str) -> Option<i64> {
+    let civil = || {
+        let since = text.parse::<jiff::civil::DateTime>().ok()?.duration_since(jiff::civil::date(1970, 1, 1).into());
+        i64::try_from(since.as_millis()).ok()
+    };
+    text.parse().ok().or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_millisecond())).or_else(civil)
 }
 
 impl fmt::Display for AttributeType {

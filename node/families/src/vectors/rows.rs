@@ -235,7 +235,7 @@ mod tests {
     }
 
     fn found(index: &Index) -> Vec<String> {
-        let search = Search { query: &Query::new(&vec![1.0f32, 0.1]), exclude: &[], seen: &[] };
+        let search = Search { query: &Query::new(&vec![1.0f32, 0.1]), exclude: &[], seen: &[], among: None };
         let hits = index.search(&[search], 50).remove(0).unwrap();
         hits.iter().map(|hit| format!("{} {}", hit.id, hit.score)).collect()
     }
@@ -299,8 +299,11 @@ mod tests {
         let vectors =
             [vec![1.0f32, 0.0], vec![-1.0, 2.0], vec![0.5, f32::NAN], vec![0.0, 1.0]].map(|vector| Query::new(&vector));
         let another = Query::new(&"of another family");
-        let searches: Vec<Search<'_>> =
-            vectors.iter().chain([&another]).map(|query| Search { query, exclude: &exclude, seen: &[] }).collect();
+        let searches: Vec<Search<'_>> = vectors
+            .iter()
+            .chain([&another])
+            .map(|query| Search { query, exclude: &exclude, seen: &[], among: None })
+            .collect();
         let alone: Vec<_> = searches.iter().flat_map(|search| index.search(&[*search], 5)).collect();
         assert_eq!(alone.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false, true, false]);
         assert_eq!(*alone[0].as_ref().unwrap()[0].id, *"n0");

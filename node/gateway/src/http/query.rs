@@ -4,19 +4,22 @@ use super::problem::Problem;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use docent_proto::convert::query;
-use docent_types::query::Among;
-use docent_types::{Error, ItemId, Result};
+use docent_types::query::{Among, Recommend, Subject};
+use docent_types::steering::Steering;
+use docent_types::{Error, Result};
 
 /// The parameters of a query.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Params {
-    pub(crate) n: Option<u32>,
-    pub(crate) exclude_ids: Vec<String>,
-    pub(crate) deadline_ms: Option<u32>,
-    pub(crate) explain: Option<bool>,
-    pub(crate) session: Option<String>,
-    pub(crate) window: Option<String>,
-    pub(crate) category: Option<String>,
+    steering: Steering,
+    scenario: Option<String>,
+    cursor: Option<String>,
+    exclude_ids: Vec<String>,
+    deadline_ms: Option<u32>,
+    explain: Option<bool>,
+    session: Option<String>,
+    window: Option<String>,
+    category: Option<String>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Params {
@@ -77,40 +80,35 @@ impl Params {
                 return Err(Error::invalid(name, "the value is not UTF-8"));
             }
             match name.as_str() {
-                "n" => once(&mut params.n, &name, &value)?,
+                "n" => once(&mut params.steering.n, &name, &value)?,
+                "filter" => once(&mut params.steering.filter, &name, &value)?,
+                "include_seen" => once(&mut params.steering.include_seen, &name, &value)?,
+                "exclude_own" => once(&mut params.steering.exclude_own, &name, &value)?,
+                "backfill" => once(&mut params.steering.backfill, &name, &value)?,
+                "scenario" => once(&mut params.scenario, &name, &value)?,
+                "cursor" => once(&mut params.cursor, &name, &value)?,
+                "boost" | "pins" | "caps" => {
+                    return Err(Error::invalid(name, "put it in a scenario, or in the body of POST /v1/recommend"));
+                }
                 "deadline_ms" => once(&mut params.deadline_ms, &name, &value)?,
                 "explain" => once(&mut params.explain, &name, &value)?,
                 "session" => once(&mut params.session, &name, &value)?,
                 "window" => once(&mut params.window, &name, &value)?,
                 "category" => once(&mut params.category, &name, &value)?,
                 "exclude_ids" => params.exclude_ids.push(value),
-                "cursor" | "scenario" | "filter" | "context" | "diversity" | "exploration" | "min_coverage" => {
+                "context" | "diversity" | "exploration" | "min_coverage" => {
                     return Err(query::reserved(&name));
                 }
                 _ => {
                     return Err(Error::invalid(
                         name,
-                        "unknown parameter; known: n, exclude_ids, explain, deadline_ms, session, window, category",
+                        "unknown parameter; known: n, scenario, filter, cursor, exclude_ids, exclude_own, \
+                         include_seen, backfill, explain, deadline_ms, session, window, category",
                     ));
                 }
             }
         }
         Ok(params)
-    }
-
-    /// The requested number of items, 10 by default.
-    pub(crate) fn n(&self) -> Result<u32> {
-        query::count(self.n.unwrap_or(query::ANSWER_ITEMS_DEFAULT))
-    }
-
-    /// The excluded ids.
-    pub(crate) fn excluded(&self) -> Result<Vec<ItemId>> {
-        query::exclude_ids(self.exclude_ids.clone())
-    }
-
-    /// The deadline, 0 for the default.
-    pub(crate) fn deadline_ms(&self) -> Result<u32> {
-        query::deadline_ms(self.deadline_ms.unwrap_or(0))
     }
 
     /// Among what popular items are looked for.
@@ -121,19 +119,32 @@ impl Params {
         })
     }
 
-    /// Refuses what only popular items take.
-    pub(crate) fn not_popular(&self) -> Result<()> {
-        let given =
-            [("window", &self.window), ("category", &self.category)].into_iter().find(|(_, value)| value.is_some());
-        given.map_or(Ok(()), |(name, _)| Err(Error::invalid(name, format!("{name} is for popular items"))))
-    }
-
-    /// Refuses what only recommendations take.
-    pub(crate) fn not_personal(&self) -> Result<()> {
-        match (self.explain, &self.session) {
-            (None, None) => Ok(()),
-            (Some(_), _) => Err(Error::invalid("explain", "explain is for recommendations to a user")),
-            (_, Some(_)) => Err(Error::invalid("session", "session is for recommendations to a user")),
+    /// The request about a subject; refuses the parameters of other subjects.
+    pub(crate) fn request(self, subject: Subject) -> Result<Recommend> {
+        let popular = (matches!(subject, Subject::Popular(_)), "popular items");
+        let personal = (matches!(subject, Subject::User(_)), "recommendations to a user");
+        for (name, is_given, (fits, purpose)) in [
+            ("window", self.window.is_some(), popular),
+            ("category", self.category.is_some(), popular),
+            ("explain", self.explain.is_some(), personal),
+            ("session", self.session.is_some(), personal),
+            ("include_seen", self.steering.include_seen.is_some(), personal),
+            ("exclude_own", self.steering.exclude_own.is_some(), personal),
+        ] {
+            if is_given && !fits {
+                return Err(Error::invalid(name, format!("{name} is for {purpose}")));
+            }
         }
+        Ok(Recommend {
+            subject,
+            scenario: self.scenario,
+            steering: self.steering,
+            candidates: None,
+            exclude_ids: query::exclude_ids(self.exclude_ids)?,
+            cursor: self.cursor,
+            explain: self.explain.unwrap_or(false),
+            deadline_ms: query::deadline_ms(self.deadline_ms.unwrap_or(0))?,
+            session: self.session,
+        })
     }
 }

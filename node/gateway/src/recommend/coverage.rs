@@ -14,6 +14,8 @@ pub(crate) struct Tally {
     items: BTreeMap<ShardId, u64>,
     stale: BTreeMap<ShardId, NodeId>,
     user_state: Option<ShardId>,
+    /// Attributes that a rule names and no item of any shard has.
+    pub(crate) absent: BTreeSet<String>,
 }
 
 impl Tally {
@@ -48,6 +50,11 @@ impl Tally {
         !self.asked.is_empty() && self.items.is_empty()
     }
 
+    /// Whether every shard answered every phase.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.missing.is_empty() && self.user_state.is_none()
+    }
+
     /// Builds the answer's coverage. A shard counts as answered only if it answered every phase that asked it.
     pub(crate) fn finish(self) -> Coverage {
         let missing = self.missing.iter().map(|shard| Degraded::MissingShard { shard: *shard });
@@ -72,7 +79,7 @@ mod tests {
     }
 
     fn hits(items: u64, is_stale: bool) -> ShardHits {
-        ShardHits { hits: Vec::new(), items, applied: 1, is_stale }
+        ShardHits { hits: Vec::new(), items, applied: 1, is_stale, absent: Vec::new() }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! item of which its shard says that there is none was deleted.
 
 use crate::gateway::Gateway;
+use crate::memory::Held;
 use crate::route::scatter::{Parts, Question};
 use crate::view::View;
 use docent_proto::internal::shard::{Read, Request, Response, What};
@@ -25,10 +26,15 @@ pub(crate) fn found(response: Response) -> Option<Parts<Found>> {
     }
 }
 
-/// Those of `ids` whose shard answers in time.
-pub(crate) async fn items(gateway: &Gateway, view: &View, ids: &BTreeSet<ItemId>, deadline: Deadline) -> Result<Items> {
+/// Those of `ids` whose shard answers in time, and their room in the memory budget.
+pub(crate) async fn items(
+    gateway: &Gateway,
+    view: &View,
+    ids: &BTreeSet<ItemId>,
+    deadline: Deadline,
+) -> Result<(Items, Option<Held>)> {
     if ids.is_empty() {
-        return Ok(Items::new());
+        return Ok((Items::new(), None));
     }
     let held = gateway.shared.memory.reserve(2 * ids.len() * gateway.shared.item_bytes.load(Relaxed), deadline).await?;
     let tenant = gateway.tenant();
@@ -57,8 +63,7 @@ pub(crate) async fn items(gateway: &Gateway, view: &View, ids: &BTreeSet<ItemId>
     // Large ones are believed at once, and forgotten as smaller ones are read. Of two answers at a time one may be lost.
     let known = gateway.shared.item_bytes.load(Relaxed);
     gateway.shared.item_bytes.store(mean.max(known - known / 16), Relaxed);
-    held.keep();
-    Ok(items)
+    Ok((items, Some(held)))
 }
 
 /// Bytes of an item's texts, which are nearly all of it.
@@ -66,4 +71,9 @@ fn bytes(item: &Item) -> usize {
     let texts = [&item.title, &item.description].into_iter().flatten().chain(&item.categories);
     let attributes = item.attributes.iter().map(|(key, value)| key.len() + value.len());
     texts.map(String::len).chain(attributes).sum()
+}
+
+/// Whether an item is neither taken down nor out of its time.
+pub(super) fn is_shown(state: &ItemState, now_ms: i64) -> bool {
+    !state.is_taken_down && state.item.is_available(now_ms)
 }

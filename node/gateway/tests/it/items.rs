@@ -2,7 +2,6 @@
 
 use crate::world::*;
 use docent_gateway::events::Draft;
-use docent_gateway::recommend::Popular;
 use docent_proto::internal::shard::Request;
 use docent_types::query::Recommend;
 use docent_types::*;
@@ -127,10 +126,7 @@ async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_
     }
     fake.world().is_scan_behind = true;
     let answer = gateway.recommend(Recommend { explain: true, ..ask("ann", 50) }).await.unwrap();
-    let popular = gateway
-        .popular(Popular { n: 50, among: Default::default(), exclude_ids: Vec::new(), deadline_ms: 1_000 })
-        .await
-        .unwrap();
+    let popular = gateway.recommend(most_popular(50)).await.unwrap();
     let shown: BTreeSet<&str> = answer.items.iter().chain(&popular.items).map(|item| item.item_id.as_str()).collect();
     assert!(shown.len() > 50 && !shown.contains("i1") && !shown.contains("i6"), "{shown:?}");
     let reasons: BTreeSet<&str> =

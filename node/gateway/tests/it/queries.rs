@@ -1,7 +1,6 @@
 //! The contents of answers: exactness, exclusions, fallbacks, coverage, reasons, sessions.
 
 use crate::world::*;
-use docent_gateway::recommend::{Popular, Similar};
 use docent_proto::internal::shard::{Request, Search, Wanted};
 use docent_types::query::{Answer, Degraded, Recommend, ScoredItem, Source, rank};
 use docent_types::*;
@@ -176,12 +175,15 @@ async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found
     let fake = Fake::new();
     fake.world().things.get_mut(&item_id("i2")).unwrap().row = None;
     let gateway = fake.gateway();
-    let similar = |id: &str| Similar { item_id: item_id(id), n: 5, exclude_ids: Vec::new(), deadline_ms: 1_000 };
-    let answer = gateway.similar(similar("i4")).await.unwrap();
+    let similar = |id: &str| similar_to(id, 5);
+    let answer = gateway.recommend(similar("i4")).await.unwrap();
     assert_eq!(scored(&answer), brute(&fake, [4.0, 1.0], &["i4"], 5));
     assert!(answer.items.iter().all(|item| item.source == Source::Similar));
-    assert!(gateway.similar(similar("i2")).await.unwrap().items.is_empty(), "an item without a row has no neighbours");
-    assert_eq!(gateway.similar(similar("nothing")).await.unwrap_err().kind, Kind::NotFound);
+    assert!(
+        gateway.recommend(similar("i2")).await.unwrap().items.is_empty(),
+        "an item without a row has no neighbours"
+    );
+    assert_eq!(gateway.recommend(similar("nothing")).await.unwrap_err().kind, Kind::NotFound);
 }
 
 #[tokio::test]
@@ -194,8 +196,8 @@ async fn of_whom_a_model_can_say_nothing_gets_what_is_popular() {
 
 #[tokio::test]
 async fn popular_items_are_merged_by_count() {
-    let popular = Popular { n: 9, among: Default::default(), exclude_ids: vec![item_id("i13")], deadline_ms: 1_000 };
-    let answer = Fake::new().gateway().popular(popular).await.unwrap();
+    let popular = Recommend { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
+    let answer = Fake::new().gateway().recommend(popular).await.unwrap();
     assert_eq!(ids(&answer), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
 }
 
@@ -235,11 +237,20 @@ async fn what_is_taken_down_between_scan_and_metadata_leaves_no_gap() {
     let gateway = fake.gateway();
     let answer = gateway.recommend(ask("ann", 10)).await.unwrap();
     assert_eq!(scored(&answer), brute(&fake, [1.0, 0.5], &[], 10));
-    let popular = gateway
-        .popular(Popular { n: 10, among: Default::default(), exclude_ids: Vec::new(), deadline_ms: 1_000 })
-        .await
-        .unwrap();
+    let popular = gateway.recommend(most_popular(10)).await.unwrap();
     assert_eq!(popular.items.len(), 10);
-    let similar = Similar { item_id: item_id("i1"), n: 10, exclude_ids: Vec::new(), deadline_ms: 1_000 };
-    assert_eq!(scored(&gateway.similar(similar).await.unwrap()), brute(&fake, [1.0, 1.0], &["i1"], 10));
+    let similar = similar_to("i1", 10);
+    assert_eq!(scored(&gateway.recommend(similar).await.unwrap()), brute(&fake, [1.0, 1.0], &["i1"], 10));
+}
+
+#[tokio::test]
+async fn a_missing_shard_is_neither_the_end_of_the_pages_nor_an_endless_one() {
+    let fake = Fake::new();
+    fake.world().silent_shards.insert(shard_of(Keyspace::Items, "i0"));
+    let first = fake.gateway().recommend(ask("ann", 60)).await.unwrap();
+    let next = Recommend { cursor: first.cursor, ..ask("ann", 60) };
+    assert_eq!(fake.gateway().recommend(next.clone()).await.unwrap_err().kind, Kind::Unavailable);
+    fake.world().silent_shards.clear();
+    let last = fake.gateway().recommend(next).await.unwrap();
+    assert_eq!((first.items.len() + last.items.len(), last.cursor), (60, None));
 }

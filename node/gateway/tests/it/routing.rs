@@ -2,7 +2,6 @@
 
 use crate::world::*;
 use docent_gateway::caller::{Caller, Right};
-use docent_gateway::recommend::Similar;
 use docent_proto::internal::shard::Request;
 use docent_types::item::Item;
 use docent_types::query::Degraded;
@@ -122,8 +121,8 @@ async fn a_shard_that_nobody_answers_for_names_what_each_replica_said() {
     let replicas = replicas(&fake, shard);
     fake.world().down.insert(replicas[0]);
     fake.world().silent_shards.insert(shard);
-    let similar = Similar { item_id: item_id("i1"), n: 3, exclude_ids: Vec::new(), deadline_ms: 1_000 };
-    let error = fake.gateway().similar(similar).await.unwrap_err();
+    let similar = similar_to("i1", 3);
+    let error = fake.gateway().recommend(similar).await.unwrap_err();
     for node in replicas {
         assert!(error.message.contains(&format!("node {node}: ")), "{error}");
     }
@@ -204,4 +203,17 @@ async fn a_request_goes_to_its_callers_tenant_and_no_further_than_its_rights() {
     gateway.get_user(user_id("ann")).await.unwrap();
     let is_read = |request: &Request| matches!(request, Request::GetUser { tenant: of, .. } if *of == tenant);
     assert!(fake.requests(|request| Some(is_read(request))).iter().all(|(_, is_read)| *is_read));
+}
+
+#[tokio::test(start_paused = true)]
+async fn similar_waits_for_a_replica_that_is_coming_back() {
+    let fake = Fake::new();
+    fake.world().silent_shards.insert(shard_of(Keyspace::Items, "i1"));
+    let comes_back = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await; // the outage, on a paused clock
+        fake.world().silent_shards.clear();
+    };
+    let gateway = fake.gateway();
+    let (answer, ()) = tokio::join!(gateway.recommend(similar_to("i1", 3)), comes_back);
+    assert_eq!(answer.unwrap().items.len(), 3);
 }

@@ -20,6 +20,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
 use docent_types::placement::NodeState;
+use docent_types::query::Subject;
 use docent_types::query::{Recommend, ScoredItem, rank};
 use docent_types::training::{Families, GivenSettings, TrainSettings};
 use docent_types::user::{Consent, User};
@@ -188,7 +189,19 @@ pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, 
 }
 
 pub(crate) fn ask(user: &str, n: u32) -> Recommend {
-    Recommend { user_id: user_id(user), n, exclude_ids: Vec::new(), explain: false, deadline_ms: 1_000, session: None }
+    about(Subject::User(user_id(user)), n)
+}
+
+pub(crate) fn similar_to(item: &str, n: u32) -> Recommend {
+    about(Subject::Similar(item_id(item)), n)
+}
+
+pub(crate) fn most_popular(n: u32) -> Recommend {
+    about(Subject::Popular(Default::default()), n)
+}
+
+fn about(subject: Subject, n: u32) -> Recommend {
+    Recommend { deadline_ms: 1_000, ..Recommend::new(subject).top(n) }
 }
 
 /// Quick settings; the deadlines are far above what an answering fake needs.
@@ -285,7 +298,7 @@ impl World {
         let mut hits: Vec<ScoredItem> = scored.into_iter().filter(|item| !is_excluded(&item.item_id)).collect();
         hits.sort_by(rank);
         hits.truncate(n as usize);
-        ShardHits { hits, items, applied: self.index, is_stale: self.stale.contains(&filter.shard) }
+        ShardHits { hits, items, applied: self.index, is_stale: self.stale.contains(&filter.shard), absent: Vec::new() }
     }
 
     fn write_users(&mut self, command: UserCommand) -> UserOutcome {

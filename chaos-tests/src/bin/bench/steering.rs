@@ -1,0 +1,93 @@
+//! `--steering`: the CPU time of steered queries beside that of plain ones, on one cluster, by turns.
+
+use crate::{Args, SETTLE, beside};
+use anyhow::{Context, Result, ensure};
+use docent_chaos::cost::{load_average, median};
+use docent_chaos::jobs;
+use docent_chaos::lab::{self, Lab, Options};
+use docent_chaos::spread::Spread;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// CPU time of the first case, relative to a plain query.
+const RATIO_MAX: f64 = 1.2;
+const TURN: Duration = Duration::from_secs(2);
+/// Users who are asked for; all are in the nodes' caches, so that reading them does not hide the filter's cost.
+const USERS: usize = 2_000;
+
+/// Makes the steering of the query with a number.
+type Steering = fn(usize) -> Value;
+
+const PLAIN: Steering = |_| json!({});
+const CASES: [(&str, Steering); 5] = [
+    ("filter, 10 %", |_| json!({ "filter": "price < 20 and in_stock" })),
+    ("the same, new each time", |at| json!({ "filter": format!("price < 19.999{at}1 and in_stock") })),
+    ("filter, 10 items", |_| json!({ "filter": "rare" })),
+    ("boost, 10 %", |_| json!({ "boost": [{ "filter": "price < 10", "factor": 1.5 }] })),
+    ("cap, 2 of 20 brands", |_| json!({ "caps": [{ "by": "brand", "max": 2 }] })),
+];
+
+pub(crate) fn run(args: &Args, dir: &Path) -> Result<()> {
+    let lab = Lab::start(&Options::default())?;
+    let users = beside::data(args, dir, &[(&lab, lab::docent()?)])?;
+    describe_items(&lab)?;
+    lab.docent(&["train", "--wait", "--algorithm", "ials", "--dim", "64", "--epochs", "2", "--holdout", "0"])?;
+    std::thread::sleep(SETTLE); // nobody tells when compaction is over, and it is not the queries' cost
+    jobs::settle(&lab)?;
+    let (clients, asked) = ([0, 1, 2].map(|node| lab.client(node)), AtomicUsize::new(0));
+    let ask = |steering: Steering| {
+        let number = asked.fetch_add(1, Ordering::Relaxed);
+        let mut request = steering(number);
+        request["user_id"] = json!(users[number % USERS * 7_919 % users.len()]);
+        // Somebody may have seen one of the ten.
+        request["include_seen"] = json!(request["filter"] == "rare");
+        let answer = clients[number % clients.len()].recommend_with(request.clone())?;
+        let items = answer["items"].as_array().context("no items")?;
+        ensure!(items.len() == 10 && answer["coverage"]["degraded"] == json!([]), "{request}: {answer}");
+        let is_rare = |item: &Value| !item["item"]["attributes"]["rare"].is_null();
+        ensure!(request["filter"] != "rare" || items.iter().all(is_rare), "not the ten: {answer}");
+        Ok(())
+    };
+    let turn = |steering| beside::cpu_ms(&lab, TURN, |_| ask(steering));
+    println!("CPU-ms of all members a query; {} rounds, medians (least to most)", args.repeats);
+    let mut ratios = Vec::new();
+    for (name, steering) in CASES {
+        (0..USERS).try_for_each(|_| ask(PLAIN).and(ask(steering)).and(ask(steering)))?;
+        let rounds = (0..args.repeats).map(|_| Ok([turn(PLAIN)?, turn(steering)?])).collect::<Result<Vec<_>>>()?;
+        let [plain, steered] = [0, 1].map(|side| median(&rounds.iter().map(|round| round[side]).collect::<Vec<_>>()));
+        let spread = Spread::of(rounds.iter().map(|[plain, steered]| steered / plain));
+        let (ratio, least, most) = (spread.p50(), spread.at(0.0), spread.at(1.0));
+        println!("{name:<26} plain {plain:.2}   steered {steered:.2}   ratio {ratio:.2} ({least:.2} to {most:.2})");
+        ratios.push(ratio);
+    }
+    println!("load average {}", load_average());
+    ensure!(
+        ratios[0] <= RATIO_MAX,
+        "a filtered query costs {:.2} times a plain one, not within {RATIO_MAX}",
+        ratios[0]
+    );
+    Ok(())
+}
+
+/// Gives every item one of 10,000 prices, a brand and a stock, independent of each other and of its popularity.
+fn describe_items(lab: &Lab) -> Result<()> {
+    let exported = lab.docent(&["export", "items"])?;
+    let lines: Vec<(usize, &str)> = exported.lines().enumerate().collect();
+    let change = |&(at, line): &(usize, &str)| {
+        let id = serde_json::from_str::<Value>(line)?["item_id"].take();
+        let [a, b, c, brand, stock, ..] = *blake3::hash(id.to_string().as_bytes()).as_bytes();
+        let price = f64::from(u32::from_le_bytes([a, b, c, 0]) % 10_000) / 100.0;
+        let rare = (at % lines.len().div_ceil(10) == 0).then_some(true);
+        Ok(
+            json!({ "item_id": id, "attributes": { "price": price, "brand": brand % 20, "in_stock": stock < 128, "rare": rare } }),
+        )
+    };
+    lines.chunks(5_000).try_for_each(|lines| {
+        let items = lines.iter().map(change).collect::<Result<Vec<Value>>>()?;
+        let (status, body) = lab.client(0).patch("/v1/items", &json!({ "items": items }))?;
+        ensure!(status == 200, "{body}");
+        Ok(())
+    })
+}

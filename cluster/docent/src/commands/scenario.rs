@@ -1,0 +1,58 @@
+//! `docent scenario show|apply|remove`.
+
+use crate::cli::Shared;
+use crate::failure::{Failure, Result};
+use crate::{scenarios, show};
+use docent_proto::v1;
+use serde_json::json;
+use std::path::PathBuf;
+
+/// Subcommands of `docent scenario`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Scenario {
+    /// Print all scenarios, in the form that `apply` takes
+    #[command(alias = "list")]
+    Show,
+    /// Create or replace the scenarios of a file, all at once; others stay as they are
+    Apply {
+        /// A TOML file with a table for each scenario. Keys: n, filter, boost, pins, caps, exclude_own, include_seen, backfill
+        file: PathBuf,
+    },
+    /// Remove a scenario; queries that name it fail from then on
+    Remove {
+        /// The scenario's name
+        name: String,
+    },
+}
+
+/// Runs the subcommand.
+pub async fn run(shared: &Shared, command: &Scenario) -> Result<()> {
+    let cluster = shared.cluster()?;
+    let (all, text) = match command {
+        Scenario::Show => {
+            let all = scenarios::fetch(&cluster).await?;
+            let text = if all.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::text(&all)? };
+            (all, text)
+        }
+        Scenario::Apply { file } => {
+            let text = std::fs::read_to_string(file).map_err(|error| Failure::io("read", file, &error))?;
+            let request = scenarios::parse(file, &text)?;
+            if request.set.is_empty() {
+                return Err(Failure::usage(format!("{} has no scenario", file.display())));
+            }
+            let all = scenarios::change(&cluster, &request).await?;
+            let line = |name| Some(format!("scenario {name} is at revision {}\n", all.get(name)?.revision?));
+            let text = request.set.keys().filter_map(line).collect();
+            (all, text)
+        }
+        Scenario::Remove { name } => {
+            let request = v1::ChangeScenariosRequest { remove: vec![name.clone()], ..Default::default() };
+            (scenarios::change(&cluster, &request).await?, format!("scenario {name} is removed"))
+        }
+    };
+    match shared.is_json() {
+        true => show::json(&json!({ "scenarios": all })),
+        false => show::say(text.trim_end()),
+    }
+    Ok(())
+}

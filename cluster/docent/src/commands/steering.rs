@@ -1,0 +1,93 @@
+//! The flags that steer a list, shared by `docent recommend`, `similar`, `popular` and `explain`.
+
+use docent_proto::v1;
+use std::str::FromStr;
+
+/// Flags of every list.
+#[derive(Debug, clap::Args)]
+pub(super) struct ListArgs {
+    /// Number of items, 1 to 1000 [default: the scenario's, or 10]
+    #[arg(short, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    n: Option<u32>,
+    /// Start from the settings of this scenario
+    #[arg(long, value_name = "NAME")]
+    scenario: Option<String>,
+    /// Only items that satisfy this, as in 'category == "tea" and price < 20'
+    #[arg(long, value_name = "EXPRESSION")]
+    filter: Option<String>,
+    /// Multiply the scores of some items, as in '1.5:on_sale'; may be repeated
+    #[arg(long, value_name = "FACTOR:EXPRESSION", value_parser = numbered::<f64>)]
+    boost: Vec<(f64, String)>,
+    /// Put an item in a position, as in 1:kettle; may be repeated
+    #[arg(long, value_name = "POSITION:ITEM", value_parser = numbered::<u32>)]
+    pin: Vec<(u32, String)>,
+    /// Limit the items of a page that share a value, as in 2:brand; may be repeated
+    #[arg(long, value_name = "MAX:FIELD", value_parser = numbered::<u32>)]
+    cap: Vec<(u32, String)>,
+    /// Leave this item out; may be repeated
+    #[arg(long, value_name = "ITEM")]
+    exclude: Vec<String>,
+    /// Fill a short list with popular items [default: true for recommendations only]
+    #[arg(long, value_name = "BOOL")]
+    backfill: Option<bool>,
+    /// Continue after the page that gave this cursor (see --output json)
+    #[arg(long)]
+    cursor: Option<String>,
+}
+
+/// Flags of a list for a user or a basket.
+#[derive(Debug, clap::Args)]
+pub(super) struct PersonalArgs {
+    #[command(flatten)]
+    list: ListArgs,
+    /// Recommend what goes with these items, in place of the user's history
+    #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
+    basket: Vec<String>,
+    /// Rank only these items
+    #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
+    candidates: Vec<String>,
+    /// Allow items that the user has had already
+    #[arg(long)]
+    include_seen: bool,
+    /// Leave out items that have the user's id in this attribute
+    #[arg(long, value_name = "ATTRIBUTE")]
+    exclude_own: Option<String>,
+}
+
+fn numbered<T: FromStr>(text: &str) -> Result<(T, String), &'static str> {
+    let parts = text.split_once(':').and_then(|(number, rest)| Some((number.trim().parse().ok()?, rest.to_owned())));
+    parts.ok_or("it must begin with a number and a colon")
+}
+
+impl ListArgs {
+    /// A request with these flags and no subject.
+    pub(super) fn request(&self) -> v1::RecommendRequest {
+        let emphasis = v1::Emphasis {
+            boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
+            pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
+            caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
+            backfill: self.backfill,
+            ..v1::Emphasis::default()
+        };
+        v1::RecommendRequest {
+            n: self.n.unwrap_or(0),
+            scenario: self.scenario.clone().unwrap_or_default(),
+            filter: self.filter.clone().unwrap_or_default(),
+            emphasis: Some(emphasis),
+            exclude_ids: self.exclude.clone(),
+            cursor: self.cursor.clone().unwrap_or_default(),
+            ..v1::RecommendRequest::default()
+        }
+    }
+}
+
+impl PersonalArgs {
+    /// A request with these flags; `user_id` is empty for a basket alone.
+    pub(super) fn request(&self, user_id: String) -> v1::RecommendRequest {
+        let mut request = self.list.request();
+        let emphasis = request.emphasis.get_or_insert_default();
+        emphasis.include_seen = self.include_seen.then_some(true);
+        emphasis.exclude_own = self.exclude_own.clone().unwrap_or_default();
+        v1::RecommendRequest { user_id, item_ids: self.basket.clone(), candidates: self.candidates.clone(), ..request }
+    }
+}

@@ -1,0 +1,234 @@
+//! The search that a user, a basket or an item stands for, and the reasons for what it finds.
+
+use super::draft::{Channel, Draft, Person};
+use super::{hydrate, share};
+use crate::gateway::Gateway;
+use crate::merge::{MERGES_MAX, merged_too_often};
+use crate::route::Repeat;
+use crate::route::scatter::{Parts, Question};
+use crate::users::unfitting;
+use crate::view::View;
+use docent_proto::internal::query::Query;
+use docent_proto::internal::shard::{FoldIn, Folded, Read, Request, Response, UserState, Wanted, What};
+use docent_runtime::Deadline;
+use docent_steering::filter::{Filter, Test};
+use docent_types::query::{Among, BasketEvent, Reason, RecommendedItem, Source, Subject};
+use docent_types::sabotage::{Bug, is};
+use docent_types::{ItemId, Result, ShardId, UserId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Pause before replicas that all refused are asked again.
+const RETRY: Duration = Duration::from_millis(25);
+
+impl Gateway {
+    /// Sets the draft's channels and exclusions.
+    pub(super) async fn aim(&self, draft: &mut Draft<'_>) -> Result<()> {
+        let (request, version) = (draft.request, draft.view.version());
+        draft.excluded.add(&draft.view, &self.tenant(), request.exclude_ids.iter().cloned())?;
+        draft.excluded.add_prints(draft.cursor.delivered());
+        let model = |query| Wanted::Model { version, query };
+        let (wanted, source) = match &request.subject {
+            Subject::User(user_id) => {
+                (self.for_user(draft, user_id).await?.and_then(|state| state.query).map(model), Source::Model)
+            }
+            Subject::Basket(events, user_id) => {
+                (self.for_basket(draft, events, user_id.as_ref()).await?.map(model), Source::Model)
+            }
+            Subject::Similar(item_id) => (self.for_item(draft, item_id).await?.map(model), Source::Similar),
+            Subject::Popular(among) => (Some(Wanted::Popular(among.clone())), Source::Popular),
+        };
+        draft.channels.extend(wanted.map(|wanted| Channel { wanted, source, is_backfill: false }));
+        if draft.rules.backfill.unwrap_or(source == Source::Model) {
+            draft.channels.push(Channel {
+                wanted: everything(&request.subject),
+                source: Source::Popular,
+                is_backfill: true,
+            });
+        }
+        if request.steering.exclude_own.is_some() && draft.not_own.is_empty() {
+            draft.warn("exclude_own has no effect without a user");
+        }
+        Ok(())
+    }
+
+    /// Applies a user's blocks, seen items and own items. Gives the user's state if the answer may be personal.
+    async fn for_user(&self, draft: &mut Draft<'_>, user_id: &UserId) -> Result<Option<UserState>> {
+        let mut user = (draft.view.user_shard(&self.tenant(), user_id)?, user_id.clone());
+        let state = self.user_state(&mut user, &draft.view, share(draft.deadline, 50)).await;
+        let (shard, id) = user;
+        if let Some(owner) = &draft.rules.owner {
+            draft.not_own = !Filter::new(owner.clone(), Test::TextIn([user_id.to_string(), id.to_string()].into()));
+            draft.rules.selection = draft.rules.selection.narrowed(draft.not_own.clone());
+        }
+        let Ok(mut state) = state.inspect_err(|error| tracing::debug!(%shard, %error, "an answer is not personal"))
+        else {
+            // Consent and blocks cannot be read: nothing personal is used, and the answer says so.
+            draft.tally.without_user_state(shard);
+            return Ok(None);
+        };
+        if is(Bug::BlocksNotFiltered) && self.shared.route.leaders.get(shard) != Some(self.shared.route.me) {
+            state.blocks.clear();
+        }
+        draft.excluded.add(&draft.view, &self.tenant(), state.blocks.iter().cloned())?;
+        draft.user = Some(Person { shard, id, position: state.position, blocks: std::mem::take(&mut state.blocks) });
+        if state.is_unsolved {
+            // What the user has seen and blocked is known all the same.
+            draft.tally.without_user_state(shard);
+        }
+        if state.consent.recommend && draft.rules.include_seen != Some(true) {
+            draft.excluded.see(std::mem::take(&mut state.hidden));
+        }
+        Ok((state.consent.recommend && !state.is_unsolved && draft.view.version() != 0).then_some(state))
+    }
+
+    /// Reads a user's state, following merges and updating `user` to the merge target.
+    async fn user_state(&self, user: &mut (ShardId, UserId), view: &View, deadline: Deadline) -> Result<UserState> {
+        for _ in 0..=MERGES_MAX {
+            let state = self.state_of(user.0, &user.1, view, deadline).await?;
+            let Some(into) = &state.merged_into else { return Ok(state) };
+            *user = (view.user_shard(&self.tenant(), into)?, into.clone());
+        }
+        Err(merged_too_often())
+    }
+
+    async fn state_of(&self, shard: ShardId, user_id: &UserId, view: &View, deadline: Deadline) -> Result<UserState> {
+        let (version, schema) = (view.version(), view.catalog.schema.revision);
+        let request = Request::UserState { shard, tenant: self.tenant(), user_id: user_id.clone(), version, schema };
+        match self.shared.route.leader(shard, &request, Repeat::Read, deadline).await? {
+            Response::UserState(state) => Ok(state),
+            _ => Err(unfitting(shard)),
+        }
+    }
+
+    async fn for_basket(
+        &self,
+        draft: &mut Draft<'_>,
+        events: &[BasketEvent],
+        user: Option<&UserId>,
+    ) -> Result<Option<Query>> {
+        let is_personal = match user {
+            Some(user_id) => self.for_user(draft, user_id).await?.is_some(),
+            None => draft.view.version() != 0,
+        };
+        let (schema, now_ms) = (draft.view.catalog.schema.clone(), draft.now_ms);
+        let types: BTreeSet<&String> = events.iter().flat_map(|event| &event.event_type).collect();
+        for name in types.into_iter().filter(|name| !schema.types.contains_key(*name)) {
+            draft.warn(format!("events of the type {name} were ignored: the schema does not declare it"));
+        }
+        let hides = |event: &&BasketEvent| {
+            let until =
+                |name| schema.types.get(name)?.hidden_until(event.value, event.timestamp_ms.unwrap_or(now_ms), now_ms);
+            event.event_type.as_ref().is_none_or(|name| draft.rules.include_seen != Some(true) && until(name).is_some())
+        };
+        let hidden = events.iter().filter(hides).map(|event| event.item_id.clone());
+        draft.excluded.add(&draft.view, &self.tenant(), hidden)?;
+        let Some(first) = events.first().filter(|_| is_personal) else { return Ok(None) };
+        match self.fold_in(draft, events, Vec::new()).await {
+            Ok(folded) => Ok(folded.query),
+            Err(error) => {
+                draft.tally.without_user_state(draft.view.item_shard(&self.tenant(), &first.item_id)?);
+                draft.warn(format!("the basket was not used: {error}"));
+                Ok(None)
+            }
+        }
+    }
+
+    /// Has the live version read a basket.
+    async fn fold_in(&self, draft: &Draft<'_>, events: &[BasketEvent], candidates: Vec<ItemId>) -> Result<Folded> {
+        let Some(first) = events.first() else { return Ok(Folded { query: None, reasons: Vec::new() }) };
+        let (view, tenant) = (&draft.view, self.tenant());
+        let word = |(event, seconds_ago): (&BasketEvent, i64)| {
+            let word = event.event_type.as_ref().map_or(1.0, |name| view.catalog.schema.word(name, event.value));
+            (event.item_id.clone(), word, event.timestamp_ms.unwrap_or(draft.now_ms - 1_000 * seconds_ago))
+        };
+        let (shard, words) =
+            (view.item_shard(&tenant, &first.item_id)?, events.iter().rev().zip(0..).map(word).collect());
+        let basket = FoldIn { tenant, version: view.version(), words, candidates, reasons: self.settings().reasons };
+        let parts = |response| if let Response::Folded(parts) = response { Some(parts) } else { None };
+        self.ask_version(view, shard, &Request::FoldIn { shard, basket }, parts, share(draft.deadline, 50)).await
+    }
+
+    /// The query for items like one. There is no partial answer without the item's shard, so it is asked until half of the
+    /// deadline is over: its only replica refuses for a moment when it restarts or is recovered.
+    async fn for_item(&self, draft: &mut Draft<'_>, item_id: &ItemId) -> Result<Option<Query>> {
+        draft.excluded.add(&draft.view, &self.tenant(), [item_id.clone()])?;
+        let patience = share(draft.deadline, 50);
+        loop {
+            match self.alike(&draft.view, item_id, draft.deadline).await {
+                Err(error) if error.kind.is_retryable() && !patience.is_over() => {
+                    tokio::time::sleep(RETRY).await; // no event tells a gateway that a replica serves again
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// `None` if no version is live, or the version does not have the item.
+    async fn alike(&self, view: &View, item_id: &ItemId, deadline: Deadline) -> Result<Option<Query>> {
+        self.find_item(view, item_id, share(deadline, 40)).await?;
+        let (tenant, version @ 1..) = (self.tenant(), view.version()) else { return Ok(None) };
+        let shard = view.item_shard(&tenant, item_id)?;
+        let read = Read { tenant, what: What::Alike { version }, shards: vec![(shard, vec![item_id.clone()])] };
+        let parts = |response| if let Response::Alike(parts) = response { Some(parts) } else { None };
+        Ok(self.ask_version(view, shard, &Request::Read(read), parts, share(deadline, 40)).await?.pop().flatten())
+    }
+
+    /// Asks any replica of a shard that has the live version.
+    async fn ask_version<T>(
+        &self,
+        view: &View,
+        shard: ShardId,
+        request: &Request,
+        parts: fn(Response) -> Option<Parts<T>>,
+        deadline: Deadline,
+    ) -> Result<T> {
+        let prefers = &|shard, node| view.has_staged(view.version(), shard, node);
+        let question = Question { shards: vec![shard], request: &|_| request.clone(), parts, prefers };
+        let mut gathered = self.shared.route.gather(view, &question, self.shared.ids.salt(), deadline).await;
+        let part = gathered.parts.remove(&shard).map(|part| part.value);
+        part.ok_or_else(|| gathered.missing.remove(&shard).unwrap_or_else(|| unfitting(shard)))
+    }
+
+    /// Adds reasons to what the model chose; a failure leaves them out. A reason names only items that are known to be shown,
+    /// and none that the user blocked.
+    pub(super) async fn add_reasons(&self, draft: &Draft<'_>, items: &mut [RecommendedItem]) {
+        let chosen: Vec<&mut RecommendedItem> = items.iter_mut().filter(|item| item.source == Source::Model).collect();
+        let shares = self.shares(draft, chosen.iter().map(|item| item.item_id.clone()).collect()).await;
+        let shares =
+            shares.inspect_err(|error| tracing::debug!(%error, "an answer has no reasons")).unwrap_or_default();
+        let ids = shares.iter().flatten().map(|(id, _)| id.clone()).filter(|id| !draft.is_blocked(id)).collect();
+        let (found, _room) = hydrate::items(self, &draft.view, &ids, draft.deadline).await.unwrap_or_default();
+        let reason = |(item_id, contribution)| {
+            let state = found.get(&item_id)?.as_ref().filter(|state| hydrate::is_shown(state, draft.now_ms))?;
+            Some(Reason { item_id, title: state.item.title.clone(), contribution })
+        };
+        for (item, shares) in chosen.into_iter().zip(shares) {
+            item.reasons = shares.into_iter().filter_map(reason).collect();
+        }
+    }
+
+    /// For each candidate, the history items that add most to its score.
+    async fn shares(&self, draft: &Draft<'_>, candidates: Vec<ItemId>) -> Result<Vec<Vec<(ItemId, f32)>>> {
+        match (&draft.request.subject, &draft.user) {
+            _ if candidates.is_empty() => Ok(Vec::new()),
+            (Subject::Basket(events, _), _) => Ok(self.fold_in(draft, events, candidates).await?.reasons),
+            (_, None) => Ok(Vec::new()),
+            (_, Some(Person { shard, id, .. })) => {
+                let (tenant, version, reasons) = (self.tenant(), draft.view.version(), self.settings().reasons);
+                let request =
+                    Request::Explain { shard: *shard, tenant, user_id: id.clone(), version, candidates, reasons };
+                match self.shared.route.leader(*shard, &request, Repeat::Read, share(draft.deadline, 60)).await? {
+                    Response::Explained(shares) => Ok(shares),
+                    _ => Err(unfitting(*shard)),
+                }
+            }
+        }
+    }
+}
+
+/// The one ranking that has every item that a list may have: popularity without a window.
+pub(super) fn everything(subject: &Subject) -> Wanted {
+    let category = if let Subject::Popular(among) = subject { among.category.clone() } else { None };
+    Wanted::Popular(Among { window_days: None, category })
+}

@@ -1,0 +1,147 @@
+//! Random expressions, from their text to the hits of an index, against brute force that shares no code with them.
+
+use super::*;
+use docent_index::{EngineChoice, Exclude, ItemIndex, Settings};
+use docent_shard::tally::{Day, Tally};
+use docent_steering::grammar::{Context, all, parse};
+use docent_types::ItemId;
+use docent_types::item::Item;
+use docent_types::schema::attribute::AttributeType;
+use proptest::prelude::*;
+
+const ITEMS: u8 = 90;
+
+#[derive(Clone, Debug)]
+struct Product {
+    id: u8,
+    price: Option<u8>,
+    colours: Vec<u8>,
+}
+
+impl Product {
+    fn item(&self) -> Item {
+        let categories: Vec<String> = self.colours.iter().map(|colour| format!("c{colour}")).collect();
+        let price = self.price.map(|price| ("price".to_owned(), format!("{price}.0")));
+        let attributes = price.into_iter().chain([("colours".to_owned(), categories.join("|"))]).collect();
+        Item { categories, attributes, ..Item::stub(id(self.id)) }
+    }
+}
+
+fn id(number: u8) -> ItemId {
+    ItemId::new(format!("i{number}")).unwrap()
+}
+
+fn likes(id: u8) -> u8 {
+    id % 5
+}
+
+fn score(id: u8) -> f32 {
+    f32::from(id) - 40.5
+}
+
+#[derive(Clone, Debug)]
+enum Expression {
+    Leaf(u8, u8),
+    Not(Box<Expression>),
+    And(Box<[Expression; 2]>),
+    Or(Box<[Expression; 2]>),
+}
+
+impl Expression {
+    /// Its text, and its verdict on a product.
+    fn of(&self, product: &Product) -> (String, bool) {
+        let Product { id, price, colours } = product;
+        match self {
+            Expression::Leaf(0, k) => (format!("price < {k}"), price.is_some_and(|price| price < *k)),
+            Expression::Leaf(1, k) => (format!("price != {k}"), *price != Some(*k)),
+            Expression::Leaf(2, k) => (format!("price in [5, {k}]"), [Some(5), Some(*k)].contains(price)),
+            Expression::Leaf(3, k) => (format!("category == 'c{k}'"), colours.contains(k)),
+            Expression::Leaf(4, k) => (format!("colours not in ['c{k}']"), !colours.contains(k)),
+            Expression::Leaf(5, k) => (format!("popularity >= {k}"), likes(*id) >= *k),
+            Expression::Leaf(6, k) => (format!("popularity < {k}"), likes(*id) < *k),
+            Expression::Leaf(7, k) => (format!("id in ['i{k}', 'i8{k}']"), id % 80 == *k),
+            Expression::Leaf(..) => ("has(colours)".to_owned(), !colours.is_empty()),
+            Expression::Not(inner) => {
+                let (text, verdict) = inner.of(product);
+                (format!("not ({text})"), !verdict)
+            }
+            Expression::And(sides) => {
+                let [left, right] = sides.each_ref().map(|side| side.of(product));
+                (format!("{} and {}", left.0, right.0), left.1 && right.1)
+            }
+            Expression::Or(sides) => {
+                let [left, right] = sides.each_ref().map(|side| side.of(product));
+                (format!("({} or {})", left.0, right.0), left.1 || right.1)
+            }
+        }
+    }
+
+    fn filter(&self) -> Filter {
+        let text = self.of(&Product { id: 0, price: None, colours: Vec::new() }).0;
+        let declared = [("colours".to_owned(), AttributeType::Tags)].into();
+        all(&parse(&text, Context { declared: &declared, now_ms: 0 }).unwrap().conjuncts)
+    }
+}
+
+fn expression() -> impl Strategy<Value = Expression> {
+    (0u8..10, 0u8..6).prop_map(|(kind, k)| Expression::Leaf(kind, k)).prop_recursive(4, 12, 2, |inner| {
+        let sides = || [inner.clone(), inner.clone()].prop_map(Box::new);
+        let not = inner.clone().prop_map(|inner| Expression::Not(Box::new(inner)));
+        prop_oneof![not, sides().prop_map(Expression::And), sides().prop_map(Expression::Or)]
+    })
+}
+
+fn product() -> impl Strategy<Value = Product> {
+    let parts = (0..ITEMS, prop::option::of(0u8..8), prop::collection::vec(0u8..6, 0..3));
+    parts.prop_map(|(id, price, colours)| Product { id, price, colours })
+}
+
+/// Rows of all ids, the last ten in the overlay, and their popularity.
+fn shard() -> (ItemIndex, RwLock<Popularity>) {
+    let rows = (0..ITEMS - 10).map(|at| (id(at).to_string(), vec![score(at)])).collect();
+    let index = ItemIndex::build(EngineChoice::Exact, &Settings::default(), 1, rows).unwrap();
+    (ITEMS - 10..ITEMS).for_each(|at| index.upsert(id(at).as_str(), &[score(at)]).unwrap());
+    let mut popularity = Popularity::default();
+    for at in 0..ITEMS {
+        let days = [Day { day: 0, likes: likes(at).into(), dislikes: 0 }].into_iter().collect();
+        popularity.set_item(&id(at), true, &[]);
+        popularity.replace(&id(at), &Tally::default(), &Tally { events: 1, days });
+    }
+    (index, RwLock::new(popularity))
+}
+
+proptest! {
+    #[test]
+    fn filters_and_boosts_equal_brute_force_while_items_change(
+        filter in expression(),
+        boosts in prop::collection::vec((expression(), prop::sample::select(vec![0.25f32, 2.0, 4.0])), 0..4),
+        batches in prop::collection::vec(prop::collection::vec(product(), 0..60), 1..5),
+        n in 1usize..60,
+    ) {
+        let ((index, popularity), selector, mut products) = (shard(), Selector::default(), BTreeMap::new());
+        let compiled = boosts.iter().map(|(boost, factor)| (boost.filter(), *factor)).collect();
+        let selection = Selection { filter: filter.filter(), boosts: compiled };
+        for batch in batches {
+            for product in batch {
+                let verdict = selection.filter.allows(&product.item(), likes(product.id).into());
+                prop_assert_eq!(verdict, filter.of(&product).1);
+                selector.facets_mut().set(&product.item());
+                products.insert(product.id, product);
+            }
+            let selected = selector.select(&Query::new(&selection), &popularity).unwrap();
+            let lists = selected.tiers.iter().map(|(subset, _)| {
+                let hits = index.search(&[1.0], n, Exclude { among: Some(subset), ..Exclude::default() }).unwrap();
+                hits.iter().map(|hit| ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score: hit.score }).collect()
+            });
+            let scored = |product: &Product| {
+                let factor: f32 = boosts.iter().filter(|boost| boost.0.of(product).1).map(|boost| boost.1).product();
+                let score = score(product.id);
+                ScoredItem { item_id: id(product.id), score: score * factor.powi(score.signum() as i32) }
+            };
+            let mut brute: Vec<_> = products.values().filter(|product| filter.of(product).1).map(scored).collect();
+            brute.sort_by(rank);
+            brute.truncate(n);
+            prop_assert_eq!(selected.merge(lists.collect(), n), brute);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The filter language, as `docs/steering.md` describes it.
+
+use crate::field::{LITERAL_BYTES_MAX, Operand};
+use crate::filter::{Filter, Order, Test};
+use docent_types::schema::Declared;
+use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, Vector};
+use docent_types::schema::attribute::{number, time_ms};
+use docent_types::{Error, Result};
+use std::cell::OnceCell;
+use std::ops::{BitAnd, BitOr};
+
+/// Clauses of one filter: each may cost a shard a pass over its items.
+pub const CLAUSES_MAX: usize = 32;
+/// Levels of parentheses and `not`: the parser recurses.
+const DEPTH_MAX: usize = 32;
+
+/// The surroundings in which a filter is read.
+#[derive(Clone, Copy, Debug)]
+pub struct Context<'a> {
+    /// Types of the items' attributes.
+    pub declared: &'a Declared,
+    /// The value of `now`, in milliseconds since 1970.
+    pub now_ms: i64,
+}
+
+/// An operand of a filter's outermost `and`: the unit in which an explanation names the reason.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conjunct {
+    /// As it was written.
+    pub text: String,
+    pub filter: Filter,
+}
+
+/// A filter that is well formed.
+#[derive(Debug)]
+pub struct Parsed {
+    pub conjuncts: Vec<Conjunct>,
+    /// The first comparison that contradicts the schema. The filter can be evaluated all the same.
+    pub mismatch: Option<Error>,
+}
+
+/// The filter that allows what all conjuncts allow.
+pub fn all(conjuncts: &[Conjunct]) -> Filter {
+    conjuncts.iter().map(|conjunct| conjunct.filter.clone()).fold(Filter::default(), BitAnd::bitand)
+}
+
+/// Parses a filter.
+///
+/// # Errors
+/// `Invalid` for the field `filter`, with the column (in characters, from 1) and what was expected there.
+pub fn parse(text: &str, context: Context<'_>) -> Result<Parsed> {
+    let reader = Reader { text, context, mismatch: OnceCell::new() };
+    let conjuncts = language::filter(text, &reader).map_err(|error| {
+        let rest: String = text[error.location.offset..].chars().take(16).collect();
+        let found = if rest.is_empty() { "the end".to_owned() } else { format!("`{rest}`") };
+        let expected = error.expected.to_string().replace("EOF", "the end");
+        reader.error(error.location.offset, &format!("expected {expected}; found {found}"))
+    })?;
+    match conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count() {
+        ..=CLAUSES_MAX => Ok(Parsed { conjuncts, mismatch: reader.mismatch.into_inner() }),
+        clauses => Err(Error::invalid(
+            "filter",
+            format!("the filter has {clauses} comparisons; at most {CLAUSES_MAX}, and `in [...]` counts as one"),
+        )),
+    }
+}
+
+/// A field's name and its byte offset.
+type Name<'a> = (&'a str, usize);
+/// A test and the type of value that it is meant for.
+type Typed = (AttributeType, Test);
+
+struct Reader<'a> {
+    text: &'a str,
+    context: Context<'a>,
+    mismatch: OnceCell<Error>,
+}
+
+impl Reader<'_> {
+    fn clause(&self, (name, offset): Name<'_>, (wanted, test): Typed) -> Filter {
+        let operand = Operand::named(name, self.context.declared);
+        let fits = |actual| actual == wanted || (actual, wanted) == (Tags, Text);
+        if let Some(actual) = operand.field.value_type(self.context.declared).filter(|actual| !fits(*actual)) {
+            let message = format!("{name} has the type {actual}; use it as in {}", example(name, actual));
+            self.mismatch.get_or_init(|| self.error(offset, &message));
+        }
+        Filter::new(operand, test)
+    }
+
+    fn error(&self, offset: usize, message: &str) -> Error {
+        let lines = self.text[..offset].split('\n');
+        let column = 1 + lines.clone().next_back().map_or(0, |line| line.chars().count());
+        let line = if self.text.contains('\n') { format!("line {}, ", lines.count()) } else { String::new() };
+        Error::invalid("filter", format!("{line}column {column}: {message}"))
+    }
+}
+
+fn example(name: &str, of: AttributeType) -> String {
+    match of {
+        Text | Tags => format!("{name} == \"a\""),
+        Number => format!("{name} < 20"),
+        Time => format!("{name} >= \"2026-01-31\" or {name} > now - 7d"),
+        Flag => format!("{name} == true"),
+        Place => format!("distance({name}, 52.5, 13.4) < 10km"),
+        Vector(_) => format!("has({name})"),
+    }
+}
+
+fn flag(value: bool) -> Typed {
+    (Flag, Test::TextIn([value.to_string()].into()))
+}
+
+fn is_name_part(letter: char) -> bool {
+    letter.is_alphanumeric() || matches!(letter, '_' | '.')
+}
+
+peg::parser! {
+    grammar language(reader: &Reader<'_>) for str {
+        pub(super) rule filter() -> Vec<Conjunct> = _ conjuncts:any(0) { conjuncts }
+
+        rule any(depth: usize) -> Vec<Conjunct>
+            = from:position!() arms:((conjunct(depth) ++ word("and")) ++ word("or")) to:position!() {
+                <[_; 1]>::try_from(arms).map(|[only]| only).unwrap_or_else(|arms| {
+                    let filter = arms.iter().map(|arm| all(arm)).reduce(BitOr::bitor).unwrap_or_default();
+                    vec![Conjunct { text: reader.text[from..to].trim_end().to_owned(), filter }]
+                })
+            }
+
+        rule conjunct(depth: usize) -> Conjunct = from:position!() filter:term(depth) to:position!() {
+            Conjunct { text: reader.text[from..to].trim_end().to_owned(), filter }
+        }
+
+        rule term(depth: usize) -> Filter
+            = word("not") shallow(depth) inner:term(depth + 1) { !inner }
+            / "(" _ shallow(depth) inner:any(depth + 1) ")" _ { all(&inner) }
+            / clause()
+
+        rule shallow(depth: usize) = {? if depth < DEPTH_MAX { Ok(()) } else { Err("at most 32 levels of nesting") } }
+
+        rule clause() -> Filter
+            = word("has") "(" _ name:name() ")" _ {
+                Filter::new(Operand::named(name.0, reader.context.declared), Test::Exists)
+            }
+            / word("distance") "(" _ name:name() "," _ from:place() ")" _ order:order() km:kilometres() {
+                reader.clause(name, (Place, Test::Distance(from, order, km)))
+            }
+            / name:name() test:test() { reader.clause(name, test) }
+            / name:name() "!=" _ test:value() { !reader.clause(name, test) }
+            / name:name() word("not") word("in") test:list() { !reader.clause(name, test) }
+            // An empty list has no type. Programs write one when a shopper has ticked no box.
+            / name() negated:$(word("not"))? word("in") "[" _ "]" _ {
+                if negated.is_some() { !Filter::among([]) } else { Filter::among([]) }
+            }
+            / name:name() { reader.clause(name, flag(true)) }
+
+        rule test() -> Typed
+            = "==" _ test:value() { test }
+            / word("in") test:list() { test }
+            / order:order() bound:number() { (Number, Test::Compare(order, bound)) }
+            / order:order() ms:time() { (Time, Test::Compare(order, ms)) }
+
+        rule order() -> Order
+            = "<=" _ { Order::AtMost } / "<" _ { Order::Below } / ">=" _ { Order::AtLeast } / ">" _ { Order::Above }
+
+        rule value() -> Typed
+            = text:text() { (Text, Test::TextIn([text].into())) }
+            / number:number() { (Number, Test::NumberIn(vec![number])) }
+            / word("true") { flag(true) }
+            / word("false") { flag(false) }
+
+        rule list() -> Typed
+            = "[" _ texts:(text() ++ ("," _)) "]" _ { (Text, Test::TextIn(texts.into_iter().collect())) }
+            / "[" _ numbers:(number() ++ ("," _)) "]" _ {
+                let mut numbers = numbers;
+                numbers.sort_by(f64::total_cmp);
+                (Number, Test::NumberIn(numbers))
+            }
+
+        rule time() -> f64
+            = word("now") shift:("+" _ ms:duration() { ms } / "-" _ ms:duration() { -ms })? {
+                reader.context.now_ms as f64 + shift.unwrap_or(0.0)
+            }
+            / quiet!{ text:text() {? time_ms(&text).filter(|_| number(&text).is_none()).map(|ms| ms as f64).ok_or("") } }
+            / expected!("a quoted date or RFC 3339 time")
+
+        rule duration() -> f64 = count:number() ms:(
+            word("s") { 1e3 } / word("min") { 6e4 } / word("h") { 3.6e6 } / word("d") { 8.64e7 } / word("w") { 6.048e8 }
+        ) { count * ms }
+
+        rule kilometres() -> f64
+            = count:number() km:(word("km") { 1.0 } / word("m") { 0.001 } / word("mi") { 1.609_344 }) { count * km }
+
+        rule place() -> [f64; 2]
+            = latitude:(degrees(90.0) / expected!("a latitude of -90 to 90")) "," _
+              longitude:(degrees(180.0) / expected!("a longitude of -180 to 180")) { [latitude, longitude] }
+
+        rule degrees(max: f64) -> f64 = quiet!{ value:number() {? (value.abs() <= max).then_some(value).ok_or("") } }
+
+        rule number() -> f64
+            = quiet!{ text:$("-"? ['0'..='9' | '.']+ (['e' | 'E'] ['+' | '-']? ['0'..='9']+)?) _ {? number(text).ok_or("") } }
+            / expected!("a number")
+
+        rule text() -> String = text:(quoted('"') / quoted('\'') / expected!("a quoted text")) _ {?
+            (text.len() <= LITERAL_BYTES_MAX).then_some(text).ok_or("a text of at most 256 bytes before this")
+        }
+
+        rule quoted(quote: char) -> String
+            = quiet!{ [c if c == quote] }
+              letters:(quiet!{ "\\" c:['\\' | '"' | '\''] { c } / [c if c != quote && c != '\\'] })*
+              (quiet!{ [c if c == quote] } / expected!("a closing quote")) { letters.into_iter().collect() }
+
+        rule name() -> Name<'input>
+            = quiet!{
+                !(word("and") / word("or") / word("not") / word("in") / word("true") / word("false") / ['0'..='9' | '.'])
+                offset:position!() name:$([c if is_name_part(c)]+ / "`" [^'`']+ "`") _ { (name, offset) }
+            }
+            / expected!("a field")
+
+        rule word(wanted: &'static str)
+            = quiet!{ found:$([c if is_name_part(c)]+) _ {? found.eq_ignore_ascii_case(wanted).then_some(()).ok_or("") } }
+            / expected!(wanted)
+
+        rule _ = quiet!{ [c if c.is_whitespace()]* }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,107 @@
+//! The language by example, and against arbitrary input.
+
+use super::*;
+use docent_types::ItemId;
+use docent_types::item::Item;
+use proptest::prelude::*;
+
+const DAY_MS: i64 = 86_400_000;
+
+fn read(text: &str) -> Result<Vec<Conjunct>> {
+    let declared = [("price", Number), ("colours", Tags), ("shop", Place)].map(|(name, of)| (name.to_owned(), of));
+    let parsed = parse(text, Context { declared: &declared.into(), now_ms: 10 * DAY_MS })?;
+    parsed.mismatch.map_or(Ok(parsed.conjuncts), Err)
+}
+
+fn film() -> Item {
+    let attributes = [
+        ("price", "9.50"),
+        ("colours", "red| light blue"),
+        ("seller", "a|b"),
+        ("shop", "52.52,13.405"),
+        ("in_stock", "true"),
+        ("notes", "say \"hi\""),
+        ("größe", "38"),
+        ("best before", "1970-02-01"),
+        ("long", &"x".repeat(300)),
+    ];
+    Item {
+        categories: vec!["film".into(), "drama".into()],
+        published_ms: Some(5 * DAY_MS),
+        attributes: attributes.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        ..Item::stub(ItemId::new("i1").unwrap())
+    }
+}
+
+#[test]
+fn each_operator_allows_and_refuses() {
+    for (allows, refuses) in [
+        (r#"category in ["film", "series"] and price < 20 and not (language == "de")"#, "category not in ['drama']"),
+        ("price == 9.5", "price != 9.5"),
+        ("price <= 9.5 AND price >= 9.5", "price < 9.5 or price > 9.5"),
+        ("price in [20, 9.5, -1e3]", "price in [9, 10]"),
+        ("price not in []", "price in []"),
+        ("colours == 'light blue'", "colours == 'blue'"),
+        ("seller == 'a|b'", "seller == 'a'"),
+        ("in_stock", "in_stock == false"),
+        ("has(notes)", "has(language)"),
+        ("language != 'de'", "weight < 1 or weight >= 1"),
+        (r#"notes == "say \"hi\"""#, "notes > 0"),
+        ("größe == 38", "`category` == 'film'"),
+        ("published > now - 1w", "published > now - 96h"),
+        ("`best before` > now + 3d", "published < '1970-01-06T00:00:00Z'"),
+        // Berlin to Paris is 877 km.
+        ("distance(shop, 48.857, 2.352) < 880km", "distance(shop, 48.857, 2.352) < 540 mi"),
+        ("popularity >= 3", "popularity > 3"),
+        ("id == 'i1' or price > 99 and price < 0", "(id == 'i1' or price > 99) and price < 0"),
+        ("has(long)", &format!("long == '{}'", "x".repeat(256))),
+    ] {
+        let verdicts = [allows, refuses].map(|text| all(&read(text).unwrap()).allows(&film(), 3.0));
+        assert_eq!(verdicts, [true, false], "{allows}; {refuses}");
+    }
+}
+
+#[test]
+fn an_error_names_its_column_and_the_way_out() {
+    for (text, place, hint) in [
+        ("", "column 1:", "a field"),
+        ("price = 3", "column 7:", "\"==\""),
+        ("größe < ", "column 9:", "a number"),
+        ("a and (b or c", "column 14:", "\")\""),
+        ("brand == acme", "column 10:", "a quoted text"),
+        ("brand == 'acme", "column 15:", "a closing quote"),
+        ("a and price == 'low'", "column 7:", "price < 20"),
+        ("published > 2020", "column 1:", "now - 7d"),
+        ("published > '2020'", "column 13:", "a quoted date"),
+        ("distance(shop, 91, 0) < 1km", "column 16:", "latitude"),
+        ("a and\n  b &", "line 2, column 5:", "found `&`"),
+        (&"(".repeat(40), "column 34:", "nesting"),
+        (&["a"; 33].join(" or "), "the filter has 33", "at most 32"),
+    ] {
+        let message = read(text).unwrap_err().message;
+        assert!(message.starts_with(place) && message.contains(hint), "{text}: {message}");
+    }
+}
+
+#[test]
+fn conjuncts_keep_their_wording() {
+    let texts = |text| read(text).unwrap().into_iter().map(|conjunct| conjunct.text).collect::<Vec<_>>();
+    assert_eq!(texts(" price<3 and not (a or b) "), ["price<3", "not (a or b)"]);
+    assert_eq!(texts("a and b or c"), ["a and b or c"]);
+}
+
+/// Tokens of the language in any order, and any characters between them.
+const SOUP: &str =
+    r#"((and|or|not|in|has|distance|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20_000))]
+
+    #[test]
+    fn any_text_is_a_filter_or_an_error_with_a_column(text in prop::string::string_regex(SOUP).unwrap()) {
+        match read(&text) {
+            Ok(conjuncts) => prop_assert!(all(&conjuncts).evaluate(|_| true).is_some()),
+            Err(error) => prop_assert!(error.message.contains("column "), "{}", error),
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Positions: each goes to its pinned item, or else to the best candidate that no cap holds back.
+//!
+//! Candidates come in batches. If one brand fills a batch, [`Page::open`] rules that brand out of the next, so the result
+//! is the one that a walk down the whole ranking would give.
+
+use crate::cursor::{Cursor, Print};
+use crate::field::Operand;
+use crate::filter::{Filter, Test};
+use docent_placement::hash::fingerprint;
+use docent_types::item::Item;
+use docent_types::query::RecommendedItem;
+use docent_types::steering::Cap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::BitAnd;
+
+/// A page being filled. Positions count from 1 at the top of the first page.
+#[derive(Debug)]
+pub struct Page {
+    earlier: Cursor,
+    n: usize,
+    pins: BTreeMap<usize, RecommendedItem>,
+    quotas: Vec<Quota>,
+    items: Vec<RecommendedItem>,
+}
+
+/// A cap and its use so far.
+#[derive(Debug)]
+struct Quota {
+    operand: Operand,
+    cap: Cap,
+    /// The last position that it covers.
+    last: usize,
+    counts: BTreeMap<Print, u16>,
+    /// Values known to be at their limit.
+    full: BTreeSet<String>,
+}
+
+impl Quota {
+    fn key(&self, value: &str) -> Print {
+        fingerprint(&format!("{}\0{:?}\0{value}", self.cap.by, self.cap.within)).to_le_bytes()
+    }
+
+    fn full_value(&self, item: &Item) -> Option<String> {
+        let count = |value: &String| self.counts.get(&self.key(value)).copied().unwrap_or(0);
+        self.operand.values(item).into_iter().find(|value| u32::from(count(value)) >= self.cap.max)
+    }
+
+    fn count(&mut self, item: &Item) {
+        for value in self.operand.values(item) {
+            let count = self.counts.entry(self.key(&value)).or_default();
+            *count = count.saturating_add(1);
+            self.full.extend((u32::from(*count) >= self.cap.max).then_some(value));
+        }
+    }
+}
+
+/// The state of a page after a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    Full,
+    /// No candidate of the batch can take the next position.
+    Hungry,
+    /// A cap has ended: items that were ruled out of the batch compete again.
+    Reopened,
+}
+
+impl Page {
+    /// A page of `n` items after `earlier`. Pinned items count towards caps, and no cap holds them back.
+    pub fn new(n: usize, earlier: Cursor, caps: &[(Operand, Cap)], pins: BTreeMap<usize, RecommendedItem>) -> Page {
+        let offset = earlier.delivered.len();
+        let quota = |(operand, cap): &(Operand, Cap)| {
+            let last = cap.within.map_or(offset + n, |within| within as usize);
+            let (operand, cap, counts) = (operand.clone(), cap.clone(), earlier.counts.clone());
+            let mut quota = Quota { operand, cap, last, counts, full: BTreeSet::new() };
+            // A cap that spans pages counted its pins on the first.
+            if offset == 0 || quota.cap.within.is_none() {
+                pins.range(..=last).filter_map(|(_, pin)| pin.item.as_ref()).for_each(|item| quota.count(item));
+            }
+            quota
+        };
+        let quotas = caps.iter().map(quota).collect();
+        Page { earlier, n, pins, quotas, items: Vec::with_capacity(n) }
+    }
+
+    /// The items so far.
+    pub fn items(&self) -> &[RecommendedItem] {
+        &self.items
+    }
+
+    /// Positions still to fill.
+    pub fn lacking(&self) -> usize {
+        self.n - self.items.len()
+    }
+
+    fn position(&self) -> usize {
+        self.earlier.delivered.len() + self.items.len() + 1
+    }
+
+    fn binding(&self) -> impl Iterator<Item = &Quota> {
+        self.quotas.iter().filter(|quota| quota.last >= self.position() && !quota.full.is_empty())
+    }
+
+    /// The filter for the next batch: it leaves out items known to be capped.
+    pub fn open(&self) -> Filter {
+        let others = |quota: &Quota| !Filter::new(quota.operand.clone(), Test::TextIn(quota.full.clone()));
+        self.binding().map(others).fold(Filter::default(), BitAnd::bitand)
+    }
+
+    /// Fills positions from the best items that [`Page::open`] allowed, best first, none of them on the page or pinned.
+    pub fn offer(&mut self, batch: Vec<RecommendedItem>) -> Progress {
+        let good_until = self.binding().map(|quota| quota.last).min().unwrap_or(usize::MAX);
+        let (mut batch, mut passed) = (VecDeque::from(batch), 0);
+        while self.lacking() > 0 {
+            let position = self.position();
+            if self.quotas.iter().any(|quota| quota.last + 1 == position) {
+                passed = 0;
+            }
+            if let Some(pin) = self.pins.first_entry().filter(|pin| *pin.key() <= position) {
+                self.items.push(pin.remove());
+                continue;
+            }
+            if position > good_until {
+                return Progress::Reopened;
+            }
+            passed += batch.range(passed..).take_while(|candidate| !self.admit(candidate, position)).count();
+            let Some(admitted) = batch.remove(passed) else { return Progress::Hungry };
+            self.items.push(admitted);
+        }
+        Progress::Full
+    }
+
+    /// Counts the candidate towards the caps, unless one holds it back.
+    fn admit(&mut self, candidate: &RecommendedItem, position: usize) -> bool {
+        let Some(item) = &candidate.item else { return self.quotas.is_empty() };
+        let covers = |quota: &&mut Quota| quota.last >= position;
+        for quota in self.quotas.iter_mut().filter(covers) {
+            if let Some(value) = quota.full_value(item) {
+                quota.full.insert(value);
+                return false;
+            }
+        }
+        self.quotas.iter_mut().filter(covers).for_each(|quota| quota.count(item));
+        true
+    }
+
+    /// The cap that has no room left for an item, and the value that used it up.
+    pub fn capped(&self, item: &Item) -> Option<(&Cap, String)> {
+        self.quotas.iter().find_map(|quota| Some((&quota.cap, quota.full_value(item)?)))
+    }
+
+    /// Ends a page that has run out of candidates, and gives the cap that holds the rest back, if any. One without `within`
+    /// starts afresh on the next page; otherwise the list ends here. Pinned items move up rather than be lost.
+    pub fn close(&mut self) -> Option<Cap> {
+        let cap = self.binding().map(|quota| quota.cap.clone()).min_by_key(|cap| cap.within);
+        let (goes_on, end) = (cap.as_ref().is_some_and(|cap| cap.within.is_none()), self.position() + self.lacking());
+        let due = std::mem::take(&mut self.pins).into_iter().filter(|(position, _)| !goes_on || *position < end);
+        self.items.extend(due.map(|(_, pin)| pin).take(self.lacking()));
+        cap
+    }
+
+    /// The items, and the cursor of the next page.
+    pub fn finish(self) -> (Vec<RecommendedItem>, Cursor) {
+        let next = self.position();
+        let mut cursor = Cursor { counts: BTreeMap::new(), ..self.earlier };
+        cursor.delivered.extend(self.items.iter().map(|item| fingerprint(item.item_id.as_str()).to_le_bytes()));
+        let spanning = self.quotas.into_iter().filter(|quota| quota.cap.within.is_some() && quota.last >= next);
+        for (key, count) in spanning.flat_map(|quota| quota.counts) {
+            cursor.counts.entry(key).and_modify(|known| *known = count.max(*known)).or_insert(count);
+        }
+        (self.items, cursor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::ItemId;
+    use docent_types::query::Source;
+    use proptest::prelude::*;
+
+    const FIELDS: [&str; 2] = ["brand", "colour"];
+
+    fn candidate((rank, values): (usize, &[u8; 2])) -> RecommendedItem {
+        let item_id = ItemId::new(rank.to_string()).unwrap();
+        let attributes = FIELDS.iter().zip(values).map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let item = Some(Item { attributes, ..Item::stub(item_id.clone()) });
+        RecommendedItem { item_id, score: 0.0, source: Source::Model, item, reasons: Vec::new() }
+    }
+
+    /// The definition: item 0 is pinned, and every other position looks at the whole ranking.
+    fn walk(ranking: &[[u8; 2]], caps: [(usize, usize); 2], pin: usize) -> Vec<usize> {
+        let mut list: Vec<usize> = Vec::new();
+        loop {
+            let fits = |rank: usize, by: usize| {
+                let counted = list.iter().filter(|other| **other != 0).chain((pin <= caps[by].1).then_some(&0));
+                list.len() >= caps[by].1
+                    || counted.filter(|other| ranking[**other][by] == ranking[rank][by]).count() < caps[by].0
+            };
+            let best = (1..ranking.len()).find(|rank| !list.contains(rank) && fits(*rank, 0) && fits(*rank, 1));
+            let Some(next) = (list.len() + 1 == pin).then_some(0).or(best) else { return list };
+            list.push(next);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn pages_of_any_size_from_batches_of_any_size_equal_a_walk_down_the_ranking(
+            ranking in prop::collection::vec([0u8..4, 0..6], 1..40),
+            limits in [(1usize..4, 1usize..12), (1..4, 1..12)],
+            (pin, n, depth) in (1usize..9, 1usize..12, 1usize..9),
+        ) {
+            let caps = [0, 1].map(|by| {
+                let cap = Cap { by: FIELDS[by].into(), max: limits[by].0 as u32, within: Some(limits[by].1 as u32) };
+                (Operand::named(FIELDS[by], &BTreeMap::new()), cap)
+            });
+            let all: Vec<RecommendedItem> = ranking.iter().enumerate().map(candidate).collect();
+            let (mut list, mut cursor, mut progress) = (Vec::new(), Cursor::default(), Progress::Full);
+            while progress == Progress::Full {
+                let pins = (pin > list.len()).then(|| (pin, all[0].clone())).into_iter().collect();
+                let mut page = Page::new(n, cursor, &caps, pins);
+                loop {
+                    let left = all[1..].iter().filter(|one| !list.contains(*one) && !page.items().contains(one));
+                    let open = left.filter(|one| page.open().allows(one.item.as_ref().unwrap(), 0.0));
+                    let batch: Vec<_> = open.take(depth).cloned().collect();
+                    let is_last = batch.len() < depth;
+                    progress = page.offer(batch);
+                    if progress == Progress::Full || (progress == Progress::Hungry && is_last) {
+                        break;
+                    }
+                }
+                let (items, next) = page.finish();
+                list.extend(items);
+                cursor = Cursor::parse(&next.token().unwrap()).unwrap();
+            }
+            let ranks: Vec<usize> = list.iter().map(|one| one.item_id.as_str().parse().unwrap()).collect();
+            prop_assert_eq!(ranks, walk(&ranking, limits, pin));
+        }
+    }
+}

@@ -21,6 +21,7 @@ pub enum Test {
     Compare(Order, f64),
     /// The great-circle distance from a latitude and longitude, compared with kilometres.
     Distance([f64; 2], Order, f64),
+    StartsWith(String),
 }
 
 impl Test {
@@ -28,6 +29,7 @@ impl Test {
         match (self, quantity) {
             (Test::Exists, _) => true,
             (Test::TextIn(texts), _) => texts.contains(text),
+            (Test::StartsWith(prefix), _) => text.starts_with(prefix),
             (Test::NumberIn(numbers), Quantity::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)
             }

@@ -156,6 +156,7 @@ peg::parser! {
         rule test() -> Typed
             = "==" _ test:value() { test }
             / word("in") test:list() { test }
+            / word("starts_with") prefix:text() { (Text, Test::StartsWith(prefix)) }
             / order:order() bound:number() { (Number, Test::Compare(order, bound)) }
             / order:order() ms:time() { (Time, Test::Compare(order, ms)) }
 

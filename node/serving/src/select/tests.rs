@@ -60,6 +60,7 @@ impl Expression {
             Expression::Leaf(5, k) => (format!("popularity >= {k}"), likes(*id) >= *k),
             Expression::Leaf(6, k) => (format!("popularity < {k}"), likes(*id) < *k),
             Expression::Leaf(7, k) => (format!("id in ['i{k}', 'i8{k}']"), id % 80 == *k),
+            Expression::Leaf(8, k) => (format!("id starts_with 'i{k}'"), *k == if *id < 10 { *id } else { id / 10 }),
             Expression::Leaf(..) => ("has(colours)".to_owned(), !colours.is_empty()),
             Expression::Not(inner) => {
                 let (text, verdict) = inner.of(product);

@@ -43,6 +43,7 @@ fn each_operator_allows_and_refuses() {
         ("price not in []", "price in []"),
         ("colours == 'light blue'", "colours == 'blue'"),
         ("seller == 'a|b'", "seller == 'a'"),
+        ("colours starts_with 'light'", "category starts_with 'ilm'"),
         ("in_stock", "in_stock == false"),
         ("has(notes)", "has(language)"),
         ("language != 'de'", "weight < 1 or weight >= 1"),

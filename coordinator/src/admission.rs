@@ -74,7 +74,7 @@ impl Council {
         let alive: Vec<String> = alive.map(|(node, _)| node.to_string()).collect();
         if (alive.len() + 1) * 2 > self.members.len() && !alive.is_empty() {
             let message = format!(
-                "coordinator {} has the catalog and runs: start this one too, together they are a majority",
+                "coordinator {} has the catalog and is running: start this one too, together they are a majority",
                 alive.join(", ")
             );
             return Err(Error::new(Kind::Conflict, message));
@@ -116,7 +116,7 @@ impl Council {
                 if let Some(why) = replies.iter().find_map(|(_, reply)| outdated((*reply)?.of_you?, last))
                     && is_in
                 {
-                    let message = format!("{why}; start this coordinator again, and the others fill it");
+                    let message = format!("{why}; start this coordinator again, and it will copy the others' state");
                     return Err(Error::new(Kind::Conflict, message));
                 }
                 if waits_since.elapsed() >= PATIENCE && !is_told {
@@ -149,7 +149,7 @@ fn outdated(known: Known, last: u64) -> Option<String> {
     match known {
         Known { is_member: false, .. } => Some("this coordinator was replaced while it was away".to_owned()),
         Known { acknowledged: Some(had), .. } if had > last => Some(format!(
-            "this coordinator's directory is an old copy: its log ends at {last}, and it once had all up to {had}"
+            "this coordinator's directory is an old copy: its log ends at {last}, and it once reached {had}"
         )),
         _ => None,
     }
@@ -168,14 +168,15 @@ fn waiting(is_in: bool, replies: &[(NodeId, Option<GreetReply>)]) -> String {
             format!("the coordinators have no leader; silent: {}", if silent.is_empty() { "none" } else { &silent })
         }
         (false, false, true) => format!(
-            "this coordinator's directory is empty and coordinator {silent} does not answer: it may have the cluster's catalog, so \
-             nothing is begun without it; start it"
+            "this coordinator's directory is empty and coordinator {silent} does not answer: it may have the \
+             cluster's catalog, so no cluster is created without it; start it"
         ),
         (false, _, false) => format!(
-            "this coordinator's directory is empty; coordinator {with_log} has the catalog, and will fill it once a majority of those \
-             that had it runs. If they are lost for good, see `docent recover --coordinator`"
+            "this coordinator's directory is empty; coordinator {with_log} has the catalog, and will copy it here \
+             once a majority of the coordinators that had it are running. If they are lost for good, see `docent \
+             recover --coordinator`"
         ),
-        (false, true, true) => "the coordinators are about to give birth to a cluster".to_owned(),
+        (false, true, true) => "the coordinators are about to create a cluster".to_owned(),
     }
 }
 

@@ -174,7 +174,7 @@ impl Handler {
     fn return_of(&self, node: NodeId, logs: &[(ShardId, u64)]) -> Result<Response> {
         self.proposer.lead()?;
         if logs.len() > REPLICAS_MAX {
-            return Err(Error::invalid("logs", format!("a node may tell of at most {REPLICAS_MAX} logs")));
+            return Err(Error::invalid("logs", format!("a node may report at most {REPLICAS_MAX} logs")));
         }
         let (replicas, is_open) = self.insight.weigh(|state, health| {
             health.report(node, Vec::new());
@@ -189,7 +189,7 @@ impl Handler {
         let mut known = self.policy.coordinators.iter();
         let Some((_, addr)) = known.find(|(id, _)| *id == greeting.coordinator) else {
             let message = format!(
-                "coordinator {} is not in the setting coordinators of coordinator {}: it must be the same on all",
+                "coordinator {} is not in the `coordinators` setting of coordinator {}: it must be the same on all of them",
                 greeting.coordinator, self.policy.me
             );
             return Err(Error::new(Kind::NotFound, message));
@@ -240,7 +240,7 @@ impl Handler {
     fn tell_events(&self, node: NodeId, events: &[(ShardId, u64)]) -> Result<Response> {
         self.proposer.lead()?;
         if events.len() > REPLICAS_MAX {
-            return Err(Error::invalid("events", format!("a node may tell of at most {REPLICAS_MAX} shards")));
+            return Err(Error::invalid("events", format!("a node may report at most {REPLICAS_MAX} shards")));
         }
         let hosts = |catalog: &Catalog, shard: &ShardId| {
             catalog.shards.get(shard).is_some_and(|known| shard.keyspace == Keyspace::Users && known.is_on(node))

@@ -190,7 +190,8 @@ fn stage(policy: &Policy, state: &State, model: &Model, waits: Duration) -> Opti
     if is_everywhere || is_enough && waits > policy.stage_timeout {
         return Some(Command::Stage(model.version));
     }
-    let error = || format!("not on enough replicas after {} s; train again when the nodes are well", waits.as_secs());
+    let error =
+        || format!("not on enough replicas after {} s; train again when the nodes are healthy", waits.as_secs());
     (waits > policy.stage_timeout * STAGE_TIMEOUTS_MAX)
         .then(|| Command::FailModel { version: model.version, error: error() })
 }

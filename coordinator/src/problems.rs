@@ -42,7 +42,7 @@ fn defect(
     let is_alive = catalog.nodes.get(&replica.node).is_some_and(|node| node.is_alive);
     match (is_alive, health.is_lost(replica.id), health.behind_for(replica.id, now)) {
         (false, ..) => Some("is silent"),
-        (_, true, _) => Some("has lost its replica, which is being made anew"),
+        (_, true, _) => Some("has lost its replica, which is being rebuilt"),
         (.., Some(lag)) if lag > policy.node_timeout => Some("has not caught up"),
         _ => None,
     }
@@ -88,7 +88,7 @@ fn behind<'a>(
     lagging.filter_map(move |replica| {
         let lag = health.behind_for(replica.id, now).filter(|lag| *lag > policy.node_timeout);
         let what = match (health.is_lost(replica.id), lag) {
-            (true, _) => "is lost and is being made anew under another id".to_owned(),
+            (true, _) => "is lost and is being rebuilt under a new id".to_owned(),
             (false, lag) => format!("has lacked what its leader has for {} s", lag?.as_secs()),
         };
         let message = format!("the replica of shard {} on node {} {what}", shard.id, replica.node);
@@ -100,7 +100,7 @@ fn slow_move(policy: &Policy, shard: &Shard, health: &Health, now: Duration) -> 
     let change = shard.change?;
     let takes = health.moving_for(change.new.id, now);
     let message = format!(
-        "a replica of shard {} has been on its way to node {} for {} s; `docent shards cancel {}` gives it up",
+        "a replica of shard {} has been on its way to node {} for {} s; `docent shards cancel {}` cancels the move",
         shard.id,
         change.new.node,
         takes.as_secs(),
@@ -113,15 +113,15 @@ fn slow_move(policy: &Policy, shard: &Shard, health: &Health, now: Duration) -> 
 fn coordinators(policy: &Policy, catalog: &Catalog, health: &Health, now: Duration) -> Option<Problem> {
     let defect = |member: &Member| match (member.is_alive, health.is_voteless(member.id, now)) {
         (false, _) => Some("is silent"),
-        (true, true) => Some("came with an empty directory and is being filled"),
+        (true, true) => Some("started with an empty directory and is catching up"),
         (true, false) => None,
     };
     let defects = catalog.coordinators.values().filter_map(|member| Some((member.id, defect(member)?)));
     let defects: Vec<(NodeId, &str)> = defects.collect();
     let able = policy.coordinators.len().saturating_sub(defects.len());
     let (trouble, effect) = match able <= policy.coordinators.len() / 2 + 1 {
-        true => (Trouble::Endangered, "after one more death nothing is repaired, trained or activated"),
-        false => (Trouble::Silent, "the others go on"),
+        true => (Trouble::Endangered, "one more failure will stop repairs, training and activation"),
+        false => (Trouble::Silent, "the others are still working"),
     };
     let names: Vec<String> = defects.iter().map(|(id, why)| format!("coordinator {id} {why}")).collect();
     let message = format!("{}: {effect}", names.join(", "));
@@ -131,8 +131,8 @@ fn coordinators(policy: &Policy, catalog: &Catalog, health: &Health, now: Durati
 fn silent(policy: &Policy, node: &Member, health: &Health, now: Duration) -> Problem {
     let (dead, after) = (health.dead_for(node.id, now), policy.repair_after);
     let next = match after.checked_sub(dead) {
-        Some(rest) if !rest.is_zero() => format!("its replicas are made anew elsewhere in {} s", rest.as_secs()),
-        _ => "its replicas are made anew where there is room".to_owned(),
+        Some(rest) if !rest.is_zero() => format!("its replicas will be rebuilt elsewhere in {} s", rest.as_secs()),
+        _ => "its replicas are rebuilt where there is room".to_owned(),
     };
     let message = format!("node {} is silent; {next}", node.id);
     Problem { trouble: Trouble::Silent, shard: None, member: Some(node.id), message }
@@ -159,7 +159,7 @@ fn undeclared(catalog: &Catalog, health: &Health) -> Option<Problem> {
         more => format!(" and {more} more"),
     };
     let message = format!(
-        "events of undeclared types came in, which count for nothing: {}{more}; declare them with `docent schema show >schema.toml` and `docent schema apply schema.toml`",
+        "events of undeclared types were received and have no effect: {}{more}; declare them with `docent schema show >schema.toml` and `docent schema apply schema.toml`",
         types.iter().take(TYPES_TOLD).cloned().collect::<Vec<_>>().join(", ")
     );
     let problem = Problem { trouble: Trouble::UndeclaredTypes, shard: None, member: None, message };
@@ -183,7 +183,7 @@ fn models(state: &State) -> impl Iterator<Item = Problem> + '_ {
         shard: None,
         member: None,
         message: format!(
-            "version {version} does not go live: {why}; `docent models activate {version} --force` insists"
+            "version {version} does not go live: {why}; `docent models activate {version} --force` activates it anyway"
         ),
     });
     refused.chain(held_back)

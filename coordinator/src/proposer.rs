@@ -43,7 +43,7 @@ impl Proposer {
 
 fn not_leader(hint: Option<Member>) -> Error {
     let message = match &hint {
-        Some(leader) => format!("this coordinator does not lead; coordinator {} does", leader.node),
+        Some(leader) => format!("this coordinator is not the leader; coordinator {} is", leader.node),
         None => "the coordinators have no leader now; try again in a moment".to_owned(),
     };
     Error::new(Kind::NotLeader, message).with_hint(hint.map(|leader| NodeId(leader.node)))

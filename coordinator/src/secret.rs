@@ -86,7 +86,7 @@ impl Secret {
         }
         Err(Error::new(
             Kind::Unauthenticated,
-            "the join token is not of this cluster; create one with `docent token create` and this cluster's secret file",
+            "the join token does not belong to this cluster; create one with `docent token create` and this cluster's secret file",
         ))
     }
 

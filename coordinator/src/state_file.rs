@@ -28,8 +28,9 @@ pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, what: &str
         Error::new(
             Kind::Corrupt,
             format!(
-                "{} {why}: move the whole data_dir away and start this coordinator again; the others fill the new one. \
-                 Do not put an old copy in its place, and where there is no other coordinator keep what is there (docs/operations.md)",
+                "{} {why}: move the whole data_dir away and start this coordinator again; the others fill the new \
+                 one. Do not put an old copy in its place, and keep the directory if there is no other coordinator \
+                 (docs/operations.md)",
                 path.display()
             ),
         )

@@ -347,10 +347,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let query = |endpoint: Endpoint| {
         endpoint
             .query::<u32>("n", "Number of items, 1 to 1,000. Default: 10")
-            .query::<Vec<String>>("exclude_ids", "Id of an item to leave out; repeated for several, at most 10,000")
-            .query::<String>("scenario", "Name of a scenario: its filter holds too, its other settings are defaults")
+            .query::<Vec<String>>("exclude_ids", "Id of an item to exclude; can be repeated up to 10,000 times")
+            .query::<String>(
+                "scenario",
+                "Name of a scenario: its filter also applies, and its other settings act as defaults",
+            )
             .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
-            .query::<String>("cursor", "`cursor` of the page before")
+            .query::<String>("cursor", "`cursor` from the previous page")
             .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
             .query::<u32>("deadline_ms", "Milliseconds until the client gives up, at most 60,000. Default: 2,000")
             .answers::<Answer>("As many items as asked for, unless fewer are allowed")
@@ -359,7 +362,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         query(endpoint)
             .query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
             .query::<String>("exclude_own", "Item attribute that holds user ids: leaves out the user's own items")
-            .query::<bool>("explain", "Adds the reasons of each item. Default: false")
+            .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<String>("session", "`session` of an earlier answer: this one is at least as fresh")
             .refuses(Kind::Unsupported, "A reserved parameter is set")
     };
@@ -372,13 +375,16 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post("/v1/recommend:batch", "recommend_batch", "Answer several queries in one call")
             .body::<Queries>()
             .answers::<QueryResults>("An answer or an error for each query"),
-        personal(Endpoint::get("/v1/explain/{user}/{item}", "explain", "Tell why an item is in a list, or why not"))
-            .answers::<Explanation>("The item's fate in the list that these parameters give")
+        personal(Endpoint::get("/v1/explain/{user}/{item}", "explain", "Explain why an item is or is not in a list"))
+            .answers::<Explanation>("The outcome for the item in the list that these parameters produce")
             .refuses(Kind::NotFound, "There is no such item or scenario"),
         query(Endpoint::get("/v1/items/{id}/similar", "get_similar_items", "List the items most similar to an item"))
             .refuses(Kind::NotFound, "There is no such item"),
         query(Endpoint::get("/v1/popular", "get_popular_items", "List the most popular items"))
-            .query::<String>("window", "Days or weeks whose events count: `7d`, `2w`. Default: all, newer ones more")
+            .query::<String>(
+                "window",
+                "Time window in days or weeks: `7d`, `2w`. Default: all time, favouring recent events",
+            )
             .query::<String>("category", "Category of the items. Default: any"),
     ]
 }

@@ -27,8 +27,8 @@ fn values() -> AnyOfBuilder {
 
 impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
-        let description = "A text of at most 2,048 bytes, a number, true or false, or a list of texts or of numbers. It is \
-                           kept and answered as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
+        let description = "A string of at most 2,048 bytes, a number, true or false, or a list of strings or of \
+                           numbers. It is stored and returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
         values().description(Some(description)).into()
     }
 }
@@ -106,19 +106,21 @@ impl<'de> Visitor<'de> for TextVisitor {
             let (text, is_text) = match entry {
                 Entry::Whole(number) => (number.to_string(), false),
                 Entry::Number(number) => (number.to_string(), false),
-                Entry::Text(text) if text.contains('|') => return Err(A::Error::custom("a text of a list has no |")),
+                Entry::Text(text) if text.contains('|') => {
+                    return Err(A::Error::custom("a string in a list must not contain |"));
+                }
                 Entry::Text(text) => (text, true),
             };
             match are_texts.replace(is_text) {
                 None => {}
                 Some(before) if before != is_text => {
-                    return Err(A::Error::custom("a list has texts or numbers, not both"));
+                    return Err(A::Error::custom("a list must contain strings or numbers, not both"));
                 }
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
             if joined.len() > TEXT_BYTES_MAX {
-                return Err(A::Error::custom(format!("the list has more than {TEXT_BYTES_MAX} bytes as a text")));
+                return Err(A::Error::custom(format!("the list is longer than {TEXT_BYTES_MAX} bytes as text")));
             }
         }
         Ok(Text(joined))
@@ -126,7 +128,7 @@ impl<'de> Visitor<'de> for TextVisitor {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a list has texts or numbers")]
+#[serde(untagged, expecting = "a list must contain strings or numbers")]
 enum Entry {
     Whole(i64),
     Number(f64),

@@ -238,15 +238,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .answers::<Cluster>("The state, as this node knows it"),
         Endpoint::post("/v1/placement", "change_placement", "Drain, resume or remove a node, or move a replica")
             .body::<Placement>()
-            .answers::<Moves>("The moves that it leads to")
+            .answers::<Moves>("The resulting moves")
             .refuses(Kind::NotFound, "There is no such node or shard")
-            .refuses(Kind::Conflict, "The placement does not allow it now"),
+            .refuses(Kind::Conflict, "The current placement does not allow it"),
         Endpoint::get("/v1/openapi.json", "get_openapi", "Read this document").answers::<OpenApi>("The document"),
-        Endpoint::get("/healthz", "get_health", "Ask whether the process runs").text(200, "It runs"),
-        Endpoint::get("/readyz", "get_readiness", "Ask whether the node can answer everything")
-            .text(200, "It can, and another node may be stopped")
-            .text(503, "It cannot, or drains; the text says why"),
-        Endpoint::get("/metrics", "get_metrics", "Read the metrics")
-            .text(200, "Metrics in the text format of Prometheus"),
+        Endpoint::get("/healthz", "get_health", "Check whether the process is running").text(200, "It runs"),
+        Endpoint::get("/readyz", "get_readiness", "Check whether the node can serve all requests")
+            .text(200, "The node is ready, and another node may be stopped")
+            .text(503, "The node is not ready or is draining; the body says why"),
+        Endpoint::get("/metrics", "get_metrics", "Read the metrics").text(200, "Metrics in the Prometheus text format"),
     ]
 }

@@ -19,22 +19,22 @@ const ROOMS: [Room; 12] = [
     ("events", "What users did with items", events::endpoints),
     ("users", "Attributes, consent and blocked items", users::endpoints),
     ("items", "Metadata and take-down", items::endpoints),
-    ("imports", "Files that came in", imports::endpoints),
+    ("imports", "Imported files", imports::endpoints),
     ("answers", "Recommendations, similar and popular items", answers::endpoints),
     ("scenarios", "Steering stored under a name", steering::endpoints),
     ("schema", "What events mean", schema::endpoints),
     ("jobs", "Training", jobs::endpoints),
-    ("schedules", "Training that begins by itself", schedules::endpoints),
+    ("schedules", "Recurring training", schedules::endpoints),
     ("studies", "Searches for the best settings", studies::endpoints),
     ("models", "Versions, and which one is live", models::endpoints),
     ("cluster", "Members, shards, health", cluster::endpoints),
 ];
 
-const DESCRIPTION: &str = "\
-Any node answers any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` as `%2F`.
+const DESCRIPTION: &str =
+    "Any node answers any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` as `%2F`.
 
-Bodies are strict JSON of at most 8 MiB: an unknown field is refused by name, and so is a parameter or a body where none is \
-taken. The `Content-Type` may be left out.";
+Bodies are strict JSON of at most 8 MiB: an unknown field is rejected with an error that names it, as is an \
+unexpected parameter or body. The `Content-Type` may be left out.";
 
 /// Schema of the document itself.
 pub(crate) enum OpenApi {}

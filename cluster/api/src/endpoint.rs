@@ -23,11 +23,21 @@ const SEGMENTS: [Segment; 10] = [
     ("/events/{event_id}", "event_id", String::schema, "Name of the event, 1 to 64 bytes"),
     ("/models/{version}", "version", u64::schema, "Version of the model"),
     ("/jobs/{job}", "job", u64::schema, "Id of the job"),
-    ("/schedules/{name}", "name", String::schema, "Name of the schedule, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
-    ("/scenarios/{name}", "name", String::schema, "Name of the scenario, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
+    (
+        "/schedules/{name}",
+        "name",
+        String::schema,
+        "Name of the schedule, 1 to 64 characters from `a-z`, `0-9`, `-` and `_`",
+    ),
+    (
+        "/scenarios/{name}",
+        "name",
+        String::schema,
+        "Name of the scenario, 1 to 64 characters from `a-z`, `0-9`, `-` and `_`",
+    ),
     ("/{user}", "user", String::schema, "Id of the user, 1 to 256 bytes"),
     ("/{item}", "item", String::schema, "Id of the item, 1 to 256 bytes"),
-    ("/studies/{name}", "name", String::schema, "Name of the study, 1 to 64 of `a-z`, `0-9`, `-` and `_`"),
+    ("/studies/{name}", "name", String::schema, "Name of the study, 1 to 64 characters from `a-z`, `0-9`, `-` and `_`"),
 ];
 
 pub(crate) struct Endpoint {
@@ -109,10 +119,10 @@ impl Endpoint {
 
     /// Adds the `If-Match` header and the 412 response.
     pub(crate) fn guarded(self) -> Endpoint {
-        let about = "`ETag` of an answer to `GET`: the request counts only while the object still has it";
+        let about = "`ETag` from a `GET` response: the request is applied only if it still matches";
         self.parameter(ParameterIn::Header, Required::False, "If-Match", String::schema(), about).response(
             412,
-            ResponseBuilder::new().description("The object has another `ETag`; nothing was changed"),
+            ResponseBuilder::new().description("The `ETag` does not match; nothing was changed"),
             true,
         )
     }

@@ -64,19 +64,19 @@ pub fn status(kind: Kind) -> u16 {
 const KINDS: [(Kind, &str); 13] = [
     (
         Kind::Invalid,
-        "The request can never succeed as it is; `field` is at fault. More exactly 403 (sent by a page of another site), 405 \
-         (method), 412 (`If-Match`), 413 (more than 8 MiB), 415 (content type) or 421 (host).",
+        "The request can never succeed as it is; `field` is at fault. More specific statuses: 403 (sent by a page on \
+         another site), 405 (method), 412 (`If-Match`), 413 (more than 8 MiB), 415 (content type) or 421 (host).",
     ),
     (Kind::Unauthenticated, "A token is missing or wrong."),
     (Kind::NotFound, "There is no such user, item, model, job or path."),
-    (Kind::Conflict, "The state of the cluster forbids it now; `message` says what to do first."),
+    (Kind::Conflict, "The current state of the cluster does not allow it; `message` says what to do first."),
     (Kind::Overloaded, "Nothing was done; send it again after `retry_after_ms`."),
-    (Kind::Unsupported, "It is reserved, and does not work yet."),
+    (Kind::Unsupported, "The feature is reserved and not implemented yet."),
     (Kind::NotLeader, "Nothing was done; send it again later, or to another node."),
     (Kind::WrongShard, "Nothing was done; send it again later, or to another node."),
     (Kind::Unavailable, "Nothing was done; send it again later, or to another node."),
-    (Kind::DeadlineExceeded, "There was no answer in time; a read may be repeated."),
-    (Kind::Unknown, "The outcome of a write is not known; repeat it, and events under the same `event_id` only."),
+    (Kind::DeadlineExceeded, "The request timed out; a read is safe to retry."),
+    (Kind::Unknown, "The outcome of a write is unknown; retry it, keeping the same `event_id` for each event."),
     (Kind::Corrupt, "Stored bytes failed their checksum."),
     (Kind::Internal, "A defect."),
 ];

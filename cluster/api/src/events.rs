@@ -154,17 +154,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::post("/v1/events", "post_events", "Send events")
             .about(
-                "Each event has a result of its own, and the status is 200 also where some or all are rejected. Only where \
-                 all met the same overload or outage, it is that of the error, and nothing was kept. An accepted event \
-                 counts in the next answer to its user, on any node.",
+                "Each event has its own result, and the status is 200 even if some or all are rejected. If all of \
+                 them fail with the same overload or outage, the response has that error's status and nothing was \
+                 stored. An accepted event is reflected in the next answer for its user, on any node.",
             )
             .body::<Events>()
             .answers::<EventResults>("A result for each event"),
         Endpoint::get("/v1/users/{id}/events", "get_user_events", "List the events of a user")
-            .query::<u32>("n", "Events of the page, 1 to 10,000. Default: 100")
-            .query::<String>("after", "`next` of the page before")
+            .query::<u32>("n", "Events per page, 1 to 10,000. Default: 100")
+            .query::<String>("after", "`next` from the previous page")
             .answers::<UserEvents>("A page of events; an unknown user has none"),
-        Endpoint::delete("/v1/users/{id}/events", "delete_item_events", "Take back a user's events with one item")
+        Endpoint::delete("/v1/users/{id}/events", "delete_item_events", "Take back a user's events for one item")
             .needs::<String>("item_id", "Id of the item")
             .answers::<TakenBack>("Number of events that were taken back")
             .refuses(Kind::NotFound, NONE),

@@ -94,7 +94,8 @@ impl Settings {
         let own = families.keys().into_iter().map(|(row, owners, help)| (row, format!("{owners}: {help}")));
         let first = object(&[]).property(ALGORITHM, field(Range::Choice(&[]), families.help()));
         let all = shared.chain(own).fold(first, |all, (row, help)| all.property(row.key, field(row.range, help)));
-        all.description(Some("Settings of training. All are optional; one of another algorithm is refused.")).into()
+        all.description(Some("Training settings. All are optional; a setting of a different algorithm is rejected."))
+            .into()
     }
 }
 
@@ -112,13 +113,13 @@ pub(crate) enum EventType {}
 
 const EVENT_TYPE: [Field; 4] = [
     ("weight", Kind::Number, "Weight in training, above 0. Default: 1"),
-    ("likes_from", Kind::Number, "positive types: least value of a like. Default: follows from the scale"),
-    ("dislikes_below", Kind::Number, "positive types: lower values are dislikes. Default: follows from the scale"),
-    ("counts_as_popular", Kind::Flag, "Makes items popular. Default: true of positive types"),
+    ("likes_from", Kind::Number, "positive types: lowest value that counts as a like. Default: derived from the scale"),
+    ("dislikes_below", Kind::Number, "positive types: lower values are dislikes. Default: derived from the scale"),
+    ("counts_as_popular", Kind::Flag, "Counts towards popularity. Default: true for positive types"),
 ];
 
 fn scale() -> RefOr<Schema> {
-    let description = "Least and greatest value. Default: any values";
+    let description = "Minimum and maximum value. Default: unbounded";
     ArrayBuilder::new().items(f64::schema()).min_items(Some(2)).max_items(Some(2)).description(Some(description)).into()
 }
 

@@ -213,25 +213,25 @@ pub struct MissingItems {
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     const UNKNOWN: &str = "There is no such item";
-    let batch = |endpoint: Endpoint| endpoint.body::<Items>().answers::<Nothing>("All items are kept");
+    let batch = |endpoint: Endpoint| endpoint.body::<Items>().answers::<Nothing>("All items are stored");
     vec![
         batch(Endpoint::put("/v1/items", "put_items", "Write the metadata of several items")),
         batch(Endpoint::post("/v1/items", "post_items", "The same as `PUT`")),
         Endpoint::patch("/v1/items", "patch_items", "Change parts of several items")
             .body::<ItemChanges>()
-            .answers::<MissingItems>("The changes are kept, except of items that there are not"),
+            .answers::<MissingItems>("The changes are stored, except for items that do not exist"),
         Endpoint::get("/v1/items/{id}", "get_item", "Read an item")
             .answers_tagged::<Item>("The item")
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::put("/v1/items/{id}", "put_item", "Write the metadata of an item")
-            .about("A new item can be recommended within a second. A deleted item is back, with its count of events.")
+            .about("A new item can be recommended within a second. A deleted item is restored with its event count.")
             .body::<Item>()
-            .answers::<Nothing>("The item is kept")
+            .answers::<Nothing>("The item is stored")
             .guarded(),
         Endpoint::patch("/v1/items/{id}", "patch_item", "Change parts of an item")
-            .about("Of several changes at once none is lost.")
+            .about("Concurrent changes are all applied.")
             .body::<ItemChange>()
-            .answers::<Nothing>("The change is kept")
+            .answers::<Nothing>("The change is stored")
             .guarded()
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::delete("/v1/items/{id}", "delete_item", "Delete an item")
@@ -240,7 +240,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .guarded()
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::post("/v1/items/{id}:take-down", "take_down_item", "Take an item down")
-            .about("From the answer on, no node recommends the item. Metadata and events stay.")
+            .about("Once this call returns, no node recommends the item. Metadata and events are kept.")
             .answers::<Nothing>("The item is taken down")
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::post("/v1/items/{id}:restore", "restore_item", "Restore an item that was taken down")

@@ -122,12 +122,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/models", "get_models", "List the model versions").answers::<Models>("The versions"),
         Endpoint::post("/v1/models/{version}:activate", "activate_model", "Make a version live")
-            .query::<bool>("force", "Also where it is worse than the live version. Default: false")
+            .query::<bool>("force", "Activate even if it is worse than the live version. Default: false")
             .answers::<Activation>("It is live, on all nodes at once")
             .refuses(Kind::NotFound, "There is no such version")
             .refuses(Kind::Conflict, "It is not staged yet, or worse than the live version"),
-        Endpoint::post("/v1/models:rollback", "roll_back_model", "Make the version live that was live before")
+        Endpoint::post("/v1/models:rollback", "roll_back_model", "Roll back to the previous live version")
             .answers::<Activation>("It is live, on all nodes at once")
-            .refuses(Kind::Conflict, "There was none before"),
+            .refuses(Kind::Conflict, "There is no previous version"),
     ]
 }

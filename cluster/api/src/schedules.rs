@@ -98,7 +98,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/schedules", "get_schedules", "List the schedules").answers::<Schedules>("The schedules"),
         Endpoint::put("/v1/schedules/{name}", "put_schedule", "Write a schedule")
-            .about("A schedule that is there keeps its last job, and counts on from it. There are at most 100.")
+            .about("An existing schedule keeps its last job and counts from that job. At most 100 schedules can exist.")
             .body::<NewSchedule>()
             .answers::<Schedule>("The schedule"),
         Endpoint::delete("/v1/schedules/{name}", "delete_schedule", "Remove a schedule")

@@ -76,9 +76,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/schema", "get_schema", "Read the schema").answers::<Schema>("The schema"),
         Endpoint::put("/v1/schema", "put_schema", "Replace the schema")
-            .about("It holds for all events from the next answer and the next training job on, older events included.")
+            .about(
+                "Applies to all events, including older ones, starting with the next answer and the next training job.",
+            )
             .body::<Schema>()
             .answers::<SchemaChange>("What changes")
-            .refuses(Kind::Conflict, "The schema has another revision"),
+            .refuses(Kind::Conflict, "The schema revision does not match"),
     ]
 }

@@ -58,7 +58,7 @@ impl Space {
                 Values::OneOf(values)
             }
             _ => {
-                let message = format!("{setting} needs low and high (and log, if you like), or one_of");
+                let message = format!("{setting} needs low and high (and optionally log), or one_of");
                 return Err(Error::invalid("space", message));
             }
         };
@@ -151,10 +151,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/studies", "get_studies", "List the studies").answers::<Studies>("The studies"),
         Endpoint::put("/v1/studies/{name}", "start_study", "Start a study")
-            .about("Trains once a trial, one after the other, and in the end with the best settings. There are at most 20.")
+            .about("Runs the trials one at a time, then trains with the best settings. At most 20 studies can exist.")
             .body::<NewStudy>()
             .answers::<Study>("The study")
-            .refuses(Kind::Conflict, "There is another one of this name, or there are 20"),
+            .refuses(Kind::Conflict, "A different study has this name, or there are already 20"),
         Endpoint::delete("/v1/studies/{name}", "delete_study", "Remove a study")
             .about("Cancels its trial.")
             .answers::<Nothing>("It is gone")

@@ -175,7 +175,7 @@ pub struct Merged {
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     const UNKNOWN: &str = "There is no such user";
-    let batch = |endpoint: Endpoint| endpoint.body::<Users>().answers::<Nothing>("All profiles are kept");
+    let batch = |endpoint: Endpoint| endpoint.body::<Users>().answers::<Nothing>("All profiles are stored");
     vec![
         batch(Endpoint::put("/v1/users", "put_users", "Write the attributes of several users")),
         batch(Endpoint::post("/v1/users", "post_users", "The same as `PUT`")),
@@ -184,38 +184,39 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::put("/v1/users/{id}", "put_user", "Write a user")
             .body::<User>()
-            .answers::<Nothing>("The user is kept")
+            .answers::<Nothing>("The user is stored")
             .guarded(),
         Endpoint::patch("/v1/users/{id}", "patch_user", "Change parts of a user")
-            .about("Of several changes at once none is lost.")
+            .about("Concurrent changes are all applied.")
             .body::<UserChange>()
-            .answers::<Nothing>("The change is kept")
+            .answers::<Nothing>("The change is stored")
             .guarded(),
         Endpoint::delete("/v1/users/{id}", "delete_user", "Erase a user")
-            .about("Removes attributes, blocks and events, of merged visitors too. Events from before it are refused.")
-            .answers::<Nothing>("Nothing is kept of the user")
+            .about("Removes attributes, blocks and events, including those of merged visitors. Events dated before the erasure are rejected.")
+            .answers::<Nothing>("The user is erased")
             .guarded()
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::post("/v1/users/{id}/merge", "merge_user", "Merge a visitor into a user")
             .about(
-                "Events, blocks, refusals and missing attributes of the visitor become the user's, and the visitor's id \
-                 another name of the user. It is final. After an error, ask again.",
+                "Moves the visitor's events, blocks and opt-outs to the user, with any attributes that the user \
+                 lacks. The visitor's id becomes an alias of the user. A merge cannot be undone. Retry after an \
+                 error.",
             )
             .body::<Merge>()
-            .answers::<Merged>("Events that came along")
-            .refuses(Kind::Conflict, "One of them was merged before, or the user has 1,000 visitors"),
-        Endpoint::get("/v1/users/{id}/consent", "get_consent", "Read what a user allows")
+            .answers::<Merged>("Events that were moved")
+            .refuses(Kind::Conflict, "One of them was already merged, or the user has 1,000 visitors"),
+        Endpoint::get("/v1/users/{id}/consent", "get_consent", "Read a user's consent")
             .answers::<Consent>("The consent")
             .refuses(Kind::NotFound, UNKNOWN),
-        Endpoint::put("/v1/users/{id}/consent", "put_consent", "Write what a user allows")
-            .about("From the answer on, no node uses what is refused.")
+        Endpoint::put("/v1/users/{id}/consent", "put_consent", "Write a user's consent")
+            .about("Once this call returns, every node respects the user's opt-outs.")
             .body::<Consent>()
-            .answers::<Nothing>("The consent is kept"),
+            .answers::<Nothing>("The consent is stored"),
         Endpoint::get("/v1/users/{id}/blocks", "get_blocks", "Read a user's blocked items")
             .answers::<Blocks>("The blocked items")
             .refuses(Kind::NotFound, UNKNOWN),
         Endpoint::put("/v1/users/{id}/blocks", "put_blocks", "Replace a user's blocked items")
             .body::<Blocks>()
-            .answers::<Nothing>("The list is kept"),
+            .answers::<Nothing>("The list is stored"),
     ]
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
     false => env!("CARGO_PKG_VERSION"),
     true => {
-        concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; for the proof of the checkers)")
+        concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; used to test the checkers)")
     }
 };
 

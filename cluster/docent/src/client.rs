@@ -60,7 +60,9 @@ impl Cluster {
     /// Addresses of nodes (`host:port` or `http://host:port`); connections are made when they are first needed.
     pub fn new(nodes: &[String], timeout: Duration) -> Result<Cluster, Failure> {
         if nodes.is_empty() {
-            return Err(Failure::usage("no node is named").advise("name one with --node host:port or DOCENT_NODES"));
+            return Err(
+                Failure::usage("no node was specified").advise("name one with --node host:port or DOCENT_NODES")
+            );
         }
         let node = |addr: &String| {
             let addr = addr.trim().trim_end_matches('/');

@@ -81,7 +81,7 @@ impl From<Error> for Failure {
             Kind::DeadlineExceeded => {
                 (Exit::Failed, Some("look at `docent status`, or allow more time with --timeout"))
             }
-            Kind::Unknown => (Exit::Failed, Some("it may or may not have been done: look before you repeat it")),
+            Kind::Unknown => (Exit::Failed, Some("it may or may not have been done: check before retrying")),
             _ => (Exit::Failed, None),
         };
         Failure { exit, error: Box::new(error), advice: advice.map(str::to_owned) }

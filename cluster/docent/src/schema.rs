@@ -58,7 +58,7 @@ fn refusal(file: &Path, line: Option<usize>, message: &str) -> Failure {
     let line = line.map(|line| format!("{line}:")).unwrap_or_default();
     let message = message.trim().replace('\n', ", ");
     Failure::usage(format!("{}:{line} {message}", file.display()))
-        .advise("`docent schema show` prints the form; nothing was changed")
+        .advise("`docent schema show` prints the format; nothing was changed")
 }
 
 /// The line of a field such as `types.rating.weight`, or of its type: written as a line of `[types]` or as a table of its own.
@@ -83,9 +83,11 @@ fn line_of(text: &str, field: &str) -> Option<usize> {
 /// The schema as a file, a line for each type.
 pub fn text(form: &Form) -> String {
     let mut text = format!(
-        "# What events mean, revision {}. `docent schema apply FILE` puts a file of this form in its place, as a whole.\n\
-         # meaning: positive, negative, neutral or impression. hides: never, always or so many days.\n\
-         # May be left out: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (they follow from the scale), counts_as_popular.\n\n\
+        "# What events mean, revision {}. `docent schema apply FILE` replaces the whole schema with a file in this \
+         format.\n\
+         # meaning: positive, negative, neutral or impression. hides: never, always or a number of days.\n\
+         # Optional: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (derived from the scale), \
+         counts_as_popular.\n\n\
          [types]\n",
         form.revision.unwrap_or_default()
     );
@@ -96,7 +98,7 @@ pub fn text(form: &Form) -> String {
         let _ = writeln!(text, "{name:width$} = {{ {} }}", fields(declared).join(", "));
     }
     text.push_str(
-        "\n# What attributes hold: text, tags, number, time, flag, place or \"vector N\". Other values are refused. What is not declared holds any text.\n",
+        "\n# What attributes hold: text, tags, number, time, flag, place or \"vector N\". Other values are refused. Undeclared attributes hold any text.\n",
     );
     for (table, declared) in [("item_attributes", &form.item_attributes), ("user_attributes", &form.user_attributes)] {
         let _ = writeln!(text, "[{table}]");

@@ -34,7 +34,7 @@ impl Target {
     pub fn write(&mut self, write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> Result<()> {
         write(&mut self.out).map_err(|error| match error.kind() {
             // `docent export ... | head` has what it wants; there is nobody left to tell.
-            std::io::ErrorKind::BrokenPipe if self.partial.is_none() => Failure::failed("the reader of stdout is gone"),
+            std::io::ErrorKind::BrokenPipe if self.partial.is_none() => Failure::failed("stdout was closed"),
             _ => Failure::failed(format!("cannot write {}: {error}", self.name())),
         })
     }

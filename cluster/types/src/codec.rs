@@ -87,9 +87,7 @@ fn undecodable(what: &str, error: &postcard::Error) -> Error {
     match error {
         postcard::Error::SerdeDeCustom => Error::new(
             Kind::Unsupported,
-            format!(
-                "{what} holds something that this docent does not know, in a format that it does: run a newer docent"
-            ),
+            format!("{what} has a known format but content that this docent does not recognise: run a newer docent"),
         ),
         _ => Error::new(Kind::Corrupt, format!("{what} cannot be decoded: {error}")),
     }

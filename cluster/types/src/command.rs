@@ -224,7 +224,7 @@ pub const IF_MATCH: &str = "if-match";
 
 /// The error of a guarded write whose object has another revision.
 pub fn changed_since() -> Error {
-    let message = "it was changed since it had this revision: look at it again";
+    let message = "it has changed since this revision: read it again";
     Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::Kind::Conflict, message) }
 }
 

@@ -43,7 +43,7 @@ impl Event {
             return Err(Error::invalid("value", "value must be a finite number"));
         }
         if self.import == Some(0) {
-            return Err(Error::invalid("import", "imports count from 1"));
+            return Err(Error::invalid("import", "import numbers start at 1"));
         }
         timestamp(self.timestamp_ms, now_ms)?;
         for (field, text) in [("session_id", &self.session_id), ("recommendation_id", &self.recommendation_id)] {

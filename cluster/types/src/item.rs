@@ -73,7 +73,7 @@ impl Item {
         if let (Some(from), Some(until)) = (self.available_from_ms, self.expires_ms)
             && until <= from
         {
-            return Err(Error::invalid("expires_at", "expires_at must lie after available_from"));
+            return Err(Error::invalid("expires_at", "expires_at must be after available_from"));
         }
         self.categories.iter().try_for_each(|category| name("categories", category))?;
         attributes("attributes", &self.attributes)

@@ -51,10 +51,10 @@ impl Schedule {
         self.settings.validate()?;
         self.settings.outlast_versions()?;
         if self.every_ms.is_none() && self.after_events.is_none() {
-            return Err(Error::invalid("every", "a schedule needs every (a time), after_events, or both"));
+            return Err(Error::invalid("every", "a schedule needs every (a duration), after_events, or both"));
         }
         if self.every_ms.is_some_and(|ms| !(EVERY_MS_MIN..=EVERY_MS_MAX).contains(&ms)) {
-            return Err(Error::invalid("every", "every must be a second to 366 days"));
+            return Err(Error::invalid("every", "every must be between 1 second and 366 days"));
         }
         match self.after_events {
             Some(0) => Err(Error::invalid("after_events", "after_events must be at least 1")),
@@ -73,7 +73,7 @@ pub fn check_name(name: &str) -> Result<()> {
         true => Ok(()),
         false => Err(Error::invalid(
             "name",
-            format!("a name has 1 to {NAME_BYTES_MAX} of a-z, 0-9, - and _; this one is {name:?}"),
+            format!("a name must have 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, - and _; this one is {name:?}"),
         )),
     }
 }

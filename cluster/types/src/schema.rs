@@ -185,7 +185,7 @@ pub fn check_attributes<'a>(
     given.into_iter().try_for_each(|(name, value)| {
         let Some(Err(why)) = declared.get(name).map(|declared| declared.check(value)) else { return Ok(()) };
         let field = format!("attributes.{name}");
-        Err(Error::invalid(field.clone(), format!("{field} {why}; the schema declares it")))
+        Err(Error::invalid(field.clone(), format!("{field} {why}; its type is declared in the schema")))
     })
 }
 
@@ -260,7 +260,7 @@ impl EventType {
         if let Some(Scale { min, max }) = self.scale
             && !(min.is_finite() && max.is_finite() && min < max)
         {
-            return Err(Error::invalid("scale", "scale must be two numbers, the least value and a greater one"));
+            return Err(Error::invalid("scale", "scale must be two numbers, a minimum and a greater maximum"));
         }
         for (field, threshold) in [("likes_from", self.likes_from), ("dislikes_below", self.dislikes_below)] {
             let Some(threshold) = threshold else { continue };

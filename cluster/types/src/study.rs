@@ -93,7 +93,7 @@ impl Study {
         check_name(&self.name)?;
         self.settings.validate()?;
         if self.settings.algorithm.is_warm() {
-            return Err(Error::invalid("warm_epochs", "trials train from nothing: leave warm_epochs out"));
+            return Err(Error::invalid("warm_epochs", "trials train from scratch: leave warm_epochs out"));
         }
         if self.settings.holdout == 0.0 {
             return Err(Error::invalid("holdout", "holdout must be above 0: trials are compared on what is held out"));
@@ -139,9 +139,11 @@ impl Dimension {
             Values::Between { low, high, .. } if !(low.is_finite() && high.is_finite() && low < high) => {
                 refuse("low must be below high")
             }
-            Values::Between { low, is_log: true, .. } if *low <= 0.0 => refuse("a logarithmic range begins above 0"),
+            Values::Between { low, is_log: true, .. } if *low <= 0.0 => {
+                refuse("a logarithmic range must start above 0")
+            }
             Values::OneOf(values) if !(1..=CHOICES_MAX).contains(&values.len()) => {
-                refuse(&format!("a choice has 1 to {CHOICES_MAX} values"))
+                refuse(&format!("a choice must have 1 to {CHOICES_MAX} values"))
             }
             _ => self.ends().into_iter().try_for_each(|end| settings.clone().set_number(&self.setting, end)),
         }

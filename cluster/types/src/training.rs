@@ -98,7 +98,7 @@ impl TrainSettings {
     /// # Errors
     /// `Invalid`, naming the setting.
     pub fn outlast_versions(&self) -> Result<()> {
-        let why = "jobs that are queued later go on from the version that is live then: leave warm_from out";
+        let why = "jobs that are queued later start from whichever version is live at the time: leave warm_from out";
         self.algorithm.warm_from().map_or(Ok(()), |_| Err(Error::invalid(WARM_FROM, why)))
     }
 

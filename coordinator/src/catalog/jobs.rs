@@ -29,7 +29,7 @@ impl State {
             return Err(unplaced(&self.catalog));
         }
         if !has_room(&self.catalog) {
-            return Err(Error::overloaded(format!("{QUEUED_MAX} jobs wait already; cancel one or wait"), 10_000));
+            return Err(Error::overloaded(format!("{QUEUED_MAX} jobs are already queued; cancel one or wait"), 10_000));
         }
         self.settle_warm(&mut settings)?;
         self.book.last_job += 1;
@@ -65,12 +65,12 @@ impl State {
             return Ok(());
         };
         let model = self.catalog.models.get(&version);
-        let model = model.ok_or_else(|| not_found(format!("there is no model version {version} to go on from")))?;
+        let model = model.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
         let is_kept = matches!(model.state, ModelState::Staged | ModelState::Live)
             || live.and_then(|live| live.previous) == Some(version);
         if !is_kept {
             let message = format!(
-                "version {version} is not kept; go on from a staged one, the live one or the one that was live before it"
+                "version {version} is not kept; start from a staged one, the live one or the one that was live before it"
             );
             return Err(conflict(message));
         }
@@ -92,7 +92,7 @@ impl State {
         }
         if let Some(other) = self.catalog.jobs.values().find(|other| other.state == JobState::Running && other.id != id)
         {
-            return Err(conflict(format!("job {} runs; job {id} has to wait", other.id)));
+            return Err(conflict(format!("job {} is running; job {id} has to wait", other.id)));
         }
         if !self.catalog.nodes.contains_key(&driver) {
             return Err(not_found(format!("node {driver} does not exist; it cannot drive job {id}")));
@@ -104,7 +104,7 @@ impl State {
             job.state = JobState::Failed;
             job.driver = None;
             let last = job.error.take().unwrap_or_else(|| "its drivers were lost".to_owned());
-            job.error = Some(format!("given up after {EPOCHS_MAX} attempts: {last}"));
+            job.error = Some(format!("gave up after {EPOCHS_MAX} attempts: {last}"));
         } else {
             job.state = JobState::Running;
             job.epoch = epoch;
@@ -129,7 +129,7 @@ impl State {
     pub(super) fn decide_job(&mut self, attempt: Attempt, algorithm: Algorithm) -> Applied {
         let settings = TrainSettings { algorithm, ..self.current(attempt)?.settings.clone() };
         if settings.algorithm.is_open() {
-            return Err(Error::invalid("algorithm", "a setting is still left to the data"));
+            return Err(Error::invalid("algorithm", "a setting has not been derived from the data yet"));
         }
         settings.validate()?;
         let job = self.job_mut(attempt.job)?;
@@ -239,7 +239,7 @@ pub(super) fn unplaced(catalog: &Catalog) -> Error {
     let alive = catalog.nodes.values().filter(|node| node.is_alive).count();
     Error::new(
         Kind::Unavailable,
-        format!("the cluster has no shards yet: {alive} of {expected} nodes are there; start the others"),
+        format!("the cluster has no shards yet: {alive} of {expected} nodes are up; start the others"),
     )
 }
 

@@ -119,7 +119,7 @@ impl State {
                 None => Ok(self.make_live(version)),
             },
             ModelState::Retired => Err(conflict(format!(
-                "version {version} is retired and its parts are given up; train again, or roll back to {}",
+                "version {version} is retired and its parts have been released; train again, or roll back to {}",
                 previous.map_or("none".to_owned(), |version| format!("version {version}"))
             ))),
             ModelState::Validated => {

@@ -16,7 +16,7 @@ impl State {
             (now, wanted) if now == wanted => return Ok(Step::Same(Answer::Done)),
             (NodeState::Removed, _) => {
                 return Err(conflict(format!(
-                    "node {id} is being removed; a node comes in anew with an empty data directory and a new token"
+                    "node {id} is being removed; to rejoin, start it with an empty data directory and a new token"
                 )));
             }
             (_, NodeState::Draining) => drainable(&self.catalog, id)?,
@@ -226,7 +226,7 @@ fn removable(catalog: &Catalog, node: &Member) -> Result<(), Error> {
     });
     match lost {
         Some(shard) => Err(conflict(format!(
-            "without node {id} shard {} has no majority left and could not go on: bring the node back, or see `docent recover`",
+            "without node {id} shard {} has no majority left and could not continue: bring the node back, or see `docent recover`",
             shard.id
         ))),
         None => Ok(()),

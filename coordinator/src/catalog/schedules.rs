@@ -45,7 +45,9 @@ impl State {
         }
         if let Some(job) = scheduled.last_job.filter(|job| !is_job_over(&self.catalog, *job)) {
             let state = state_name(self.find(job)?.state);
-            return Err(conflict(format!("job {job} of schedule {name} is {state}; the next one waits for its end")));
+            return Err(conflict(format!(
+                "job {job} of schedule {name} is {state}; the next one waits for it to finish"
+            )));
         }
         let step = self.queue_job(scheduled.schedule.settings.clone(), now_ms)?;
         let job = self.book.last_job;

@@ -19,7 +19,7 @@ impl State {
         }
         if current.revision != schema.revision {
             return Err(conflict(format!(
-                "the schema has revision {} and not {}: somebody changed it; look at it again, or leave the revision out to replace whichever there is",
+                "the schema has revision {} and not {}: somebody changed it; read it again, or leave the revision out to overwrite it",
                 current.revision, schema.revision
             )));
         }

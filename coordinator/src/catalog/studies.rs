@@ -17,7 +17,7 @@ impl State {
             Some(known) if known.study == study => return Ok(Step::Same(Answer::Done)),
             Some(_) => {
                 return Err(conflict(format!(
-                    "there is another study {:?} already; remove it or take another name",
+                    "there is another study {:?} already; remove it or choose another name",
                     study.name
                 )));
             }
@@ -49,7 +49,7 @@ impl State {
             return Err(conflict(format!("trial {trial} of study {name} is not the next one")));
         }
         if let Some(open) = studied.trials.iter().find(|trial| !trial.is_over) {
-            return Err(conflict(format!("job {} of study {name} is not over", open.job)));
+            return Err(conflict(format!("job {} of study {name} has not finished", open.job)));
         }
         let settings = studied.study.settings_of(&values)?;
         let settings = if is_best { settings } else { TrainSettings { refit: false, activate: false, ..settings } };
@@ -69,7 +69,7 @@ impl State {
         let known = studied.trials.get(trial as usize).filter(|trial| !trial.is_over);
         let known = known.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not under way")))?;
         if !is_job_over(&self.catalog, known.job) {
-            return Err(conflict(format!("job {} of study {name} is not over", known.job)));
+            return Err(conflict(format!("job {} of study {name} has not finished", known.job)));
         }
         let model = self.catalog.jobs.get(&known.job).and_then(|job| self.catalog.models.get(&job.version?));
         let score = model.and_then(|model| model.metrics.get(&studied.study.metric).copied());

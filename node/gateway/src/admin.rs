@@ -69,7 +69,7 @@ impl Gateway {
         match self.shared.coordinators.call(Ask::Problems, Deadline::after(LOOK)).await {
             Ok(Told::Problems(problems)) => problems,
             _ => {
-                let message = "the coordinators have no leader that answers: nothing is repaired, trained or activated";
+                let message = "the coordinators have no reachable leader: nothing is repaired, trained or activated";
                 vec![Problem { trouble: Trouble::Endangered, shard: None, member: None, message: message.to_owned() }]
             }
         }
@@ -136,7 +136,7 @@ impl Gateway {
             let catalog = self.shared.route.catalog.borrow().clone();
             let worse = catalog.models.get(&version).and_then(|model| catalog.worse_than_live(model));
             if let Some(why) = worse.filter(|_| !is_forced) {
-                let message = format!("version {version} is not made live: {why}; say force to do it all the same");
+                let message = format!("version {version} is not made live: {why}; use force to activate it anyway");
                 return Err(Error::new(Kind::Conflict, message));
             }
             self.change_live(Ask::Activate(version)).await
@@ -186,5 +186,5 @@ impl Gateway {
 }
 
 pub(crate) fn unfitting() -> Error {
-    Error::new(Kind::Internal, "the coordinator answered another question than was asked")
+    Error::new(Kind::Internal, "the coordinator sent an unexpected response")
 }

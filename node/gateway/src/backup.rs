@@ -162,14 +162,16 @@ fn answer(shard: ShardId, backup: BackupId, outcome: RestoreOutcome) -> Result<S
             Kind::Conflict,
             "is being restored from another backup: finish that one, or start a new, empty cluster".to_owned(),
         ),
-        RestoreOutcome::OutOfOrder(next) => refuse(Kind::Conflict, format!("wants part {next} of the backup next")),
+        RestoreOutcome::OutOfOrder(next) => refuse(Kind::Conflict, format!("expects part {next} of the backup next")),
         RestoreOutcome::Damaged(place) => refuse(
             Kind::Corrupt,
-            format!("refused a part: its record {place} is damaged or not of this shard under this placement key"),
+            format!(
+                "refused a part: its record {place} is damaged or does not belong to this shard under this placement key"
+            ),
         ),
         RestoreOutcome::WrongDigest => refuse(
             Kind::Corrupt,
-            "is not what the backup says after all its parts are in, and stays closed: start a new, empty cluster"
+            "does not match the backup after receiving all its parts, and stays closed: start a new, empty cluster"
                 .to_owned(),
         ),
     }

@@ -406,7 +406,7 @@ impl Gateway {
                 settled(&kept, settling, position)
             }
             Ok(_) => {
-                let message = format!("shard {shard} gave an answer that does not fit its events");
+                let message = format!("shard {shard} gave an answer that does not match its events");
                 all_as(places, &Error::new(Kind::Unknown, message))
             }
             Err(error) => all_as(places, &error),

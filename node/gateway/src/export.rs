@@ -167,7 +167,7 @@ impl Gateway {
                 Ok(None) => None,
                 Ok(Some(Ok(page))) => Some((Ok(page), Some(pages))),
                 Ok(Some(Err(error))) | Err(error) => {
-                    let message = format!("the export of shard {shard} broke off: {}", error.message);
+                    let message = format!("the export of shard {shard} was interrupted: {}", error.message);
                     Some((Err(Error { message, ..error }), None))
                 }
             }
@@ -192,11 +192,11 @@ fn is_whole(answer: &Answer) -> Result<()> {
     lacks.map_or(Ok(()), |degraded| {
         Err(Error::new(
             Kind::Unavailable,
-            format!("the export broke off at an answer that is not whole ({degraded:?}); export again"),
+            format!("the export stopped at an incomplete answer ({degraded:?}); export again"),
         ))
     })
 }
 
 fn wrong_page() -> Error {
-    Error::new(Kind::Internal, "a shard sent a page of another export than was asked for")
+    Error::new(Kind::Internal, "a shard sent a page of the wrong export")
 }

@@ -231,7 +231,9 @@ impl Gateway {
     fn overloaded(&self, setting: &'static str) -> Error {
         self.shared.hits.note(setting);
         Error::overloaded(
-            format!("this node has as many requests at work as it may ({setting}); try again or ask another node"),
+            format!(
+                "this node has reached its limit of concurrent requests ({setting}); try again or ask another node"
+            ),
             self.settings().retry_after_ms,
         )
     }

@@ -149,7 +149,7 @@ async fn no_parameters(request: Request, next: Next) -> Result<Response, Problem
         None => Ok(next.run(request).await),
         Some(query) => {
             let name = query.split(['=', '&']).next().unwrap_or_default();
-            Err(Error::invalid(name, "this path takes no parameters; what there is to say goes into the body").into())
+            Err(Error::invalid(name, "this path takes no parameters; use the request body").into())
         }
     }
 }
@@ -167,8 +167,7 @@ async fn not_found(request: Request) -> Response {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("docent.v1.Docent has no such method").into_http::<axum::body::Body>();
     }
-    Problem::from(Error::new(Kind::NotFound, "there is nothing under this path; see the routes below /v1"))
-        .into_response()
+    Problem::from(Error::new(Kind::NotFound, "there is no such path; see the routes under /v1")).into_response()
 }
 
 async fn method_not_allowed() -> Problem {

@@ -146,7 +146,7 @@ impl Memory {
 
     fn full(&self) -> Error {
         self.0.hits.note("gateway.memory_bytes_max");
-        let message = "this node holds as many bytes of requests and answers as it may (gateway.memory_bytes_max); \
+        let message = "this node has reached its memory limit for requests and answers (gateway.memory_bytes_max); \
                        try again, ask another node or send smaller batches";
         Error::overloaded(message, self.0.retry_after_ms)
     }

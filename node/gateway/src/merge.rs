@@ -59,7 +59,7 @@ impl Gateway {
 
     async fn merge_admitted(&self, visitor: UserId, user: UserId) -> Result<Merged> {
         if visitor == user {
-            return Err(Error::invalid("from", "the visitor and the user are one already"));
+            return Err(Error::invalid("from", "the visitor and the user are already the same"));
         }
         let known = self.find_user(&visitor).await?.unwrap_or_else(|| nobody(visitor.clone()));
         if known.merged_into.as_ref().is_some_and(|into| *into != user) {

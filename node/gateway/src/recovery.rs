@@ -72,5 +72,5 @@ impl Gateway {
 }
 
 fn unfitting() -> Error {
-    Error::new(Kind::Internal, "the node answered another question than was asked")
+    Error::new(Kind::Internal, "the node sent an unexpected response")
 }

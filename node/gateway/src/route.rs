@@ -266,7 +266,7 @@ impl Search {
     fn give_up(&mut self) -> Error {
         let shard = self.shard;
         let last = self.last.take();
-        let detail = last.as_ref().map_or_else(|| "the deadline was over".to_owned(), |error| error.message.clone());
+        let detail = last.as_ref().map_or_else(|| "the deadline had passed".to_owned(), |error| error.message.clone());
         match (self.is_unsure, self.repeat) {
             (true, Repeat::Read) => {
                 Error::new(Kind::DeadlineExceeded, format!("shard {shard} gave no answer in time: {detail}"))

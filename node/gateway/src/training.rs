@@ -75,7 +75,7 @@ impl Gateway {
             let name = schedule.name.clone();
             self.change(Ask::SetSchedule(schedule)).await?;
             let set = self.shared.route.catalog.borrow().schedules.get(&name).cloned();
-            set.ok_or_else(|| Error::new(Kind::Unavailable, "the schedule is set, and this node has not seen it yet"))
+            set.ok_or_else(|| Error::new(Kind::Unavailable, "the schedule is set, but this node has not seen it yet"))
         };
         self.admit_write("set_schedule", work).await
     }
@@ -112,7 +112,7 @@ impl Gateway {
             let name = study.name.clone();
             self.change(Ask::SetStudy(study)).await?;
             let set = self.shared.route.catalog.borrow().studies.get(&name).cloned();
-            set.ok_or_else(|| Error::new(Kind::Unavailable, "the study has begun, and this node has not seen it yet"))
+            set.ok_or_else(|| Error::new(Kind::Unavailable, "the study has started, but this node has not seen it yet"))
         };
         self.admit_write("start_study", work).await
     }

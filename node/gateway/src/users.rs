@@ -289,10 +289,11 @@ pub(crate) fn no_such_user() -> Error {
 
 /// Of a profile. The others are stored.
 fn merged_before() -> Error {
-    let message = "the user was merged into another one, which GET /v1/users/{id} names as merged_into: put that one";
+    let message =
+        "the user was merged into another one, which GET /v1/users/{id} names as merged_into: update that one";
     Error { field: Some("user_id".to_owned()), ..Error::new(Kind::Conflict, message) }
 }
 
 pub(crate) fn unfitting(shard: ShardId) -> Error {
-    Error::new(Kind::Internal, format!("shard {shard} answered another question than was asked"))
+    Error::new(Kind::Internal, format!("shard {shard} sent an unexpected response"))
 }

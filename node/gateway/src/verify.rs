@@ -165,7 +165,7 @@ impl Gateway {
 }
 
 pub(crate) fn unfitting(shard: ShardId) -> Error {
-    Error::new(Kind::Internal, format!("shard {shard} answered another question than was asked"))
+    Error::new(Kind::Internal, format!("shard {shard} sent an unexpected response"))
 }
 
 #[cfg(test)]

@@ -79,14 +79,14 @@ fn message(schema: &Schema, name: &str, doubt: Doubt) -> String {
     let scale = schema.types.get(name).and_then(|declared| declared.scale);
     match (doubt, scale) {
         (Doubt::Undeclared, _) => format!(
-            "the type {name:?} is not declared: its events are kept, but say nothing and hide nothing; declare it with `docent schema apply`"
+            "the type {name:?} is not declared: its events are kept, but have no effect; declare it with `docent schema apply`"
         ),
-        (Doubt::WithoutValue, _) => format!("events of type {name:?} say nothing without a value"),
+        (Doubt::WithoutValue, _) => format!("events of type {name:?} carry no signal without a value"),
         (Doubt::OfOld, _) => format!(
-            "events of type {name:?} are from before 1973: a timestamp that is a number counts milliseconds since 1970, not seconds"
+            "events of type {name:?} are from before 1973: a numeric timestamp is in milliseconds since 1970, not seconds"
         ),
         (Doubt::OutsideScale, scale) => format!(
-            "values of type {name:?} lie outside its scale{}; declare another one with `scale = [MIN, MAX]` in the file of `docent schema apply`",
+            "values of type {name:?} lie outside its scale{}; declare another one with `scale = [MIN, MAX]` in the file passed to `docent schema apply`",
             scale.map(|scale| format!(", which is {scale}")).unwrap_or_default()
         ),
     }

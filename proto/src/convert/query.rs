@@ -80,7 +80,7 @@ pub fn exclude_ids(ids: Vec<String>) -> Result<Vec<ItemId>> {
 pub fn reserved(field: &str) -> Error {
     Error {
         field: Some(field.to_owned()),
-        ..Error::new(Kind::Unsupported, format!("{field} is reserved and does not work yet; leave it out"))
+        ..Error::new(Kind::Unsupported, format!("{field} is reserved and not implemented yet; leave it out"))
     }
 }
 

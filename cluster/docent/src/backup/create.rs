@@ -98,9 +98,9 @@ fn check_name(name: &str) -> Result<()> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     match !name.is_empty() && name.len() <= 100 && name.chars().all(is_plain) && !name.starts_with('.') {
         true => Ok(()),
-        false => {
-            Err(Failure::usage(format!("--name {name:?}: must be 1 to 100 of a-z A-Z 0-9 - _ . and not begin with .")))
-        }
+        false => Err(Failure::usage(format!(
+            "--name {name:?}: must be 1 to 100 characters from a-z A-Z 0-9 - _ . and not begin with ."
+        ))),
     }
 }
 
@@ -205,7 +205,7 @@ async fn stream(
     let mut pages = cluster.call(Repeat::Safe, call).await.map_err(Broken::Stream)?;
     loop {
         let next = tokio::time::timeout(PAGE_WITHIN, pages.message()).await;
-        let late = || Error::new(Kind::DeadlineExceeded, format!("no page of shard {shard} came in time"));
+        let late = || Error::new(Kind::DeadlineExceeded, format!("timed out waiting for a page of shard {shard}"));
         let next = next.map_err(|_| Broken::Stream(late()))?;
         let status = |status| Broken::Stream(docent_proto::convert::error::from_status(&status));
         let short = || Error::new(Kind::Unavailable, format!("the stream of shard {shard} ended before its last page"));

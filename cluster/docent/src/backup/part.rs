@@ -91,7 +91,7 @@ impl Reader {
         reader.fill(&mut mark)?;
         match mark == *MARK {
             true => Ok(reader),
-            false => Err(damaged(path, "it does not begin like a file of a backup that this docent reads")),
+            false => Err(damaged(path, "its header is not in a backup format that this docent reads")),
         }
     }
 

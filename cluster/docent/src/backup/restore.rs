@@ -103,7 +103,7 @@ async fn check_target(cluster: &Cluster, manifest: &Manifest) -> Result<()> {
     if of_target != of_backup {
         let (users, items) = manifest.shard_counts();
         let message = format!(
-            "the cluster's {} shards are not the backup's: {users} of users and {items} of items",
+            "the cluster's {} shards do not match the backup's: {users} of users and {items} of items",
             target.shards.len()
         );
         return Err(Failure::failed(message).advise(advice));
@@ -199,8 +199,7 @@ impl Restore<'_> {
                     tokio::time::sleep(TRY_AGAIN).await; // an election, or a busy node
                 }
                 Err(error) => {
-                    let advice =
-                        "shards that are not whole stay closed; run the same restore again to go on where it stopped";
+                    let advice = "incomplete shards stay closed; run the same restore again to resume";
                     let failure = client::failure(error);
                     return Err(if failure.error.kind == Kind::Corrupt { failure } else { failure.advise(advice) });
                 }

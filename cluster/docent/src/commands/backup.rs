@@ -163,7 +163,7 @@ async fn restore(shared: &Shared, dir: &Path) -> Result<()> {
     );
     match done {
         Restored::Now => {
-            show::say(format!("restored {what} from {}; every digest is the backup's", path.display()));
+            show::say(format!("restored {what} from {}; every digest matches the backup", path.display()));
             if let Some(model) = &manifest.live_model {
                 show::note(format!(
                     "model version {} was live and is not in the backup: `docent train --wait`",

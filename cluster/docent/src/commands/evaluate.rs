@@ -99,7 +99,7 @@ fn channels(model: &v1::Model) -> Option<String> {
         Some(vec![(*channel).to_owned(), figure("weight")?, figure("slope")?, figure("unit")?])
     };
     let rows: Vec<Vec<String>> = ["graph", "with", "popularity"].iter().filter_map(row).collect();
-    let header = ["channel of the blend", "weight", "more by ln(history / 20)", "unit"];
+    let header = ["channel of the blend", "weight", "slope per ln(history / 20)", "unit"];
     (!rows.is_empty()).then(|| show::table(&header, &header[1..], rows).to_string())
 }
 

@@ -81,7 +81,7 @@ enum Keyspace {
 pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
     let cluster = shared.cluster()?;
     if matches!(args.what, What::All) {
-        let dir = args.out.as_deref().ok_or_else(|| Failure::usage("--out is missing: the directory to make"))?;
+        let dir = args.out.as_deref().ok_or_else(|| Failure::usage("--out is missing: the directory to create"))?;
         return all(&cluster, dir).await;
     }
     let mut target = Target::open(args.out.as_deref())?;

@@ -256,7 +256,9 @@ impl Form {
         let delimiter = match self.delimiter.as_str() {
             "\\t" | "tab" => "\t",
             text if text.contains(['"', '\n', '\r']) || text.len() > DELIMITER_BYTES_MAX => {
-                return Err(Failure::usage(format!("--delimiter {text:?}: quotes and line ends are others' business")));
+                return Err(Failure::usage(format!(
+                    "--delimiter {text:?}: must be short and contain no quotes or line breaks"
+                )));
             }
             text => text,
         };
@@ -328,7 +330,7 @@ async fn feed(source: &Source, to: &Receiver<'_>, options: Options, report: &mut
             let inputs = form.text.open(files)?;
             if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
                 return Err(Failure::usage(format!("{} is a parquet file", input.name()))
-                    .advise("import it with `docent import jsonl`: its columns are keys there"));
+                    .advise("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
                 events_of(Csv::open(input, &dialect, events.defaults(&form.text)?)?, to, options, report).await?;
@@ -397,7 +399,7 @@ async fn dataset(
 ) -> Result<()> {
     let known = datasets::all(forms)?;
     let set = known.get(name).ok_or_else(|| {
-        Failure::usage(format!("no data set {name:?} is known"))
+        Failure::usage(format!("unknown data set {name:?}"))
             .advise(format!("there are {}", known.keys().cloned().collect::<Vec<_>>().join(", ")))
     })?;
     let (files, rest) = set.find(dir)?;
@@ -502,7 +504,7 @@ async fn take_schema(to: &Receiver<'_>, file: &Path, report: &mut Report) -> Res
     if !to.is_dry_run {
         let change = schema::apply(to.cluster, form, false).await.map_err(client::failure)?;
         let types = show::plural(change.changes.len() as u64, "type");
-        report.plan(vec![format!("{}: the schema of the export is in force, which changed {types}", file.display())]);
+        report.plan(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
     }
     Ok(())
 }

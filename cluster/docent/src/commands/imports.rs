@@ -47,7 +47,9 @@ pub async fn run(shared: &Shared, command: &Imports) -> Result<()> {
                 return Err(Failure::usage(format!("there is no import {number}")).advise("`docent imports list`"));
             }
             if known.is_some_and(|import| import.finished_ms.is_none()) {
-                show::note(format!("import {number} has not ended: if it still runs, stop it and run this again"));
+                show::note(format!(
+                    "import {number} has not ended: if it is still running, stop it and run this again"
+                ));
             }
             let mut report = Report::new(0, None, *dry_run)?.of_undo();
             let to = Receiver { is_undo: true, is_dry_run: *dry_run, ..Receiver::new(&cluster) };
@@ -57,7 +59,7 @@ pub async fn run(shared: &Shared, command: &Imports) -> Result<()> {
                 let undone_ms = Some(SystemClock::default().now_ms());
                 let import = v1::Import { undone_ms, ..import.clone() };
                 if let Err(error) = register::record(&cluster, import).await {
-                    show::note(format!("the register does not know it yet, run this again: {}", error.message));
+                    show::note(format!("the undo is not recorded yet, run this again: {}", error.message));
                 }
             }
             report.finish(shared.output)?;

@@ -162,7 +162,7 @@ fn print(moves: &[v1::ReplicaMove], how: How, change: &Change) {
             show::say(format!("node {node} is empty: stop it and run `docent nodes remove {node}`"));
         }
         Change::Drain(_) | Change::Remove(_) | Change::Move(_) if !how.dry_run && !how.wait => {
-            show::say("see how far it is with `docent shards list`");
+            show::say("check progress with `docent shards list`");
         }
         _ => {}
     }
@@ -187,8 +187,8 @@ async fn wait(cluster: &Cluster, change: &Change, within: Duration) -> Result<()
             Err(error) => progress.at(0, error.message),
         }
         if Instant::now() >= deadline {
-            return Err(Failure::failed(format!("not done after {} s; the moves go on", within.as_secs()))
-                .advise("see how far it is with `docent shards list`"));
+            return Err(Failure::failed(format!("not done after {} s; the moves continue", within.as_secs()))
+                .advise("check progress with `docent shards list`"));
         }
         tokio::time::sleep(LOOK).await; // between polls of another process
     }

@@ -55,8 +55,10 @@ async fn recover(shared: &Shared, shard: String, node: u64, last: u64) -> Result
     match shared.is_json() {
         true => show::json(&json!({ "shard": shard, "node": node, "index": done.index })),
         false => {
-            show::say(format!("shard {shard} goes on from node {node} alone, from log index {} on", done.index));
-            show::say("remove the lost nodes with `docent nodes remove`; the shard grows again where there are nodes");
+            show::say(format!("shard {shard} continues on node {node} alone, from log index {}", done.index));
+            show::say(
+                "remove the lost nodes with `docent nodes remove`; the shard regains its replicas as nodes become available",
+            );
         }
     }
     Ok(())
@@ -69,8 +71,8 @@ async fn recover_coordinators(shared: &Shared, config: PathBuf) -> Result<()> {
     match shared.is_json() {
         true => show::json(&json!({ "coordinator": id, "index": index })),
         false => {
-            show::say(format!("coordinator {id} goes on alone, from log index {index} on: start it"));
-            show::say("then start the others on empty directories; it fills them");
+            show::say(format!("coordinator {id} continues alone from log index {index}: start it"));
+            show::say("then start the others on empty directories; they will copy its state");
         }
     }
     Ok(())
@@ -121,12 +123,12 @@ fn print(shards: &BTreeMap<&str, Vec<&v1::SurveyedReplica>>) -> Result<()> {
     });
     show::say(show::table(&["shard", "replica", "state"], &[], rows).to_string());
     show::say(
-        "Start the silent nodes first: their disks have what was acknowledged. Only if they are lost for good:\n",
+        "Start the unresponsive nodes first: their disks hold the acknowledged writes. Only if they are lost for good:\n",
     );
     for (shard, replicas) in shards {
         match best(replicas) {
             Some(best) => show::say(format!(
-                "  docent recover --shard {shard} --from {} --last {} --accept-loss\n    loses what was acknowledged beyond index {} of {shard}; how much that is, nobody left can say",
+                "  docent recover --shard {shard} --from {} --last {} --accept-loss\n    loses what was acknowledged beyond index {} of {shard}; the remaining replicas cannot tell how much that is",
                 best.node, best.last, best.last
             )),
             None => show::say(format!("  {shard}: no replica answers; restore a backup into a new cluster")),

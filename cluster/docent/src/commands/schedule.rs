@@ -44,7 +44,7 @@ pub struct SetArgs {
 /// Milliseconds of a time such as `6h`.
 fn milliseconds(text: &str) -> std::result::Result<u64, String> {
     let time: SignedDuration = text.parse().map_err(|error| format!("{error}; write it as 6h, 90m or 36h30m"))?;
-    u64::try_from(time.as_millis()).map_err(|_| "a time is not negative".to_owned())
+    u64::try_from(time.as_millis()).map_err(|_| "a duration must not be negative".to_owned())
 }
 
 /// Runs the subcommand.

@@ -64,7 +64,7 @@ fn tell(shared: &Shared, change: &v1::SchemaChange) {
                 true => ("", ""),
                 false => ("at least ", "; there was no time to read all events"),
             };
-            format!("{least}{events} of {users} would say something else{rest}\na dry run: nothing was changed")
+            format!("{least}{events} of {users} would change meaning{rest}\na dry run: nothing was changed")
         }
     });
 }

@@ -30,7 +30,7 @@ pub enum Token {
 pub fn secret(command: &Secret) -> Result<()> {
     let Secret::Create { file } = command;
     docent_coordinator::secret::Secret::create(file)?;
-    show::note(format!("wrote {}; copy it to every coordinator and to nobody else", file.display()));
+    show::note(format!("wrote {}; copy it to every coordinator and nowhere else", file.display()));
     Ok(())
 }
 

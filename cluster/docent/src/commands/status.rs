@@ -40,7 +40,7 @@ pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
 
 fn not_ready(state: &v1::Cluster) -> Failure {
     Failure::unreachable(format!("the cluster is not ready: {}", ready::missing(state)))
-        .advise("wait for it with `docent status --wait`; the logs of the members say what they wait for")
+        .advise("wait for it with `docent status --wait`; the members' logs say what they are waiting for")
 }
 
 async fn wait(cluster: &Cluster, within: Duration) -> Result<v1::Cluster> {

@@ -54,7 +54,7 @@ pub async fn train(shared: &Shared, args: &TrainArgs) -> Result<()> {
         let version = model.version;
         if !args.force {
             return Err(Failure::failed(format!(
-                "version {version} is {} and not live: {}; `docent models activate {version} --force` makes it live all the same",
+                "version {version} is {} and not live: {}; `docent models activate {version} --force` makes it live anyway",
                 model.state, model.held_back
             )));
         }
@@ -80,7 +80,7 @@ pub async fn start(cluster: &Cluster, settings: v1::TrainSettings) -> Result<v1:
 
 /// The message shown for a version without metrics.
 pub const UNMEASURED: &str =
-    "not measured: nothing was held out (--holdout 0, or nobody has enough positives: of five, a share of 0.1 is one)";
+    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a share of 0.1 needs five)";
 
 /// Summarizes a finished job and its model in a few lines.
 pub fn summary(job: &v1::Job, model: &v1::Model) -> String {

@@ -66,7 +66,7 @@ fn dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
         Some((low, high)) => {
             Ok(v1::Dimension { setting, low: number(low)?, high: number(high)?, log, one_of: Vec::new() })
         }
-        None if log => Err("a choice has no logarithm".to_owned()),
+        None if log => Err("a list of choices cannot be logarithmic".to_owned()),
         None => {
             let one_of = range.split(',').map(number).collect::<std::result::Result<_, _>>()?;
             Ok(v1::Dimension { setting, one_of, ..v1::Dimension::default() })

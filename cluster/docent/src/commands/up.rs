@@ -103,7 +103,7 @@ pub async fn watch(layout: &Layout, children: &mut Children, signals: &mut Signa
                     }
                     show::note(format!("{}\n{}", ended.describe(), log_tail(layout, ended.member).trim_end()));
                     let left = children.alive().len();
-                    show::note(format!("  {} still run; stop all with Ctrl-C and start again to get it back", left));
+                    show::note(format!("  {} still running; stop everything with Ctrl-C and start again to get it back", left));
                     died.push(ended.member.name());
                 }
             }

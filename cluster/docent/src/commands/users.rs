@@ -141,7 +141,7 @@ pub async fn run(shared: &Shared, command: &Users) -> Result<()> {
         Users::Block { user, items, remove, clear } => {
             if items.is_empty() && !clear {
                 return Err(
-                    Failure::usage("no items are named").advise("name items' ids, or empty the list with --clear")
+                    Failure::usage("no items were specified").advise("give item ids, or empty the list with --clear")
                 );
             }
             let (block, unblock) = if *remove { (Vec::new(), items.clone()) } else { (items.clone(), Vec::new()) };

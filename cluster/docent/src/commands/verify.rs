@@ -122,8 +122,9 @@ fn judge(verdicts: &[v1::ShardVerdict]) -> Result<()> {
     match wrong.is_empty() {
         true => Ok(()),
         false => {
-            let advice = "a node that gave no digest: see that it runs (`docent status`), then verify again; one whose state differs: \
-                          move its replica of that shard away, so that it is made anew (`docent shards move`)";
+            let advice = "if a node gave no digest, check that it is running (`docent status`), then verify again; \
+                          if its state differs, move its replica of that shard elsewhere to rebuild it (`docent \
+                          shards move`)";
             Err(Failure::failed(wrong.join("\n")).advise(advice))
         }
     }

@@ -64,7 +64,7 @@ impl Origin {
     /// Says what events are whose lines do not name a type.
     pub(super) fn typeless(&self) -> String {
         format!(
-            "{}: nothing in it is the type: events are of type {INTERACTION}, which are likes and hide their items; --type or --map type=NAME say otherwise",
+            "{}: nothing in it is the type: events are of type {INTERACTION}, which are likes and hide their items; override with --type or --map type=NAME",
             self.input.name()
         )
     }
@@ -75,7 +75,7 @@ impl Origin {
         match self.defaults.timestamp_ms {
             Some(ms) => format!("{name}: every event gets the time {} (--timestamp)", show::time(ms)),
             None => format!(
-                "{name}: nothing in it is the time: every event gets {}, when the file was last written; --map timestamp=NAME or --timestamp say otherwise",
+                "{name}: nothing in it is the time: every event gets {}, when the file was last written; override with --map timestamp=NAME or --timestamp",
                 show::time(self.input.modified_ms())
             ),
         }
@@ -133,7 +133,7 @@ impl Jsonl {
                 let defaults = &self.origin.defaults;
                 self.is_typeless |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_opinion;
                 if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
-                    self.origin.remarks.note("there is no time: the event has that of the file");
+                    self.origin.remarks.note("there is no time: the event gets the file's time");
                 }
                 self.origin.finish(event, is_opinion, number)
             }

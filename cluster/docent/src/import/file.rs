@@ -162,7 +162,7 @@ impl Read for Counted {
 /// An unknown name.
 pub fn parse_encoding(text: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(text.as_bytes()).ok_or_else(|| {
-        format!("{text:?} is no known encoding; usual ones are utf-8, latin1, windows-1251, shift_jis, gbk")
+        format!("{text:?} is not a known encoding; common ones are utf-8, latin1, windows-1251, shift_jis, gbk")
     })
 }
 

@@ -27,7 +27,7 @@ impl Line {
         std::str::from_utf8(&self.bytes).map_err(|error| {
             let at = error.valid_up_to() + 1;
             Reason::of_line(format!(
-                "invalid UTF-8 at byte {at} of the line; --encoding says how the file is written, such as latin1"
+                "invalid UTF-8 at byte {at} of the line; give the file's encoding with --encoding, such as latin1"
             ))
         })
     }

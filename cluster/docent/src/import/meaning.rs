@@ -79,7 +79,7 @@ fn verdict(schema: &Schema, event_type: &str, values: &[f32]) -> Verdict {
                 && Scale::of_values(values.iter().copied()).is_some_and(|seen| seen.max < scale.max) =>
             {
                 Verdict::Told(format!(
-                    "the first {of} of {event_type} go up to {} only, and its scale is {scale}; if they are of another scale, give them a type of their own with --type, and declare it",
+                    "the first {of} of {event_type} go up to {} only, and its scale is {scale}; if they use a different scale, give them a type of their own with --type, and declare it",
                     values.iter().copied().fold(scale.min, f32::max)
                 ))
             }
@@ -108,7 +108,7 @@ async fn declare(
     declared: Box<EventType>,
     is_dry_run: bool,
 ) -> String {
-    let seems = format!("by its first values {event_type} is {declared}");
+    let seems = format!("judging by its first values {event_type} is {declared}");
     if is_dry_run {
         return format!("{seems}; the import would declare that in the schema, where no scale is declared yet");
     }

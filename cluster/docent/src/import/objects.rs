@@ -169,7 +169,7 @@ impl Found {
                 Value::String(_) | Value::Number(_) | Value::Bool(_) => drop(attributes.entry(key).or_insert(value)),
                 Value::Array(_) if read::joined(&value).is_some() => drop(attributes.entry(key).or_insert(value)),
                 Value::Array(_) | Value::Object(_) => {
-                    remarks.note(format!("the field {key} is not used: it is no single value"))
+                    remarks.note(format!("the field {key} is not used: it is not a single value"))
                 }
             }
         }

@@ -242,7 +242,7 @@ fn is_worth_another_try(error: &Error) -> bool {
 
 fn given_up(failure: Failure) -> Failure {
     let advice = failure.advice.clone().unwrap_or_else(|| "look at `docent status`".to_owned());
-    failure.advise(format!("{advice}; then run the same import again: what is there is not added twice"))
+    failure.advise(format!("{advice}; then run the same import again: nothing is added twice"))
 }
 
 #[cfg(test)]

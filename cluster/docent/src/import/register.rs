@@ -65,7 +65,9 @@ impl<'a> Entry<'a> {
         let import = self.import.get().cloned().flatten()?;
         let (number, counts) = (import.number, report.events());
         if !is_complete {
-            show::note(format!("this was import {number}; `docent imports undo {number}` takes back what came in"));
+            show::note(format!(
+                "this was import {number}; `docent imports undo {number}` takes back what was imported"
+            ));
             return None;
         }
         let (accepted, duplicate, rejected) = (counts.accepted, counts.duplicate, counts.rejected);

@@ -176,7 +176,7 @@ impl Report {
                     ));
                 }
                 if self.is_dry_run {
-                    show::say("a dry run: nothing was sent, and \"accepted\" is what could be");
+                    show::say("a dry run: nothing was sent, and \"accepted\" counts the lines that could be sent");
                 }
             }
         }
@@ -185,7 +185,7 @@ impl Report {
             let message = format!("{} rejected; {allowed}", show::plural(self.rejected, "line"));
             let advice = match self.is_dry_run {
                 true => {
-                    "nothing was sent: correct the lines, or name columns and forms; `docent import --help` has the flags"
+                    "nothing was sent: correct the lines, or specify columns and formats; `docent import --help` lists the flags"
                 }
                 false if self.is_undo => "everything else was taken back",
                 false => "everything else was imported: correct the lines and import again, nothing is added twice",

@@ -160,7 +160,9 @@ fn number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Optio
     match text.map(|text| (text, text.parse::<T>())) {
         None => Ok(None),
         Some((_, Ok(number))) => Ok(Some(number)),
-        Some((text, Err(_))) => Err(Reason::of(field, format!("{:?} is not a number that fits", time::clip(text)))),
+        Some((text, Err(_))) => {
+            Err(Reason::of(field, format!("{:?} is not a number in the supported range", time::clip(text))))
+        }
     }
 }
 

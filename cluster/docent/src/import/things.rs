@@ -55,9 +55,9 @@ pub(super) fn item_id(item: &Item) -> Result<(&str, Option<&'static str>), Reaso
     check_item(item)?;
     let now_ms = SystemClock::default().now_ms();
     let remark = if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
-        Some("the item is not shown yet: its time (available_from, else published) lies ahead")
+        Some("the item is not shown yet: its time (available_from, else published) is in the future")
     } else if item.expires_ms.is_some_and(|until| until <= now_ms) {
-        Some("the item is not shown any more: expires_at is over")
+        Some("the item is not shown any more: expires_at has passed")
     } else {
         None
     };
@@ -119,7 +119,7 @@ impl<T> Things<T> {
     /// Tells an id that came before: of two lines the last one counts, which is not what a table with a line a property means.
     fn look_for(&mut self, id: u64) {
         if self.ids.len() < IDS_MAX && !self.ids.insert(id) {
-            self.objects.remarks.note("the line has the id of an earlier one, which it replaces as a whole");
+            self.objects.remarks.note("the line has the id of an earlier one, which it replaces entirely");
         }
     }
 }

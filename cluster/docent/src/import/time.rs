@@ -122,7 +122,7 @@ pub fn date(text: &str) -> Result<i64, String> {
     let found = civil.ok().and_then(utc).or_else(named).or_else(|| FORMS.iter().find_map(|form| by_form(form, plain)));
     found.ok_or_else(|| {
         format!(
-            "{:?} is not a time as 2024-05-01T12:00:00Z or a number since 1970; --time-format gives other forms, such as '%m/%d/%Y %I:%M:%S %p'",
+            "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts other formats, such as '%m/%d/%Y %I:%M:%S %p'",
             clip(text)
         )
     })
@@ -138,7 +138,7 @@ pub fn parse_form(form: &str) -> Result<String, String> {
     let written = strtime::format(form, &sample).map_err(|error| format!("{form:?}: {error}"))?;
     match by_form(form, &written) {
         Some(_) => Ok(form.to_owned()),
-        None => Err(format!("{form:?} has no whole date: give it as for strptime, such as '%d.%m.%Y %H:%M'")),
+        None => Err(format!("{form:?} does not describe a full date: use strptime syntax, such as '%d.%m.%Y %H:%M'")),
     }
 }
 

@@ -167,7 +167,7 @@ pub fn event_of(object: Map<String, Value>) -> Result<v1::Event> {
             None => None,
             Some(value) => match value.as_u64().and_then(|n| u32::try_from(n).ok()) {
                 Some(position) => Some(position),
-                None => return Err(wrong("position", "a whole number from 0", &value)),
+                None => return Err(wrong("position", "a whole number of 0 or more", &value)),
             },
         },
         context: fields.map("context")?,

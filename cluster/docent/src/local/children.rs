@@ -134,8 +134,9 @@ fn free_ports(layout: &Layout) -> Result<()> {
         let (internal, query) = layout.addrs(member);
         for addr in [internal, query].iter().filter(|addr| !addr.is_empty()) {
             if let Err(error) = std::net::TcpListener::bind(addr) {
-                return Err(Failure::failed(format!("{} cannot listen on {addr}: {error}", member.name()))
-                    .advise("stop what uses the port, or make a cluster elsewhere: --data-dir D --base-port P"));
+                return Err(Failure::failed(format!("{} cannot listen on {addr}: {error}", member.name())).advise(
+                    "stop the process using the port, or create a cluster elsewhere: --data-dir D --base-port P",
+                ));
             }
         }
     }

@@ -62,7 +62,7 @@ pub(super) fn figures(course: &[v1::JobStep], positives: Option<f64>) -> Vec<Fig
     let figures = [
         Figure {
             title: "Objective",
-            says: "What training makes small, after each pass; while the model is measured, on what is not held out.",
+            says: "Training loss after each pass. Held-out data is excluded while the model is being evaluated.",
             x: "pass",
             y: "loss",
             is_from_zero: false,
@@ -78,7 +78,7 @@ pub(super) fn figures(course: &[v1::JobStep], positives: Option<f64>) -> Vec<Fig
         },
         Figure {
             title: "Throughput",
-            says: "Positives that a second of each pass went over, all hosts together.",
+            says: "Positives processed per second in each pass, summed over all hosts.",
             x: "pass",
             y: "positives/s",
             is_from_zero: true,
@@ -94,7 +94,7 @@ pub(super) fn figures(course: &[v1::JobStep], positives: Option<f64>) -> Vec<Fig
         },
         Figure {
             title: "Waiting for the slowest host",
-            says: "Share of the hosts' time between their own answers to the driver and the slowest host's.",
+            says: "Share of time that hosts spend waiting for the slowest host after answering the driver.",
             x: "seconds",
             y: "% of time",
             is_from_zero: true,

@@ -29,7 +29,7 @@ pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&Figure
                 @if !job.error.is_empty() { p class="fail" { (job.error) } }
                 (summary(job, model))
                 @if drawn.is_empty() {
-                    p class="soft" { "The course of this job is not kept: only the latest ten jobs have one." }
+                    p class="soft" { "The history of this job is not kept: only the latest ten jobs have one." }
                 } @else {
                     h2 { "How it went" }
                     @for (at, (figure, svg)) in drawn.iter().enumerate() { (draw(at, figure, svg)) }

@@ -11,17 +11,17 @@ use std::sync::Arc;
 
 crate::settings! {
     struct Shared {
-        /// Seed of all random numbers: the same data, settings and seed give the same model
+        /// Random seed: the same data, settings and seed give the same model
         seed: u64 = whole(0, u64::MAX), Is("42");
         /// Share of each user's positives held out for the evaluation
         holdout: f64 = number(0.0, 0.5), Is("0.1");
         /// Positives to hold out: the newest ones, or random ones
         split: String = choice(&["time", "random"]), Is("time");
-        /// Positives that an item needs to be in the model; others are served as new items are
+        /// Minimum positives for an item to be in the model; other items are served like new items
         min_positives: u32 = whole(1, 1_000_000), Is("1");
-        /// Items in the model, the most liked ones
+        /// Maximum number of items in the model; the most liked are kept
         items_max: Option<u64> = whole(1, u64::MAX), Absent("no bound");
-        /// Items of a user that count, the newest ones
+        /// Maximum number of items per user; the newest are kept
         history_max: u32 = whole(1, 1_000_000), Is("3000");
         /// Train again on everything after the evaluation
         refit: bool = flag(), Is("true");
@@ -117,7 +117,7 @@ impl Families {
             {
                 return Err(Error::invalid(
                     "space",
-                    format!("{key}: not every number is allowed: give a choice of them"),
+                    format!("{key}: not every number is allowed: list the values to try"),
                 ));
             }
             for end in dimension.ends() {
@@ -171,7 +171,7 @@ impl Families {
     /// The refusal of a key that `family` did not take.
     fn stray(&self, key: &str, family: &str, is_default: bool) -> Error {
         let key = format!("{key:.64}");
-        let why = if is_default { ", which is trained where algorithm is absent" } else { "" };
+        let why = if is_default { ", the default when algorithm is not set" } else { "" };
         let message = match self.keys().into_iter().find(|(row, ..)| row.key == key) {
             Some((_, owners, _)) => format!("{key} is not a setting of {family}{why}; it belongs to {owners}"),
             None => format!("unknown setting `{key}`; `docent train --help` and /v1/openapi.json list all of them"),

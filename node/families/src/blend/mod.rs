@@ -41,7 +41,8 @@ pub struct Blend;
 
 fn partner(algorithm: &Algorithm) -> docent_types::Result<&'static dyn VectorFamily> {
     let name = Own::read(algorithm)?.blend_with;
-    let unknown = || docent_types::Error::invalid("blend_with", format!("a graph filter is not blended with {name:?}"));
+    let unknown =
+        || docent_types::Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}"));
     PARTNERS.into_iter().find(|partner| partner.name() == name).ok_or_else(unknown)
 }
 

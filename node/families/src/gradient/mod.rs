@@ -36,15 +36,15 @@ use std::sync::Arc;
 docent_types::settings! {
     /// Defaults were chosen on held-out training data (decision 0018).
     struct Own {
-        /// Positives of a step over all nodes, about
+        /// Approximate number of positives per step, across all nodes
         batch: u32 = whole(64, 1 << 24), Is("65536");
-        /// Negatives drawn in a step; a quarter of the batch is good
+        /// Negatives sampled per step; a quarter of the batch works well
         negatives: u32 = whole(16, 65_536), Is("16384");
         /// Divisor of scores
         temperature: f32 = number(0.02, 1.0), Is("0.08");
-        /// Parts that a history is cut into
+        /// Number of parts that a history is split into
         folds: u16 = whole(2, 64), Is("2");
-        /// Length of a vector's first step; it falls to 0 over the job
+        /// Initial step size for vectors; decays to 0 over the job
         learning_rate: f32 = positive(10.0), Is("2");
         /// Exponent of an item's positives in the distribution of negatives
         popularity_exponent: f32 = number(0.0, 2.0), Is("1");
@@ -54,7 +54,7 @@ docent_types::settings! {
         popularity_bias: f32 = number(0.0, 2.0), Is("0");
         /// Objective: an item against all negatives at once (softmax), or against each by itself (bpr)
         loss: String = choice(&["softmax", "bpr"]), Is("softmax");
-        /// Steps that nodes may be apart; a step reads vectors that are as many steps old. Not with towers
+        /// Steps that nodes may drift apart; a step reads vectors that many steps old. Not supported with towers
         staleness: u32 = whole(0, 16), Is("0");
     }
 }
@@ -66,7 +66,7 @@ docent_types::settings! {
         user_hidden: u16 = HIDDEN, Is("16");
         /// Hidden units of the item tower, at most 65536 / dim
         item_hidden: u16 = HIDDEN, Is("64");
-        /// Adam's first rate for the towers' weights; it falls to 0 over the job
+        /// Initial Adam learning rate for the towers' weights; decays to 0 over the job
         dense_rate: f32 = positive(1.0), Is("0.00002");
     }
 }
@@ -129,7 +129,7 @@ impl Declared for Gradient {
 
     fn about(&self) -> &'static str {
         match self {
-            Self::Softmax => "vectors trained by gradients",
+            Self::Softmax => "vectors trained by gradient descent",
             Self::Tower => "softmax with hidden layers and categories",
         }
     }
@@ -148,10 +148,10 @@ impl Declared for Gradient {
         };
         must(own.popularity_bias == 0.0 || dim < DIM_MAX, "dim", "at most 511 with a popularity_bias")?;
         if *self == Self::Tower {
-            must(own.staleness == 0, "staleness", "0 with towers: their weights are those of each step")?;
+            must(own.staleness == 0, "staleness", "0 with towers: their weights are updated at every step")?;
             let layers = Layers::read(&settings.algorithm)?;
             for (key, hidden) in [("user_hidden", layers.user_hidden), ("item_hidden", layers.item_hidden)] {
-                must(u32::from(hidden) * u32::from(dim) <= 65_536, key, "at most 65536 over dim")?;
+                must(u32::from(hidden) * u32::from(dim) <= 65_536, key, "at most 65536 divided by dim")?;
             }
         }
         Ok(())

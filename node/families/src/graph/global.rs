@@ -53,7 +53,7 @@ impl Global for GraphGlobal {
     }
 
     fn read(body: &[u8]) -> Result<Self, Error> {
-        let damaged = |_| Error::Damaged("it is no graph filter");
+        let damaged = |_| Error::Damaged("it is not a graph filter");
         let (stored, rest): (StoredGraph, _) = postcard::take_from_bytes(body).map_err(damaged)?;
         let none = ([0.0; 2], &[][..]);
         let (masses, rest) = if rest.is_empty() { none } else { postcard::take_from_bytes(rest).map_err(damaged)? };

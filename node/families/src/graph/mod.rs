@@ -39,15 +39,15 @@ docent_types::settings! {
         source_exponent: f32 = number(0.0, 2.0), Is("0.6");
         /// Exponent of the positives of a recommended item
         target_exponent: f32 = number(0.0, 2.0), Is("0");
-        /// Power of a weight
+        /// Power to which each weight is raised
         power: f32 = positive(4.0), Is("1.8");
-        /// Strongest neighbours kept of each item
+        /// Strongest neighbours kept per item
         neighbours: u32 = whole(1, 10_000), Is("200");
         /// Exponent of the sum of the weights of an item in the history
         source_mass_exponent: f32 = number(0.0, 2.0), Is("0.7");
         /// Exponent of the sum of the weights of a recommended item
         target_mass_exponent: f32 = number(0.0, 2.0), Is("0.4");
-        /// Power of a user's inverse frequency: those who like little tell more. TF-IDF and BM25 have 2
+        /// Power of a user's inverse frequency: users with few likes count for more. TF-IDF and BM25 use 2
         idf_power: f32 = number(0.0, 8.0), Is("0");
         /// Base of the items' exponents: positives, the weights of their users (0.5 is then a cosine), or their length as in BM25
         item_norm: String = choice(&["positives", "weights", "length"]), Is("positives");

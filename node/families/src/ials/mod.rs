@@ -28,7 +28,7 @@ docent_types::settings! {
         /// Weight of an unobserved pair
         unobserved_weight: f32 = positive(1.0), Fitted("15 times the share of all pairs that are positives", fit::unobserved_weight);
         /// Regularisation
-        regularization: f32 = positive(1_000.0), Fitted("0.003 to 0.06, the more the fewer positives users and items have", fit::regularization);
+        regularization: f32 = positive(1_000.0), Fitted("0.003 to 0.06, higher when users and items have fewer positives", fit::regularization);
         /// Frequency scaling exponent of the regularisation
         frequency_scaling: f32 = number(0.0, 1.0), Is("1");
         /// Exponent of an item's positives in the weight of its unobserved pairs
@@ -41,10 +41,10 @@ docent_types::settings! {
 docent_types::settings! {
     /// Not in a blend, whose model has no version of its own to go on from.
     struct Warm {
-        /// Passes that go on from the live version, if that has the same family and dimensions. The model that is measured trains from nothing all
-        /// the same, because the live version has seen what is held out
+        /// Warm-start passes from the live version, if it has the same family and dimensions. The evaluated model
+        /// still trains from scratch, because the live version has seen the held-out data
         warm_epochs: Option<u16> = whole(0, 1_000), Absent("none");
-        /// Version to go on from: staged, live, or live before
+        /// Version to warm-start from: staged, live or previously live
         warm_from: Option<u64> = whole(1, u64::MAX), Absent("the live one");
     }
 }
@@ -98,7 +98,7 @@ impl Declared for Ials {
         settings.algorithm.values.retain(|key, value| key != "warm_epochs" || *value != Value::Whole(0));
         let (field, why) = match Warm::read(&settings.algorithm)? {
             Warm { warm_epochs: None, warm_from: Some(_) } => {
-                ("warm_from", "warm_from needs warm_epochs: the passes from that version")
+                ("warm_from", "warm_from needs warm_epochs: the number of passes to run from that version")
             }
             Warm { warm_epochs: Some(_), .. } if settings.holdout > 0.0 && !settings.refit => {
                 ("warm_epochs", "warm_epochs needs refit: the version to start from has seen what is held out")

@@ -31,7 +31,7 @@ docent_types::settings! {
         window: u16 = whole(1, 100), Is("10");
         /// Weight of each further step after an item, relative to the one before
         decay: f64 = positive(1.0), Is("0.8");
-        /// Weight of a step back, relative to a step forward: people often take things in either order
+        /// Weight of a step back, relative to a step forward: users often choose items in either order
         backward: f64 = number(0.0, 1.0), Is("0.5");
         /// Weight of each older item of a history, relative to the next newer one; the newest 20 count
         recency: f32 = positive(1.0), Is("0.6");
@@ -39,7 +39,7 @@ docent_types::settings! {
         source_exponent: f32 = number(0.0, 2.0), Is("0.6");
         /// Exponent of the positives of a recommended item
         target_exponent: f32 = number(0.0, 2.0), Is("0");
-        /// Strongest neighbours kept of each item
+        /// Strongest neighbours kept per item
         neighbours: u32 = whole(1, 10_000), Is("200");
     }
 }
@@ -52,7 +52,7 @@ impl Declared for Transitions {
     }
 
     fn about(&self) -> &'static str {
-        "what people took next"
+        "what users chose next"
     }
 
     fn tables(&self) -> &'static [Table] {

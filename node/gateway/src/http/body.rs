@@ -56,7 +56,7 @@ async fn read(body: Body) -> Result<Vec<u8>, Problem> {
         let chunk = match chunk {
             Ok(chunk) => chunk,
             Err(error) => {
-                let refusal = refusal(error).ok_or_else(|| Error::invalid("body", "the body broke off"))?;
+                let refusal = refusal(error).ok_or_else(|| Error::invalid("body", "the body was cut short"))?;
                 refused = Some(Problem::from(refusal));
                 continue;
             }

@@ -169,7 +169,7 @@ pub(super) async fn delete_events_of_item(
     page: EventsPage,
 ) -> Answer<TakenBack> {
     let (Some(item_id), None, None) = (page.item_id, page.n, page.after) else {
-        return Err(Error::invalid("item_id", "say whose item's events: ?item_id=ID, and nothing else").into());
+        return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());
     };
     let events = app.gateway.take_back(user_id(path)?, Which::Item(ItemId::new(item_id)?)).await?;
     Ok(axum::Json(TakenBack { events }))

@@ -24,7 +24,7 @@ impl<S: Send + Sync> FromRequestParts<S> for IfMatch {
         let tag = header.to_str().ok().and_then(|text| text.trim().strip_prefix('"')?.strip_suffix('"'));
         let revision = tag.filter(|tag| tag.len() == 16).and_then(|tag| u64::from_str_radix(tag, 16).ok());
         let unknown =
-            || Error::invalid(IF_MATCH_FIELD, "If-Match must be the ETag of an answer to GET, with its quotes");
+            || Error::invalid(IF_MATCH_FIELD, "If-Match must be the ETag from a GET response, including its quotes");
         Ok(IfMatch(Some(revision.ok_or_else(unknown)?)))
     }
 }

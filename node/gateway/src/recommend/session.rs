@@ -23,7 +23,7 @@ impl Session {
     /// Reads a client's token.
     pub(crate) fn parse(token: Option<&str>) -> Result<Session> {
         let Some(token) = token else { return Ok(Session::default()) };
-        let bad = || Error::invalid("session", "session is not a token of an earlier answer; leave it out");
+        let bad = || Error::invalid("session", "session is not a token from an earlier answer; leave it out");
         if token.len() > TOKEN_BYTES_MAX || !token.len().is_multiple_of(2) || !token.is_ascii() {
             return Err(bad());
         }

@@ -102,7 +102,7 @@ fn ruled_out(
         (request.exclude_ids.contains(id), Verdict::Excluded, "it is in exclude_ids"),
         (request.candidates.as_ref().is_some_and(|ids| !ids.contains(id)), Verdict::Excluded, "it is not a candidate"),
         (draft.cursor.delivered().any(|other| other == print), Verdict::Excluded, "it was on an earlier page"),
-        (draft.excluded.has(id), Verdict::Seen, "the user has had it already; include_seen allows it"),
+        (draft.excluded.has(id), Verdict::Seen, "the user has already seen it; include_seen allows it"),
         (!draft.not_own.allows(item, popularity), Verdict::Own, "it is the user's own"),
     ];
     if let Some((_, verdict, message)) = rules.into_iter().find(|(applies, ..)| *applies) {

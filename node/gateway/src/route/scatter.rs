@@ -202,7 +202,7 @@ impl<T> Scatter<'_, '_, T> {
         let parts = outcome.and_then(|bytes| {
             let response: Response = aside(bytes.len() > LONG_BYTES, || codec::decode("the shards' answer", &bytes))?;
             (self.question.parts)(response)
-                .ok_or_else(|| Error::new(Kind::Internal, "a shard answered another question"))
+                .ok_or_else(|| Error::new(Kind::Internal, "a shard sent an unexpected response"))
         });
         match parts {
             Ok(parts) => {

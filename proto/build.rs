@@ -12,5 +12,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let services = Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.rs");
     let code = std::fs::read_to_string(&services)?;
     std::fs::write(&services, code.replace("tonic_prost::ProstCodec", "crate::codec::Bounded"))?;
+    // For reflection: the clients' interface alone, with its comments.
+    let descriptors = protox::Compiler::new(["."])?
+        .include_source_info(true)
+        .include_imports(true)
+        .open_file(files[0])?
+        .encode_file_descriptor_set();
+    std::fs::write(services.with_extension("bin"), descriptors)?;
     Ok(())
 }

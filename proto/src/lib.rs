@@ -28,6 +28,9 @@ pub mod v1 {
     tonic::include_proto!("docent.v1");
 }
 
+/// [`v1`] as an encoded `FileDescriptorSet`.
+pub const V1_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("docent.v1");
+
 /// The members' envelope.
 #[allow(
     missing_docs,

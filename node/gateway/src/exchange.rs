@@ -1,5 +1,6 @@
 //! A request on its way in and its answer on its way out, counted in [`Memory`] as they pass.
 
+use crate::gzip::Coding;
 use crate::http::problem::Problem;
 use crate::memory::{Held, Kept, Memory};
 use crate::origin::is_grpc;
@@ -26,6 +27,10 @@ const REQUEST_BYTES: usize = 4 << 10;
 /// Memory overhead of a header, excluding its text.
 const HEADER_BYTES: usize = 128;
 
+/// Marks an answer that waits for news without end. Waiting is not work: otherwise subscribers could fill the port, and none would make room for a new client.
+#[derive(Clone)]
+pub(crate) struct Subscription;
+
 /// Serves the requests of one connection.
 #[derive(Clone)]
 pub(crate) struct Exchange {
@@ -50,7 +55,7 @@ impl Exchange {
                 false => Problem::from(error).into_response(),
             };
         }
-        let request = request.map(|body| {
+        let mut request = request.map(|body| {
             let arriving = Arriving {
                 body,
                 bytes: 0,
@@ -62,11 +67,14 @@ impl Exchange {
             arriving.look(arriving.body.is_end_stream());
             Body::new(arriving)
         });
+        let coding = Coding::negotiate(&mut request, &turn);
         let kept = Kept::default();
         let Ok(response) = kept.during(routes.oneshot(request)).await;
+        let response = coding.apply(response).await;
         drop(turn);
         kept.answered(&memory, response.body().size_hint().lower() as usize, &connection);
-        response.map(|body| Body::new(Leaving { body, memory, connection, work: None, kept }))
+        let is_subscription = response.extensions().get::<Subscription>().is_some();
+        response.map(|body| Body::new(Leaving { body, memory, connection, work: None, kept, is_subscription }))
     }
 }
 
@@ -77,8 +85,8 @@ fn head_bytes(headers: &HeaderMap) -> usize {
 }
 
 /// Resources that a request holds until it is answered.
-struct Turn {
-    held: Held,
+pub(crate) struct Turn {
+    pub(crate) held: Held,
     /// Once everything has come.
     work: OnceLock<Work>,
 }
@@ -161,6 +169,7 @@ struct Leaving {
     work: Option<Work>,
     /// Until the first bytes are there.
     kept: Kept,
+    is_subscription: bool,
 }
 
 /// Bytes, and what frees their room with them.
@@ -184,7 +193,7 @@ impl HttpBody for Leaving {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
-        if polled.is_pending() && self.work.is_none() {
+        if polled.is_pending() && self.work.is_none() && !self.is_subscription {
             self.work = Some(self.connection.work());
         }
         let frame = ready!(polled);

@@ -1,6 +1,7 @@
 //! The handle: what every request shares, and the one gate that each passes.
 
 use crate::caller::{Caller, Right};
+use crate::health::Phase;
 use crate::ids::Ids;
 use crate::known::KnownItems;
 use crate::memory::Memory;
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) hits: Hits,
     /// Average size of an item in an answer, used to estimate the next answers.
     pub(crate) item_bytes: AtomicUsize,
+    pub(crate) phase: watch::Sender<Phase>,
     queries: Semaphore,
     long_lists: Semaphore,
     writes: Semaphore,
@@ -102,6 +104,7 @@ impl Gateway {
             ),
             hits,
             item_bytes: AtomicUsize::new(ITEM_BYTES_FIRST),
+            phase: watch::Sender::default(),
             queries: permits(settings.in_flight_max),
             long_lists: permits(settings.long_lists_max),
             writes: permits(settings.writes_in_flight_max),
@@ -127,11 +130,13 @@ impl Gateway {
     /// From now on the node says that it is not ready; requests are still answered.
     pub fn drain(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
+        self.refresh_health();
     }
 
     /// Records a human-readable reason why the node itself is not ready yet.
     pub fn note_lack(&self, lack: Option<String>) {
         *self.shared.lack.lock().unwrap_or_else(PoisonError::into_inner) = lack;
+        self.refresh_health();
     }
 
     /// The reason last passed to [`Gateway::note_lack`].

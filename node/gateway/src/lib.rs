@@ -24,17 +24,23 @@
 //! | `exchange`, `memory` | bytes of requests and answers, counted while they are there |
 //! | `queue` | large bodies, read one after the other |
 //! | [`origin`] | what a page on the web may not send |
+//! | `cors` | the queries that pages of named origins may send |
+//! | `gzip` | compressed requests and answers |
+//! | `health`, `reflection` | the standard gRPC services |
 
 pub mod admin;
 pub mod backup;
 mod batch;
 pub mod caller;
+mod cors;
 pub mod events;
 mod exchange;
 pub mod export;
 pub mod gateway;
 mod grpc;
 pub mod guard;
+mod gzip;
+mod health;
 mod http;
 mod ids;
 pub mod imports;
@@ -46,6 +52,7 @@ pub mod origin;
 mod queue;
 pub mod recommend;
 pub mod recovery;
+mod reflection;
 mod route;
 pub mod scenarios;
 pub mod schema;

@@ -5,6 +5,7 @@
 //!   forms escape its braces, and is what `curl -d` says when it is not told otherwise.
 //! - A page whose name was made to point to this machine (DNS rebinding) counts as our own for the browser. It calls us by that name.
 
+use crate::cors;
 use crate::http::problem::Problem;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -24,13 +25,23 @@ pub enum Hosts {
     Any,
 }
 
-/// Lets through what no foreign page can have sent.
-pub(crate) async fn check(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
-    match refusal(&hosts, &request) {
+/// Lets through what no foreign page can have sent, and the queries of pages of `origins`.
+pub(crate) async fn check(
+    State((hosts, origins)): State<(Hosts, Option<Arc<[String]>>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let allowed = origins.as_ref().and_then(|origins| cors::allowed_origin(origins, &request));
+    let mut response = match refusal(&hosts, &request, allowed.is_some()) {
+        None if allowed.is_some() && request.method() == Method::OPTIONS => cors::preflight(),
         None => next.run(request).await,
         Some((error, _)) if is_grpc(request.headers()) => status(error).into_http(),
         Some((error, status)) => Problem::with_status(error, status).into_response(),
+    };
+    if origins.is_some() && !is_grpc(response.headers()) {
+        cors::mark(response.headers_mut(), allowed);
     }
+    response
 }
 
 /// Whether a request or an answer is gRPC's.
@@ -38,7 +49,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn refusal<B>(hosts: &Hosts, request: &axum::http::Request<B>) -> Option<(Error, StatusCode)> {
+fn refusal<B>(hosts: &Hosts, request: &axum::http::Request<B>, is_allowed_page: bool) -> Option<(Error, StatusCode)> {
     let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(|authority| authority.as_str()).or_else(|| text("host"));
     if let (Hosts::Local(more), Some(host)) = (hosts, host)
@@ -57,8 +68,8 @@ fn refusal<B>(hosts: &Hosts, request: &axum::http::Request<B>) -> Option<(Error,
     let is_own_page = |origin: &str| origin.split_once("://").is_some_and(|(_, from)| Some(from) == host);
     let is_foreign = text("origin").is_some_and(|origin| !is_own_page(origin))
         || text("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
-    if is_foreign {
-        let message = "pages of other sites may not write here; let your own server make the call";
+    if is_foreign && !is_allowed_page {
+        let message = "pages of other sites may only ask for recommendations, and only if gateway.cors_origins names them; let your own server make the call";
         return Some((
             Error { field: Some("origin".to_owned()), ..Error::new(Kind::Unauthenticated, message) },
             StatusCode::FORBIDDEN,
@@ -84,7 +95,7 @@ mod tests {
             request = request.header(*name, *value);
         }
         let hosts = Hosts::Local(["docent.example".to_owned()].into());
-        refusal(&hosts, &request.body(()).unwrap()).map_or(200, |(_, status)| status.as_u16())
+        refusal(&hosts, &request.body(()).unwrap(), false).map_or(200, |(_, status)| status.as_u16())
     }
 
     #[test]

@@ -3,9 +3,11 @@
 use crate::exchange::Exchange;
 use crate::gateway::Gateway;
 use crate::grpc::{Grpc, name_kind};
+use crate::health::{self, Phase};
 use crate::http::{self, RenderMetrics};
 use crate::origin::{self, Hosts};
 use crate::queue::Queue;
+use crate::reflection;
 use crate::settings::GatewaySettings;
 use axum::middleware;
 use docent_proto::v1::docent_server::DocentServer;
@@ -15,6 +17,7 @@ use docent_types::limits::REQUEST_BYTES_MAX;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Routes;
 
@@ -40,11 +43,14 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: Hosts) ->
     let grpc = DocentServer::new(Grpc(gateway.clone()))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(ANSWER_BYTES_MAX);
-    Routes::from(http::router(gateway, render_metrics))
+    let origins = &gateway.settings().cors_origins;
+    let origins = (!origins.is_empty()).then(|| Arc::<[String]>::from(origins.clone()));
+    Routes::from(http::router(gateway.clone(), render_metrics).merge(reflection::router(gateway.clone())))
         .add_service(grpc)
+        .add_service(health::service(gateway))
         .into_axum_router()
         .layer(middleware::map_response(name_kind))
-        .layer(middleware::from_fn_with_state(hosts, origin::check))
+        .layer(middleware::from_fn_with_state((hosts, origins), origin::check))
 }
 
 /// Connection limits for a query port with room for `connections_max` clients.
@@ -62,6 +68,12 @@ pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: Port, su
     let is_local = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
     let hosts = if is_local { Hosts::Local(gateway.settings().hosts.clone().into()) } else { Hosts::Any };
     let http = protocols(&gateway.shared.settings);
+    let (phase, process) = (gateway.shared.phase.clone(), supervisor.clone());
+    supervisor.spawn("health", OnExit::Fatal, async move {
+        process.cancelled().await;
+        phase.send_replace(Phase::Stopped);
+        Ok(())
+    });
     let (routes, queue) = (service(gateway, render_metrics, hosts), Queue::default());
     let (clients, swept) = (supervisor.clone(), memory.clone());
     supervisor.spawn_cancellable("query server", OnExit::Fatal, async move {
@@ -94,7 +106,8 @@ fn protocols(settings: &GatewaySettings) -> Builder<TokioExecutor> {
         .initial_stream_window_size(STREAM_WINDOW)
         .max_concurrent_streams(STREAMS_MAX)
         .max_send_buf_size(SEND_BYTES_MAX)
-        .keep_alive_interval(KEEPALIVE)
+        // Pings keep a connection with a quiet health watch from counting as idle.
+        .keep_alive_interval(KEEPALIVE.min(Duration::from_millis(settings.idle_ms / 3)))
         .keep_alive_timeout(KEEPALIVE);
     http
 }

@@ -60,6 +60,8 @@ pub struct GatewaySettings {
     pub patience_ms: u64,
     /// Names by which clients call a loopback port, besides addresses and `localhost`: those that a proxy on this machine hands on.
     pub hosts: Vec<String>,
+    /// Origins whose pages may ask for recommendations, such as `https://shop.example`.
+    pub cors_origins: Vec<String>,
 }
 
 impl Default for GatewaySettings {
@@ -88,6 +90,7 @@ impl Default for GatewaySettings {
             idle_ms: 90_000,
             patience_ms: 60_000,
             hosts: Vec::new(),
+            cors_origins: Vec::new(),
         }
     }
 }
@@ -111,7 +114,7 @@ impl GatewaySettings {
                 format!("gateway.memory_bytes_max must be at least {MEMORY_BYTES_MIN}, or large batches never fit");
             return Err(Error::invalid("gateway.memory_bytes_max", message));
         }
-        Ok(())
+        self.cors_origins.iter().try_for_each(|origin| crate::cors::validate(origin))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::problem::Problem;
 use crate::exchange::refusal;
+use crate::gzip::Inflater;
 use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
@@ -20,7 +21,12 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _state: &S) -> Result<Json<T>, Problem> {
-        let body = read(request.into_body()).await?;
+        let inflater = Inflater::of(&request);
+        // Read even if it is refused, so that a client that is still sending gets the answer.
+        let mut body = read(request.into_body()).await?;
+        if let Some(mut inflater) = inflater? {
+            body = inflater.inflate(&body)?;
+        }
         Ok(Json(aside(body.len() > LONG_BYTES, || parse(&body))?))
     }
 }

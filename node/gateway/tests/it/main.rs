@@ -12,5 +12,6 @@ mod http;
 mod items;
 mod queries;
 mod routing;
+mod stock;
 mod verify;
 mod world;

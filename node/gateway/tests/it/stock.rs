@@ -1,0 +1,381 @@
+//! The expectations of stock clients, on real connections: gzip, health, reflection and CORS.
+
+use crate::world::*;
+use axum::body::{Body, Bytes};
+use axum::http::{Request, Response};
+use docent_gateway::{Gateway, GatewaySettings};
+use docent_proto::v1;
+use docent_runtime::net::{Net, Tcp};
+use docent_runtime::{Port, Supervisor};
+use docent_types::NodeId;
+use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_types::placement::NodeState;
+use futures::{StreamExt, stream};
+use std::io::Read;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status, Streaming};
+use tonic_health::pb::health_check_response::ServingStatus::{self, NotServing, ServiceUnknown, Serving};
+use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use tower::ServiceExt;
+
+const QUERY: &[u8] = br#"{"user_id":"ann"}"#;
+const GZIPPED: (&str, &str) = ("content-encoding", "gzip");
+const RECOMMEND: &str = "docent.v1.Docent/Recommend";
+const SHOP: &str = "https://shop.example";
+const ALLOW_ORIGIN: &str = "access-control-allow-origin";
+
+/// A query port with one HTTP/2 connection to it.
+struct Node {
+    gateway: Gateway,
+    supervisor: Supervisor,
+    addr: String,
+    channel: Channel,
+}
+
+impl Node {
+    async fn start(fake: &Fake, settings: GatewaySettings) -> Node {
+        let listener = Tcp.listen("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let port = Port::new("query", listener, docent_gateway::limits(&settings, usize::MAX));
+        let (gateway, supervisor) = (fake.gateway_with(settings), Supervisor::new());
+        docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, &supervisor);
+        let channel = Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
+        Node { gateway, supervisor, addr, channel }
+    }
+
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Bytes> {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(path);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = request.body(tonic::body::Body::new(Body::from(body.to_vec()))).unwrap();
+        let (head, body) = self.channel.clone().oneshot(request).await.unwrap().into_parts();
+        Response::from_parts(head, axum::body::to_bytes(Body::new(body), usize::MAX).await.unwrap())
+    }
+
+    async fn call(&self, method: &str, encoding: &str, body: &[u8]) -> Response<Bytes> {
+        let headers =
+            [("content-type", "application/grpc"), ("grpc-encoding", encoding), ("grpc-accept-encoding", "gzip")];
+        self.send(&format!("POST /{method}"), &headers, body).await
+    }
+
+    /// Sends HTTP/1 on a connection of its own, and reads until that is closed.
+    async fn send_text(&self, text: &str) -> String {
+        let (mut socket, mut answer) = (Tcp.connect(&self.addr).await.unwrap(), String::new());
+        socket.write_all(text.as_bytes()).await.unwrap();
+        let _reset = socket.read_to_string(&mut answer).await;
+        answer
+    }
+
+    async fn check(&self, service: &str) -> Result<ServingStatus, Code> {
+        let answer =
+            HealthClient::new(self.channel.clone()).check(HealthCheckRequest { service: service.into() }).await;
+        answer.map(|answer| answer.get_ref().status()).map_err(|status| status.code())
+    }
+
+    async fn watch(&self, service: &str) -> Result<Streaming<HealthCheckResponse>, Code> {
+        let answer =
+            HealthClient::new(self.channel.clone()).watch(HealthCheckRequest { service: service.into() }).await;
+        answer.map(tonic::Response::into_inner).map_err(|status| status.code())
+    }
+
+    /// Opens a reflection stream and never ends it.
+    async fn reflect(&self) -> Streaming<ServerReflectionResponse> {
+        let mut client = ServerReflectionClient::new(self.channel.clone());
+        client.server_reflection_info(stream::pending()).await.unwrap().into_inner()
+    }
+}
+
+async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Result<ServingStatus, Code> {
+    watch.next().await.unwrap().map(|report| report.status()).map_err(|status| status.code())
+}
+
+fn read(mut reader: impl Read) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn gzip(plain: &[u8]) -> Vec<u8> {
+    read(flate2::read::GzEncoder::new(plain, flate2::Compression::default()))
+}
+
+fn gunzip(packed: &[u8]) -> Vec<u8> {
+    read(flate2::read::GzDecoder::new(packed))
+}
+
+fn message(flag: u8, payload: &[u8]) -> Vec<u8> {
+    [&[flag][..], &(payload.len() as u32).to_be_bytes(), payload].concat()
+}
+
+/// The messages of a gRPC answer, decompressed, each with its flag.
+fn messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
+    let (mut rest, mut found) = (answer.into_body(), Vec::new());
+    while !rest.is_empty() {
+        let prefix = rest.split_to(5);
+        let payload = rest.split_to(u32::from_be_bytes(prefix[1..].try_into().unwrap()) as usize);
+        found.push((prefix[0], if prefix[0] == 1 { gunzip(&payload).into() } else { payload }));
+    }
+    found
+}
+
+fn code(answer: &Response<Bytes>) -> Code {
+    Status::from_header_map(answer.headers()).unwrap().code()
+}
+
+fn padded_query(bytes: usize) -> Vec<u8> {
+    gzip(&[QUERY, &b" ".repeat(bytes - QUERY.len())].concat())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http_takes_gzip_up_to_the_limit_of_a_plain_body() {
+    let node = Node::start(&Fake::new(), settings()).await;
+    let packed = gzip(QUERY);
+    let cases = [
+        ("gzip", packed.clone(), 200),
+        ("GZIP", [gzip(&QUERY[..5]), gzip(&QUERY[5..])].concat(), 200),
+        ("identity", QUERY.to_vec(), 200),
+        ("gzip", padded_query(REQUEST_BYTES_MAX), 200),
+        ("gzip", padded_query(REQUEST_BYTES_MAX + 1), 413),
+        ("gzip", packed[..packed.len() - 1].to_vec(), 400),
+        ("gzip", QUERY.to_vec(), 400),
+        ("br", packed, 415),
+    ];
+    for (encoding, body, status) in cases {
+        let answer = node.send("POST /v1/recommend", &[("content-encoding", encoding)], &body).await;
+        assert_eq!(answer.status(), status, "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn http_compresses_large_answers_for_clients_that_accept_it() {
+    let node = Node::start(&Fake::new(), settings()).await;
+    let plain = node.send("GET /v1/openapi.json", &[], b"").await.into_body();
+    for offer in ["gzip", "br, GZip;q=0.5"] {
+        let answer = node.send("GET /v1/openapi.json", &[("accept-encoding", offer)], b"").await;
+        assert_eq!([&answer.headers()["content-encoding"], &answer.headers()["vary"]], ["gzip", "accept-encoding"]);
+        assert!(answer.body().len() < plain.len() / 2 && gunzip(answer.body()) == plain);
+    }
+    for offer in ["br", "gzip; q=0.0"] {
+        assert!(node.send("GET /v1/openapi.json", &[("accept-encoding", offer)], b"").await.into_body() == plain);
+    }
+    let small = node.send("POST /v1/recommend", &[("accept-encoding", "gzip")], QUERY).await;
+    assert!(small.status() == 200 && small.body().starts_with(b"{"), "{small:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_compresses_the_large_answers_of_compressed_calls() {
+    let fake = Fake::new();
+    fake.world().things.values_mut().for_each(|thing| thing.state.item.title = Some("t".repeat(2_000)));
+    let node = Node::start(&fake, settings()).await;
+    for (encoding, flag, n, answer_flag) in
+        [("gzip", 1, 1, 0), ("gzip", 1, 50, 1), ("gzip", 0, 50, 1), ("identity", 0, 50, 0)]
+    {
+        let query = docent_proto::to_bytes(&v1::RecommendRequest { user_id: "ann".into(), n, ..Default::default() });
+        let body = message(flag, &if flag == 1 { gzip(&query) } else { query.to_vec() });
+        let (flag, payload) = messages(node.call(RECOMMEND, encoding, &body).await).remove(0);
+        let answer: v1::RecommendResponse = docent_proto::from_bytes("the answer", payload).unwrap();
+        assert_eq!((flag, answer.items.len()), (answer_flag, n as usize));
+    }
+    let pages = messages(node.call("docent.v1.Docent/ExportItems", "gzip", &message(1, &gzip(b""))).await);
+    assert!(pages.iter().any(|(flag, _)| *flag == 1));
+    let items = |(_, page)| docent_proto::from_bytes::<v1::ItemPage>("a page", page).unwrap().items;
+    assert_eq!(pages.into_iter().flat_map(items).count(), 60);
+}
+
+#[tokio::test]
+async fn grpc_refuses_bombs_broken_gzip_and_other_algorithms() {
+    let node = Node::start(&Fake::new(), settings()).await;
+    let half = v1::RecommendRequest { user_id: "u".repeat(REQUEST_BYTES_MAX / 2), ..Default::default() };
+    let cases = [
+        (message(1, &padded_query(REQUEST_BYTES_MAX + 1)), "smaller batches"),
+        (message(1, &gzip(&docent_proto::to_bytes(&half))).repeat(2), "smaller batches"),
+        (vec![1, 255, 255, 255, 255], "smaller batches"),
+        (message(1, QUERY), "not valid gzip"),
+        (vec![1, 0, 0, 0, 9, 0], "broke off"),
+    ];
+    for (body, words) in cases {
+        let status = Status::from_header_map(node.call(RECOMMEND, "gzip", &body).await.headers()).unwrap();
+        assert!(status.code() == Code::InvalidArgument && status.message().contains(words), "{status}");
+    }
+    let answer = node.call(RECOMMEND, "deflate", &message(1, b"")).await;
+    assert!(code(&answer) == Code::Unimplemented && answer.headers()["grpc-accept-encoding"] == "gzip");
+}
+
+#[tokio::test]
+async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
+    let node = Node::start(&Fake::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
+    let large = padded_query(900 << 10);
+    assert_eq!(node.send("POST /v1/recommend", &[GZIPPED], &large).await.status(), 429);
+    assert_eq!(code(&node.call(RECOMMEND, "gzip", &message(1, &large)).await), Code::ResourceExhausted);
+    let fitting = gzip(&[br#"{"events":[{"user_id":"ann","item_id":"i1"}]}"#, &b" ".repeat(600 << 10)[..]].concat());
+    assert_eq!(node.send("POST /v1/events", &[GZIPPED], &fitting).await.status(), 200);
+}
+
+#[tokio::test]
+async fn health_follows_the_node_and_open_streams_do_not_hold_up_its_end() {
+    let node = Node::start(&Fake::new(), GatewaySettings { patience_ms: 600_000, ..settings() }).await;
+    let (mut watch, mut unknown) = (node.watch("").await.unwrap(), node.watch("other").await.unwrap());
+    assert_eq!((next(&mut watch).await, node.check("docent.v1.Docent").await), (Ok(Serving), Ok(Serving)));
+    assert_eq!((next(&mut unknown).await, node.check("other").await), (Ok(ServiceUnknown), Err(Code::NotFound)));
+    node.gateway.note_lack(Some("no quorum".to_owned()));
+    assert_eq!((next(&mut watch).await, node.check("").await), (Ok(NotServing), Ok(NotServing)));
+    node.gateway.note_lack(None);
+    assert_eq!(next(&mut watch).await, Ok(Serving));
+    node.gateway.drain();
+    assert_eq!(next(&mut watch).await, Ok(NotServing));
+    assert_eq!(node.send("POST /v1/recommend", &[], QUERY).await.status(), 200);
+    let _open = node.reflect().await;
+    assert!(node.supervisor.shutdown(Duration::from_secs(30)).await);
+    assert_eq!(next(&mut watch).await, Err(Code::Unavailable));
+}
+
+#[tokio::test]
+async fn an_election_leaves_a_node_serving_and_an_operators_drain_does_not() {
+    let fake = Fake::new();
+    fake.world().leaders.clear();
+    assert_eq!(Node::start(&fake, settings()).await.check("").await, Ok(Serving));
+    let mut own = fake.world().catalog.nodes[&NodeId(1)].clone();
+    (own.id, own.state) = (ME, NodeState::Draining);
+    fake.world().catalog.nodes.insert(ME, own);
+    assert_eq!(Node::start(&fake, settings()).await.check("").await, Ok(NotServing));
+}
+
+#[tokio::test]
+async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream() {
+    let node = Node::start(&Fake::new(), GatewaySettings { idle_ms: 2_000, patience_ms: 3_000, ..settings() }).await;
+    let (mut watch, mut reflection) = (node.watch("").await.unwrap(), node.reflect().await);
+    assert_eq!(next(&mut watch).await, Ok(Serving));
+    assert_eq!(reflection.message().await.unwrap(), None);
+    for _ in 0..2 {
+        // Returns when this younger connection is closed for being idle.
+        node.send_text("GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+    }
+    node.gateway.drain();
+    assert_eq!(next(&mut watch).await, Ok(NotServing));
+}
+
+#[tokio::test]
+async fn watches_are_bounded_and_make_room_in_a_full_port() {
+    let node = Node::start(&Fake::new(), GatewaySettings { connections_max: 2, ..settings() }).await;
+    let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch(name))).await.unwrap();
+    assert_eq!(node.watch("").await.err(), Some(Code::ResourceExhausted));
+    assert_eq!(next(&mut watches[0]).await, Ok(Serving));
+    // A newcomer that has asked nothing yet goes first, until the watcher has been idle for longer.
+    let newcomers = async {
+        loop {
+            node.send_text("GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
+        }
+    };
+    tokio::select! {
+        ended = tokio::time::timeout(Duration::from_secs(30), next(&mut watches[0])) => assert!(ended.unwrap().is_err()),
+        () = newcomers => {}
+    }
+}
+
+#[tokio::test]
+async fn both_versions_of_reflection_describe_the_public_services() {
+    let node = Node::start(&Fake::new(), settings()).await;
+    let questions =
+        [MessageRequest::ListServices(String::new()), MessageRequest::FileContainingSymbol("docent.v1.Docent".into())];
+    let questions = questions.map(|question| {
+        let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
+        message(1, &gzip(&docent_proto::to_bytes(&request)))
+    });
+    let services = ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+    for service in services {
+        let answers =
+            messages(node.call(&format!("{service}/ServerReflectionInfo"), "gzip", &questions.concat()).await);
+        let decode = |(_, bytes)| docent_proto::from_bytes::<ServerReflectionResponse>("an answer", bytes).unwrap();
+        let answers: Vec<_> = answers.into_iter().filter_map(|answer| decode(answer).message_response).collect();
+        let [MessageResponse::ListServicesResponse(list), MessageResponse::FileDescriptorResponse(files)] =
+            &answers[..]
+        else {
+            panic!("{answers:?}")
+        };
+        let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
+        assert_eq!(names, [["docent.v1.Docent", "grpc.health.v1.Health"], services].concat());
+        assert!(String::from_utf8_lossy(&files.file_descriptor_proto[0]).contains("docent/v1;docentv1"), "go_package");
+    }
+}
+
+fn with_origin(origin: &str) -> GatewaySettings {
+    GatewaySettings { cors_origins: vec![origin.to_owned()], ..GatewaySettings::default() }
+}
+
+/// The answers to a page's preflight and to the call itself.
+async fn from_page(node: &Node, origin: &str, line: &str) -> [Response<Bytes>; 2] {
+    let (method, path) = line.split_once(' ').unwrap();
+    let preflight = [("origin", origin), ("access-control-request-method", method)];
+    let body = if method == "GET" { b"" } else { QUERY };
+    [
+        node.send(&format!("OPTIONS {path}"), &preflight, b"").await,
+        node.send(line, &[("origin", origin), ("sec-fetch-site", "cross-site")], body).await,
+    ]
+}
+
+#[tokio::test]
+async fn a_page_of_a_named_origin_may_ask_and_read_errors() {
+    let node = Node::start(&Fake::new(), with_origin(SHOP)).await;
+    let calls =
+        [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
+    for (line, status) in calls {
+        let [preflight, answer] = from_page(&node, SHOP, line).await;
+        assert_eq!([preflight.status(), answer.status()], [204, status], "{line}");
+        assert!(preflight.headers()["access-control-allow-headers"].to_str().unwrap().contains("content-type"));
+        assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &answer.headers()[ALLOW_ORIGIN]], [SHOP; 2]);
+        assert_eq!(answer.headers()["vary"], "origin");
+    }
+    for line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
+        let [preflight, answer] = from_page(&node, SHOP, line).await;
+        assert!(
+            preflight.status() == 204 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP,
+            "{line}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn cors_opens_no_write_no_administration_and_nothing_to_other_origins() {
+    let (on, off) = (Node::start(&Fake::new(), with_origin(SHOP)).await, Node::start(&Fake::new(), settings()).await);
+    let cases = [
+        (&off, SHOP, "POST /v1/recommend"),
+        (&off, SHOP, "GET /v1/popular"),
+        (&on, "https://shop.example.evil.example", "POST /v1/recommend"),
+        (&on, "null", "GET /v1/popular"),
+        (&on, SHOP, "POST /v1/events"),
+        (&on, SHOP, "POST /v1/recommend/../jobs"),
+        (&on, SHOP, "POST /v1/placement"),
+        (&on, SHOP, "POST /docent.v1.Docent/RollbackModel"),
+        (&on, SHOP, "DELETE /v1/users/ann/recommendations"),
+        (&on, SHOP, "GET /v1/users/ann"),
+        (&on, SHOP, "GET /v1/cluster"),
+    ];
+    for (node, origin, line) in cases {
+        let answers = from_page(node, origin, line).await;
+        assert!(answers.iter().all(|answer| !answer.headers().contains_key(ALLOW_ORIGIN)), "{origin} {line}");
+        assert!(line.starts_with("GET") || answers[1].status() == 403, "{origin} {line}");
+    }
+    let rebound =
+        format!("GET /v1/popular HTTP/1.1\r\nhost: shop.example\r\norigin: {SHOP}\r\nconnection: close\r\n\r\n");
+    assert!(on.send_text(&rebound).await.starts_with("HTTP/1.1 421"));
+}
+
+#[test]
+fn origins_are_named_exactly() {
+    for origin in [SHOP, "http://localhost:3000", "http://[::1]:3000"] {
+        with_origin(origin).validate(0).unwrap();
+    }
+    for origin in
+        ["*", "null", "a.example", "https://*.example", "https://a.example/", "https://A.example", "https://a:443"]
+    {
+        assert_eq!(with_origin(origin).validate(0).unwrap_err().field.unwrap(), "gateway.cors_origins");
+    }
+}

@@ -17,6 +17,7 @@ mod drills;
 mod durability;
 mod first_model;
 mod graph;
+mod grpcio;
 mod haste;
 mod immediate;
 mod importing;

@@ -1,0 +1,125 @@
+//! The Python client of `docs/clients.md`, on stock `grpcio` and without a retry policy, while nodes stop and die.
+
+use docent_chaos::docs;
+use docent_chaos::gateways::Gateways;
+use docent_chaos::lab::{Lab, Options};
+use docent_chaos::traffic::{Load, Traffic};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+const LOAD: Load = Load { events: 0.0, batch: 3, queries: 0.0, n: 10, users: 100, items: 400 };
+
+fn block(name: &str) -> String {
+    docs::block("docs/clients.md", name).unwrap()
+}
+
+/// A running `chaos-tests/clients/steady.py`.
+struct Python {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Python {
+    fn start(lab: &Lab, packages: &Path) -> Python {
+        assert!(!block("python").contains("retryPolicy"), "retries would hide errors");
+        std::fs::write(lab.dir().join("example.py"), block("python")).unwrap();
+        let script = block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
+        let mut child = Command::new("bash")
+            .args(["-ec", &script])
+            .current_dir(lab.dir())
+            .env("DOCENT", docs::root())
+            .env("DOCENT_NODES", lab.addresses().join(","))
+            .env("PYTHONPATH", std::env::join_paths([packages, lab.dir()]).unwrap())
+            // grpcio would go through a proxy that the environment names.
+            .env_remove("http_proxy")
+            .env_remove("https_proxy")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        Python { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
+    }
+
+    fn ask(&mut self, command: &str) -> Value {
+        writeln!(self.child.stdin.as_ref().unwrap(), "{command}").unwrap();
+        serde_json::from_str(&self.lines.next().expect("the client has ended").unwrap()).unwrap()
+    }
+
+    fn send_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut Python) -> bool) {
+        let mut rounds = 0..120;
+        while !is_reached(self) {
+            assert!(rounds.next().is_some(), "waited in vain for {goal}");
+            self.ask("send 50");
+        }
+    }
+
+    /// Waits until the channel uses all nodes.
+    fn spread(&mut self, lab: &mut Lab) {
+        lab.wait_ready(Duration::from_secs(60)).unwrap();
+        self.send_until("queries on every node", |_| (0..3).all(|node| answered(lab, node) >= 30.0));
+    }
+}
+
+impl Drop for Python {
+    fn drop(&mut self) {
+        let _ended = (self.child.kill(), self.child.wait());
+    }
+}
+
+/// Queries that a node has answered since its start.
+fn answered(lab: &Lab, node: usize) -> f64 {
+    lab.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
+}
+
+#[test]
+fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_flight_to_a_kill() {
+    let packages = docs::root().join("target/grpcio");
+    assert!(Command::new(docs::root().join(".ci/grpcio")).arg(&packages).status().unwrap().success());
+    let mut lab = Lab::start(&Options { node_settings: block("cors"), ..Options::default() }).unwrap();
+    Traffic::new("seed", &Gateways::new(&lab.addresses()), LOAD).seed(&lab.client(0), 8).unwrap();
+    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    let mut python = Python::start(&lab, &packages);
+    python.spread(&mut lab);
+
+    for node in 0..3 {
+        assert!(lab.nodes[node].terminate().unwrap().success(), "{}", lab.logs(20));
+        python.ask("send 50");
+        lab.nodes[node].start().unwrap();
+        python.spread(&mut lab);
+        assert_eq!(python.ask("settle"), json!([]), "restart of node {node}");
+    }
+    println!("rolling restart: {} queries, no error", python.ask("send 0"));
+
+    // Frozen first, so that some calls are certain to be in flight on it.
+    lab.nodes[0].signal(Signal::SIGSTOP).unwrap();
+    python.ask("send 15");
+    lab.nodes[0].kill().unwrap();
+    python.ask("send 400");
+    lab.nodes[0].start().unwrap();
+    python.spread(&mut lab);
+    let failures: Vec<Value> = serde_json::from_value(python.ask("settle")).unwrap();
+    println!("kill: {} errors", failures.len());
+    let in_flight = failures[0]["in_flight"].as_array().unwrap();
+    // Round robin gave that node every third call.
+    let turn = |failure: &Value| failure["number"].as_u64().unwrap() % 3;
+    for failure in &failures {
+        let was_on_it = in_flight.contains(&failure["number"]) && turn(failure) == turn(&failures[0]);
+        assert!(failure["code"] == "UNAVAILABLE" && was_on_it, "{failure} after {}", failures[0]);
+    }
+
+    let health = format!("health {}", lab.nodes[2].query_addr);
+    assert_eq!(python.ask(&health), "SERVING");
+    lab.nodes[..2].iter_mut().for_each(|node| node.kill().unwrap());
+    python.send_until("NOT_SERVING without a quorum", |python| python.ask(&health) == "NOT_SERVING");
+    python.send_until("the channel to heed its health watch", |python| {
+        python.ask("settle");
+        let before = answered(&lab, 2);
+        python.ask("send 20");
+        let failures = python.ask("settle");
+        answered(&lab, 2) == before && failures.to_string().contains("failing")
+    });
+}

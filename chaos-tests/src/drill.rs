@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::lab;
 use crate::logs::{self, Log};
 use crate::run::stage::Stage;
-use crate::run::view::{self, View};
+use crate::run::topology::{self, Topology};
 use crate::workload::call;
 use anyhow::{Context, Result, bail, ensure};
 use docent_trial::history::{Call, Observed, Outcome, Sight};
@@ -91,8 +91,8 @@ impl Drill {
     ///
     /// # Errors
     /// No node answers.
-    pub fn view(&self) -> Result<View> {
-        view::look_through(self.up().map(|(_, addr)| addr.as_str()))
+    pub fn view(&self) -> Result<Topology> {
+        topology::look_through(self.up().map(|(_, addr)| addr.as_str()))
     }
 
     fn up(&self) -> impl Iterator<Item = &(Member, String)> {
@@ -240,7 +240,7 @@ impl World for Drill {
 
     fn holds(&mut self, trigger: &Trigger) -> Result<bool, String> {
         let addrs: Vec<String> = self.up().map(|(_, addr)| addr.clone()).collect();
-        view::holds(trigger, &addrs)
+        topology::holds(trigger, &addrs)
     }
 
     fn apply(&mut self, fault: &Fault, seed: u64) -> Applied {

@@ -8,7 +8,7 @@
 //! | [`stage`] | what is asked of a world of real processes |
 //! | [`gates`] | the nodes that clients use, and when which of them was in trouble |
 //! | [`tape`] | the history while it grows |
-//! | [`view`], [`watch`] | the cluster as its nodes tell it; looking at it all the time |
+//! | [`topology`], [`watch`] | the cluster as its nodes tell it; looking at it all the time |
 //! | [`phases`] | carrying out a schedule, healing, waiting until everything came back |
 //! | [`audit`] | what is there in the end |
 //! | [`figures`] | what a report tells: times, rates, curves |
@@ -19,7 +19,7 @@ pub mod gates;
 mod phases;
 pub mod stage;
 pub mod tape;
-pub mod view;
+pub mod topology;
 pub mod watch;
 
 use crate::workload::Clients;
@@ -36,7 +36,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tape::Tape;
-use view::View;
+use topology::Topology;
 use watch::Watch;
 
 /// Events of each user before the baseline.
@@ -113,7 +113,7 @@ pub fn judged(scenario: &Scenario, history: History) -> Trial {
 fn record(stage: &mut dyn Stage, scenario: &Scenario, options: &Options<'_>) -> Result<History> {
     let schedule = scenario.schedule(options.seed)?;
     let gateways = stage.gateways();
-    let view = view::look_through(gateways.iter().map(|(_, addr)| addr.as_str()))?;
+    let view = topology::look_through(gateways.iter().map(|(_, addr)| addr.as_str()))?;
     let gates = Arc::new(Gates::new(&gateways));
     let header = header(stage, scenario, options, &view, schedule.to_string());
     let (tape, recorder) = tape::begin(header, gates.clone(), options.history)?;
@@ -140,7 +140,7 @@ fn record(stage: &mut dyn Stage, scenario: &Scenario, options: &Options<'_>) -> 
     history
 }
 
-fn header(stage: &dyn Stage, scenario: &Scenario, options: &Options<'_>, view: &View, schedule: String) -> Header {
+fn header(stage: &dyn Stage, scenario: &Scenario, options: &Options<'_>, view: &Topology, schedule: String) -> Header {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let of = |is_wanted: fn(Group) -> bool| count(view.shards.iter().filter(|shard| is_wanted(shard.id)).count());
     Header {
@@ -159,7 +159,7 @@ fn header(stage: &dyn Stage, scenario: &Scenario, options: &Options<'_>, view: &
 }
 
 /// Events for every user and, where the scenario wants it and the cluster is our own, a model.
-fn prepare(stage: &dyn Stage, scenario: &Scenario, clients: &Clients<'_>, tape: &Tape, view: &View) -> Result<()> {
+fn prepare(stage: &dyn Stage, scenario: &Scenario, clients: &Clients<'_>, tape: &Tape, view: &Topology) -> Result<()> {
     clients.sow(SOWN)?;
     if !scenario.cluster.has_model || view.live_version > 0 {
         return Ok(());
@@ -178,7 +178,7 @@ fn prepare(stage: &dyn Stage, scenario: &Scenario, clients: &Clients<'_>, tape: 
 ///
 /// # Errors
 /// What it lacks.
-pub fn suits(scenario: &Scenario, view: &View) -> Result<()> {
+pub fn suits(scenario: &Scenario, view: &Topology) -> Result<()> {
     let has = [
         ("nodes", view.nodes.len(), scenario.cluster.nodes),
         ("coordinators", view.coordinators.len(), scenario.cluster.coordinators),

@@ -2,7 +2,7 @@
 
 use crate::run::stage::Stage;
 use crate::run::tape::Tape;
-use crate::run::view::View;
+use crate::run::topology::Topology;
 use crate::workload::Clients;
 use anyhow::{Context, Result, ensure};
 use docent_trial::history::{Call, Observed};
@@ -84,7 +84,7 @@ struct Replica {
 ///
 /// # Errors
 /// The tool gives no digests. Replicas that differ are no error here: the checker finds them.
-pub fn digests(stage: &dyn Stage, tape: &Tape, view: &View) -> Result<()> {
+pub fn digests(stage: &dyn Stage, tape: &Tape, view: &Topology) -> Result<()> {
     let output = tool(stage, &["verify", "--output", "json"])?;
     let verified: Verified = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("docent verify: {}", String::from_utf8_lossy(&output.stderr).trim()))?;

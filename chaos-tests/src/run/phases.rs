@@ -3,7 +3,7 @@
 use crate::run::gates::Gates;
 use crate::run::stage::Stage;
 use crate::run::tape::Tape;
-use crate::run::view::{self, View};
+use crate::run::topology::{self, Topology};
 use crate::run::{Options, audit, described};
 use crate::workload::Clients;
 use anyhow::{Result, ensure};
@@ -201,9 +201,9 @@ impl<'a> Run<'a> {
         self.looked = Instant::now();
     }
 
-    fn view(&self) -> Result<View> {
+    fn view(&self) -> Result<Topology> {
         let usable = self.hands.gates.usable();
-        view::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
+        topology::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
     }
 
     /// Waits until everything came back, and has been back for a moment.
@@ -250,7 +250,7 @@ impl<'a> Run<'a> {
         if let Some(shard) = view.shards.iter().find(|shard| view.is_thin(shard)) {
             return Some(format!("{} has replicas on dead nodes", shard.id));
         }
-        let is_missed = |node: &&view::Node| {
+        let is_missed = |node: &&topology::Node| {
             !node.is_alive && node.state != "removed" && !self.hands.gates.is_lost_at(&node.query_addr)
         };
         if let Some(node) = view.nodes.iter().find(is_missed) {

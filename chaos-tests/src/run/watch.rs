@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::leaders;
 use crate::run::gates::Gates;
 use crate::run::tape::Tape;
-use crate::run::view::{self, Move};
+use crate::run::topology::{self, Move};
 use docent_trial::history::Observed;
 use docent_trial::{Group, Member};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +60,7 @@ impl<'a> Watch<'a> {
             self.gates.ask(member, addr, || self.tape.now_us());
             let replicas = leaders::replicas(&client).unwrap_or_default();
             let leads = |(number, replica): (u64, leaders::Replica)| {
-                view::group(number).filter(|_| replica.is_leader).map(|group| (group, replica.term))
+                topology::group(number).filter(|_| replica.is_leader).map(|group| (group, replica.term))
             };
             let leading: BTreeMap<Group, u64> = replicas.into_iter().filter_map(leads).collect();
             for (&group, &term) in leading.iter().filter(|(group, term)| before.get(*group) == Some(*term)) {
@@ -77,7 +77,7 @@ impl<'a> Watch<'a> {
     fn catalog(&self, seen: &mut Seen) {
         let gateways = self.gates.all();
         let usable = self.gates.usable();
-        let Ok(view) = view::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else { return };
+        let Ok(view) = topology::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else { return };
         let known = &mut seen.moves;
         let now = view.moves();
         let ended =

@@ -2,11 +2,11 @@
 //! them. Each event has its own outcome; one that is not kept leaves nothing behind.
 
 use crate::batch;
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::ids::Ids;
 use crate::merge::{self, MERGES_MAX, merged_too_often};
 use crate::route::Repeat;
-use crate::view::View;
 use crate::warnings::{Doubts, Warning};
 use docent_proto::internal::shard::{Request, Response};
 use docent_runtime::Deadline;
@@ -266,7 +266,7 @@ impl Gateway {
     /// Has the item shards know these items, as `command` says.
     async fn ensure_items(
         &self,
-        view: &View,
+        view: &CatalogView,
         item_ids: BTreeSet<ItemId>,
         deadline: Deadline,
         command: fn(TenantId, Vec<ItemId>) -> ItemCommand,
@@ -288,7 +288,13 @@ impl Gateway {
 
     /// All user shards at once. A share that is too large for one proposal goes in several, one after the other: a user's events keep
     /// their order, and of two with one id the first is the one that counts.
-    async fn append(&self, view: &View, mut events: Placed, writing: Writing, deadline: Deadline) -> Result<Settled> {
+    async fn append(
+        &self,
+        view: &CatalogView,
+        mut events: Placed,
+        writing: Writing,
+        deadline: Deadline,
+    ) -> Result<Settled> {
         let mut all = Settled::with_capacity(events.len());
         // One more for those that are corrected.
         for round in 0..=MERGES_MAX + 1 {
@@ -307,7 +313,7 @@ impl Gateway {
     /// Also gives events for another round: those whose users were merged into others, as events of those, and those that are to be corrected.
     async fn append_once(
         &self,
-        view: &View,
+        view: &CatalogView,
         events: Placed,
         (writing, round): (Writing, usize),
         deadline: Deadline,

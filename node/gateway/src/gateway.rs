@@ -1,6 +1,7 @@
 //! The handle: what every request shares, and the one gate that each passes.
 
 use crate::caller::{Caller, Right};
+use crate::catalog::CatalogView;
 use crate::health::Phase;
 use crate::ids::Ids;
 use crate::known::KnownItems;
@@ -9,7 +10,6 @@ use crate::route::Route;
 use crate::route::health::Health;
 use crate::route::leaders::Leaders;
 use crate::settings::GatewaySettings;
-use crate::view::View;
 use bytes::Bytes;
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, Hits};
@@ -153,7 +153,7 @@ impl Gateway {
         self.caller.tenant.clone()
     }
 
-    pub(crate) fn view(&self) -> Result<View> {
+    pub(crate) fn view(&self) -> Result<CatalogView> {
         self.shared.route.view()
     }
 

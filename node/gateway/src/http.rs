@@ -5,7 +5,7 @@
 //! | [`body`] | request bodies: limits, strict JSON |
 //! | [`problem`] | errors as JSON with their status |
 //! | [`query`] | query strings |
-//! | [`view`] | the gateway's answers as types of `docent-api` |
+//! | [`json`] | the gateway's answers as types of `docent-api` |
 //! | [`data`] | handlers of events, users, items |
 //! | [`ask`] | handlers of queries |
 //! | [`admin`] | handlers of cluster, models, jobs, health |
@@ -16,13 +16,13 @@ mod ask;
 mod body;
 mod data;
 mod guard;
+mod json;
 pub(crate) mod problem;
 mod query;
 mod scenario;
 mod schedule;
 mod schema;
 mod study;
-mod view;
 
 use crate::gateway::Gateway;
 use crate::origin::is_grpc;

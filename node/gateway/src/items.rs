@@ -1,13 +1,13 @@
 //! Items: metadata, take-down, deletion, and reading them back.
 
 use crate::batch;
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::recommend::hydrate;
 use crate::route::Repeat;
 use crate::route::scatter::Question;
 use crate::schema::new_values;
 use crate::users::unfitting;
-use crate::view::View;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{Read, Request, Response, TallyPart, What};
 use docent_runtime::Deadline;
@@ -154,7 +154,12 @@ impl Gateway {
         self.admit("get_item", work).await
     }
 
-    pub(crate) async fn find_item(&self, view: &View, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
+    pub(crate) async fn find_item(
+        &self,
+        view: &CatalogView,
+        item_id: &ItemId,
+        deadline: Deadline,
+    ) -> Result<ItemState> {
         let tenant = self.tenant();
         let shard = view.item_shard(&tenant, item_id)?;
         let leader = self.shared.route.leaders.get(shard);
@@ -181,7 +186,7 @@ impl Gateway {
 
     async fn ask_every_replica(
         &self,
-        view: &View,
+        view: &CatalogView,
         shard: ShardId,
         item_id: &ItemId,
         deadline: Deadline,
@@ -243,7 +248,7 @@ impl Gateway {
     /// Until every replica has applied `position`; those that cannot be reached refuse to show anything by themselves soon.
     async fn wait_everywhere(
         &self,
-        view: &View,
+        view: &CatalogView,
         position: Position,
         holders: Vec<NodeId>,
         deadline: Deadline,

@@ -19,7 +19,7 @@
 //! | [`training`] | jobs, schedules, studies |
 //! | `batch` | proposals of a bounded size |
 //! | `route` | leaders, replicas, retries, hedges |
-//! | `view` | one request's view of the catalog |
+//! | `catalog` | one request's view of the catalog |
 //! | [`service`] | the port: gRPC (`grpc`) and HTTP/JSON (`http`) over one router |
 //! | `exchange`, `memory` | bytes of requests and answers, counted while they are there |
 //! | `queue` | large bodies, read one after the other |
@@ -32,6 +32,7 @@ pub mod admin;
 pub mod backup;
 mod batch;
 pub mod caller;
+mod catalog;
 mod cors;
 pub mod events;
 mod exchange;
@@ -61,7 +62,6 @@ pub mod settings;
 pub mod training;
 pub mod users;
 pub mod verify;
-mod view;
 pub mod warnings;
 
 pub use gateway::{Coordinator, Gateway};

@@ -24,8 +24,8 @@ pub(crate) mod session;
 mod subject;
 mod why;
 
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
-use crate::view::View;
 use docent_runtime::Deadline;
 use docent_types::catalog::Catalog;
 use docent_types::query::{Answer, Coverage, Recommend, Subject};
@@ -140,7 +140,7 @@ impl Gateway {
 
     /// Pins the catalog, and with it the version, the scenarios and the map. A node that has not heard of a session's
     /// activation waits for a while. It does not refuse to answer, because without a coordinator quorum it may never hear.
-    async fn view_for(&self, requests: &[&Recommend], deadline: Deadline) -> Result<View> {
+    async fn view_for(&self, requests: &[&Recommend], deadline: Deadline) -> Result<CatalogView> {
         let sessions = requests.iter().filter_map(|request| Session::parse(request.session.as_deref()).ok());
         let epoch = sessions.map(|session| session.epoch).max().unwrap_or(0);
         let has_scenarios = |catalog: &Catalog| {

@@ -10,8 +10,8 @@ pub(crate) mod health;
 pub(crate) mod leaders;
 pub(crate) mod scatter;
 
+use crate::catalog::CatalogView;
 use crate::settings::GatewaySettings;
-use crate::view::View;
 use bytes::Bytes;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{Request, Response};
@@ -76,8 +76,8 @@ struct Search {
 
 impl Route {
     /// The catalog as this node knows it.
-    pub(crate) fn view(&self) -> Result<View> {
-        View::new(self.catalog.borrow().clone())
+    pub(crate) fn view(&self) -> Result<CatalogView> {
+        CatalogView::new(self.catalog.borrow().clone())
     }
 
     /// Asks the leader of `shard`, searching for it within the deadline and the settings' number of tries.

@@ -42,7 +42,7 @@ pub struct Judged<'a> {
 
 /// The items that are ranked.
 #[derive(Clone, Copy, Debug)]
-pub struct Catalogue<'a> {
+pub struct ItemCounts<'a> {
     /// Positives of each item in the training part.
     pub positives: &'a [u32],
     /// Users of the training part.
@@ -110,7 +110,7 @@ impl Sums {
     pub const LEN: usize = FIELDS * (1 + CLASSES.len() + RESAMPLES) + STRATUM * CLASSES.len() + 1;
 
     /// Adds a user, judged by the first `k` of the list. One without held out items is not counted.
-    pub fn add(&mut self, judged: &Judged<'_>, catalogue: &Catalogue<'_>, k: usize) {
+    pub fn add(&mut self, judged: &Judged<'_>, catalogue: &ItemCounts<'_>, k: usize) {
         if judged.truths == 0 || k == 0 {
             return;
         }
@@ -275,7 +275,7 @@ mod tests {
             let weights = weights(mix(user as u64));
             let judged =
                 Judged { list, truth, truths: truth.len(), positives: 1 + user as u32 % 30, weights: &weights };
-            sums.add(&judged, &Catalogue { positives, users: 1_000 }, k);
+            sums.add(&judged, &ItemCounts { positives, users: 1_000 }, k);
         }
         sums
     }

@@ -55,7 +55,7 @@ pub trait Model: Debug + Send + Sync {
     }
 
     /// Builds a shard's retriever from the parts that overlap it.
-    fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>>;
+    fn index(&self, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>>;
 }
 
 /// The items of one shard under one version. Searches and changes go on side by side.
@@ -143,7 +143,7 @@ pub struct Part {
 pub type EachItem<'a> = dyn Fn(&mut dyn FnMut(&ItemState)) -> Result<()> + 'a;
 
 /// A shard's items, and how they are to be searched.
-pub struct Catalogue<'a> {
+pub struct ShardItems<'a> {
     /// The shard's slots.
     pub slots: SlotRange,
     /// The vector search engine.

@@ -1,6 +1,6 @@
 //! The items of one shard under one model version, whatever its family, as the log changes them.
 
-use crate::family::{Catalogue, Kept, Model, Part, Retriever, Search};
+use crate::family::{Kept, Model, Part, Retriever, Search, ShardItems};
 use docent_index::ScoredItem;
 use docent_shard::Effects;
 use docent_types::item::ItemState;
@@ -14,7 +14,7 @@ pub struct Index(Box<dyn Retriever>);
 impl Index {
     /// Builds the index of the parts' items that are the shard's. Items that were not trained get a place as far as the family has one for them; those that
     /// are taken down, or are not there, cannot be found.
-    pub fn build(model: &dyn Model, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Index> {
+    pub fn build(model: &dyn Model, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Index> {
         Ok(Index(model.index(parts, items)?))
     }
 

@@ -1,6 +1,6 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 
-use crate::family::{Catalogue, Model, Part, Search};
+use crate::family::{Model, Part, Search, ShardItems};
 use crate::index::Index;
 use crate::popularity::{Popularity, Standing, Wanted};
 use crate::seasons::Seasons;
@@ -163,7 +163,7 @@ impl ItemTable {
         let before = view()?;
         let items = |visit: &mut dyn FnMut(&ItemState)| self.each_item(&*before, |state| visit(&state));
         let (slots, engine, settings) = (self.slots, self.engine, &self.settings);
-        let index = Index::build(model, parts, &Catalogue { slots, engine, settings, items: &items })?;
+        let index = Index::build(model, parts, &ShardItems { slots, engine, settings, items: &items })?;
         drop(before);
         let mut seasons = self.pause();
         let mut known = BTreeSet::new();

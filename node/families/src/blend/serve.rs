@@ -11,7 +11,7 @@ use docent_model::blend::Blend;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::Query;
 use docent_serving::family::{
-    Catalogue, Kept, Model, Part, Retriever, Rows as Found, Said, Search, Shares, excluded, ids_of,
+    Kept, Model, Part, Retriever, Rows as Found, Said, Search, ShardItems, Shares, excluded, ids_of,
 };
 use docent_types::item::Item;
 use docent_types::{Error, ItemId, Kind, Result};
@@ -56,7 +56,7 @@ impl Model for BlendModel {
             .collect()
     }
 
-    fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>> {
+    fn index(&self, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         let parts = part::decoded(parts, part::Blended::decode)?;
         let (graphs, others): (Vec<_>, Vec<_>) = parts.into_iter().map(|part| (part.neighbours, part.rows)).unzip();
         let trained = others.iter().flat_map(|part| &part.items);

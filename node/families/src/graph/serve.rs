@@ -6,7 +6,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::Query;
 use docent_serving::family::{
-    Catalogue, Kept, Model, Part, Retriever, Rows, Said, Search, Shares, excluded, ids_of, not_kept, unbuilt,
+    Kept, Model, Part, Retriever, Rows, Said, Search, ShardItems, Shares, excluded, ids_of, not_kept, unbuilt,
 };
 use docent_shard::Opinion;
 use docent_types::item::Item;
@@ -99,7 +99,7 @@ impl Model for GraphModel {
         Ok(shares(said, candidates, &kept[0]))
     }
 
-    fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>> {
+    fn index(&self, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         Ok(Box::new(joined::<History>(&part::decoded(parts, part::Neighbours::decode)?, items.slots)?))
     }
 }

@@ -6,7 +6,7 @@ use docent_index::{Hit, NeighbourIndex, Scored, TopK};
 use docent_model::{Adjacency, parallel};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::Query;
-use docent_serving::family::{Catalogue, Kept, Model, Part, Retriever, Rows, Said, Shares};
+use docent_serving::family::{Kept, Model, Part, Retriever, Rows, Said, ShardItems, Shares};
 use docent_train::family::Ranking;
 use docent_train::worker::Measure;
 use docent_types::{ItemId, Result};
@@ -81,7 +81,7 @@ impl Model for Recent {
         Ok(candidates.iter().map(of).collect())
     }
 
-    fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>> {
+    fn index(&self, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         Ok(Box::new(joined::<Weighted>(&part::decoded(parts, Neighbours::decode)?, items.slots)?))
     }
 }

@@ -8,7 +8,7 @@ pub(crate) mod rows;
 use crate::part;
 use docent_model::blend::Channel;
 use docent_proto::internal::query::Query;
-use docent_serving::family::{Catalogue, Kept, Model, Part, Retriever, Rows as Found, Said, Shares};
+use docent_serving::family::{Kept, Model, Part, Retriever, Rows as Found, Said, ShardItems, Shares};
 use docent_shard::Opinion;
 use docent_train::family::Trainable;
 use docent_types::training::{Algorithm, Table, Unset::Is, whole};
@@ -141,7 +141,7 @@ impl Model for VectorModel {
         self.0.vector(said, rows)
     }
 
-    fn index(&self, parts: Vec<Part>, items: &Catalogue<'_>) -> Result<Box<dyn Retriever>> {
+    fn index(&self, parts: Vec<Part>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         Ok(Box::new(Rows::build(&self.0, &part::decoded(parts, part::Items::decode)?, items)?))
     }
 }

@@ -8,7 +8,7 @@ use crate::part;
 use docent_index::{Exclude, ItemIndex, ScoredItem};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::Query;
-use docent_serving::family::{Catalogue, Kept, Retriever, Search, excluded, ids_of, not_kept, unbuilt};
+use docent_serving::family::{Kept, Retriever, Search, ShardItems, excluded, ids_of, not_kept, unbuilt};
 use docent_types::item::Item;
 use docent_types::{Error, Kind, Result, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub(crate) struct Rows {
 impl Rows {
     /// Rows of the parts' items within the shard's slots, and of the other items that there are. No search reads those of items that are taken down or
     /// deleted, but histories do.
-    pub(crate) fn build(vectors: &Arc<Vectors>, parts: &[part::Items], items: &Catalogue<'_>) -> Result<Rows> {
+    pub(crate) fn build(vectors: &Arc<Vectors>, parts: &[part::Items], items: &ShardItems<'_>) -> Result<Rows> {
         let mut trained = trained_rows(parts, items.slots)?;
         let (mut shown, mut hidden, mut later) = (Vec::new(), Vec::new(), BTreeSet::new());
         (items.items)(&mut |state| {
@@ -230,7 +230,7 @@ mod tests {
             Ok(())
         };
         let settings = Settings::default();
-        let items = Catalogue { slots: ALL, engine: EngineChoice::Exact, settings: &settings, items: &items };
+        let items = ShardItems { slots: ALL, engine: EngineChoice::Exact, settings: &settings, items: &items };
         Index::build(version, parts(trained), &items).unwrap()
     }
 

@@ -4,8 +4,8 @@ use super::Detail;
 use super::coverage::Tally;
 use super::scan::Excluded;
 use super::session::Session;
+use crate::catalog::CatalogView;
 use crate::scenarios;
-use crate::view::View;
 use docent_proto::convert::query::ANSWER_ITEMS_DEFAULT;
 use docent_proto::internal::shard::Wanted;
 use docent_runtime::{Clock, Deadline};
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(super) struct Draft<'r> {
     pub(super) request: &'r Recommend,
     pub(super) detail: Detail,
-    pub(super) view: View,
+    pub(super) view: CatalogView,
     pub(super) deadline: Deadline,
     pub(super) now_ms: i64,
     /// Their filter includes the request's candidates and leaves out the user's own items.
@@ -67,7 +67,7 @@ impl<'r> Draft<'r> {
     pub(super) fn new(
         request: &'r Recommend,
         detail: Detail,
-        view: View,
+        view: CatalogView,
         deadline: Deadline,
         clock: &dyn Clock,
     ) -> Result<Draft<'r>> {

@@ -1,10 +1,10 @@
 //! Metadata for the items of an answer, from any replica. What does not come in time is left out: an answer without a title is one still. An
 //! item of which its shard says that there is none was deleted.
 
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::memory::Held;
 use crate::route::scatter::{Parts, Question};
-use crate::view::View;
 use docent_proto::internal::shard::{Read, Request, Response, What};
 use docent_runtime::Deadline;
 use docent_types::item::{Item, ItemState};
@@ -29,7 +29,7 @@ pub(crate) fn found(response: Response) -> Option<Parts<Found>> {
 /// Those of `ids` whose shard answers in time, and their room in the memory budget.
 pub(crate) async fn items(
     gateway: &Gateway,
-    view: &View,
+    view: &CatalogView,
     ids: &BTreeSet<ItemId>,
     deadline: Deadline,
 ) -> Result<(Items, Option<Held>)> {

@@ -2,9 +2,9 @@
 
 use super::coverage::Tally;
 use super::merge;
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::route::scatter::{Parts, Question};
-use crate::view::View;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::Query;
@@ -40,7 +40,12 @@ pub(crate) struct Excluded {
 }
 
 impl Excluded {
-    pub(crate) fn add(&mut self, view: &View, tenant: &TenantId, ids: impl IntoIterator<Item = ItemId>) -> Result<()> {
+    pub(crate) fn add(
+        &mut self,
+        view: &CatalogView,
+        tenant: &TenantId,
+        ids: impl IntoIterator<Item = ItemId>,
+    ) -> Result<()> {
         for (shard, ids) in view.by_item_shard(tenant, ids, |id| id)? {
             self.by_shard.entry(shard).or_default().extend(ids);
         }
@@ -92,7 +97,7 @@ impl Gateway {
     /// The best `n` of all item shards, exactly merged; what each shard said goes into `tally`.
     pub(crate) async fn scan(
         &self,
-        view: &View,
+        view: &CatalogView,
         Scan { wanted, n, excluded, selection }: Scan<'_>,
         tally: &mut Tally,
         deadline: Deadline,

@@ -2,12 +2,12 @@
 
 use super::draft::{Channel, Draft, Person};
 use super::{hydrate, share};
+use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::merge::{MERGES_MAX, merged_too_often};
 use crate::route::Repeat;
 use crate::route::scatter::{Parts, Question};
 use crate::users::unfitting;
-use crate::view::View;
 use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::{FoldIn, Folded, Read, Request, Response, UserState, Wanted, What};
 use docent_runtime::Deadline;
@@ -83,7 +83,12 @@ impl Gateway {
     }
 
     /// Reads a user's state, following merges and updating `user` to the merge target.
-    async fn user_state(&self, user: &mut (ShardId, UserId), view: &View, deadline: Deadline) -> Result<UserState> {
+    async fn user_state(
+        &self,
+        user: &mut (ShardId, UserId),
+        view: &CatalogView,
+        deadline: Deadline,
+    ) -> Result<UserState> {
         for _ in 0..=MERGES_MAX {
             let state = self.state_of(user.0, &user.1, view, deadline).await?;
             let Some(into) = &state.merged_into else { return Ok(state) };
@@ -92,7 +97,13 @@ impl Gateway {
         Err(merged_too_often())
     }
 
-    async fn state_of(&self, shard: ShardId, user_id: &UserId, view: &View, deadline: Deadline) -> Result<UserState> {
+    async fn state_of(
+        &self,
+        shard: ShardId,
+        user_id: &UserId,
+        view: &CatalogView,
+        deadline: Deadline,
+    ) -> Result<UserState> {
         let (version, schema) = (view.version(), view.catalog.schema.revision);
         let request = Request::UserState { shard, tenant: self.tenant(), user_id: user_id.clone(), version, schema };
         match self.shared.route.leader(shard, &request, Repeat::Read, deadline).await? {
@@ -165,7 +176,7 @@ impl Gateway {
     }
 
     /// `None` if no version is live, or the version does not have the item.
-    async fn alike(&self, view: &View, item_id: &ItemId, deadline: Deadline) -> Result<Option<Query>> {
+    async fn alike(&self, view: &CatalogView, item_id: &ItemId, deadline: Deadline) -> Result<Option<Query>> {
         self.find_item(view, item_id, share(deadline, 40)).await?;
         let (tenant, version @ 1..) = (self.tenant(), view.version()) else { return Ok(None) };
         let shard = view.item_shard(&tenant, item_id)?;
@@ -177,7 +188,7 @@ impl Gateway {
     /// Asks any replica of a shard that has the live version.
     async fn ask_version<T>(
         &self,
-        view: &View,
+        view: &CatalogView,
         shard: ShardId,
         request: &Request,
         parts: fn(Response) -> Option<Parts<T>>,

@@ -3,8 +3,8 @@
 //! A part that nobody answers within the deadline is in [`Gathered::missing`]; it is the caller's to say so.
 
 use super::Route;
+use crate::catalog::CatalogView;
 use crate::recommend::plan;
-use crate::view::View;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{Request, Response};
 use docent_runtime::Deadline;
@@ -74,7 +74,7 @@ struct Call {
 /// One question under way.
 struct Scatter<'a, 'q, T> {
     route: &'a Route,
-    view: &'a View,
+    view: &'a CatalogView,
     question: &'a Question<'q, T>,
     deadline: Deadline,
     salt: u64,
@@ -92,7 +92,7 @@ impl Route {
     /// Asks `question` of enough nodes to cover its shards.
     pub(crate) async fn gather<T>(
         &self,
-        view: &View,
+        view: &CatalogView,
         question: &Question<'_, T>,
         salt: u64,
         deadline: Deadline,

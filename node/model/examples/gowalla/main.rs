@@ -21,7 +21,7 @@ mod tower;
 
 use docent_model::{
     Adjacency,
-    evaluation::{Catalogue, Judged, Report, Sums, weights},
+    evaluation::{ItemCounts, Judged, Report, Sums, weights},
     init,
 };
 use std::{collections::BTreeMap, str::FromStr};
@@ -101,7 +101,7 @@ impl Data {
     /// The figures of everybody's lists, with intervals.
     fn measure(&self, lists: &[Vec<u32>]) -> String {
         let positives = self.positives();
-        let catalogue = Catalogue { positives: &positives, users: self.train.len() as u64 };
+        let catalogue = ItemCounts { positives: &positives, users: self.train.len() as u64 };
         let (mut sums, mut shown, empty) = (Sums::default(), vec![0; self.items], Vec::new());
         for (user, list) in lists.iter().enumerate() {
             let truth = self.truth.get(user).unwrap_or(&empty);

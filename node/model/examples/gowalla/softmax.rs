@@ -99,14 +99,14 @@ impl Worker {
 }
 
 /// The items of all virtual workers: runs of equal length, as slots are.
-pub(crate) struct Catalogue {
+pub(crate) struct ItemDraws {
     masses: Masses,
     /// First item of each worker, and its draws.
     draws: Vec<(u32, Draw)>,
 }
 
-impl Catalogue {
-    pub(crate) fn new(settings: &Settings, data: &Data) -> Result<Catalogue, Failure> {
+impl ItemDraws {
+    pub(crate) fn new(settings: &Settings, data: &Data) -> Result<ItemDraws, Failure> {
         let by_item = data.users.transposed(data.items);
         let positives: Vec<u32> = (0..data.items).map(|item| by_item.row(item).0.len() as u32).collect();
         let length = data.items.div_ceil(usize::from(VWORKERS));
@@ -115,7 +115,7 @@ impl Catalogue {
         let draws = (0u16..).zip(positives.chunks(length)).map(|(vworker, counts)| {
             Ok::<_, Failure>((u32::from(vworker) * length as u32, Draw::new(&masses, vworker, counts)?))
         });
-        Ok(Catalogue { draws: draws.collect::<Result<_, _>>()?, masses })
+        Ok(ItemDraws { draws: draws.collect::<Result<_, _>>()?, masses })
     }
 
     pub(crate) fn draw(&self, epoch: u32, step: u32) -> Vec<(u32, f32)> {
@@ -167,7 +167,7 @@ pub(crate) fn train(
     }
     let mut table = Table::new(dim, rows)?;
     let odds: Vec<f32> = data.positives().into_iter().map(|positives| odds(exponent, positives)).collect();
-    let (workers, catalogue) = (Worker::all(data), Catalogue::new(settings, data)?);
+    let (workers, catalogue) = (Worker::all(data), ItemDraws::new(settings, data)?);
     let steps = plan::steps(settings, data.users.entries() as u64);
     let mut spent = Spent::default();
     for epoch in 0..u32::from(settings.epochs) {

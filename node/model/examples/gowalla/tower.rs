@@ -1,7 +1,7 @@
 //! Two towers, one combination of settings after another, with the steps as a cluster takes them.
 use crate::{
     Data, Failure, Given, K,
-    softmax::{self, Catalogue, Worker},
+    softmax::{self, ItemDraws, Worker},
 };
 use docent_model::{
     Adjacency, Kernel, parallel,
@@ -87,7 +87,7 @@ struct Model {
     users: Adam,
     items: Adam,
     workers: Vec<Worker>,
-    catalogue: Catalogue,
+    catalogue: ItemDraws,
 }
 
 impl Model {
@@ -105,7 +105,7 @@ impl Model {
             users: Adam::new(dense.users),
             items: Adam::new([dense.items, dense.features].concat()),
             workers: Worker::all(data),
-            catalogue: Catalogue::new(&settings.base, data)?,
+            catalogue: ItemDraws::new(&settings.base, data)?,
             settings,
         })
     }

@@ -4,7 +4,7 @@ use crate::{Comparison, Error, TrainResponse, VWORKERS, family::Ranking, load::I
 use bytes::Bytes;
 use docent_model::{
     Kernel,
-    evaluation::{Catalogue, Judged, Sums, weights},
+    evaluation::{ItemCounts, Judged, Sums, weights},
     metrics::Metrics,
     tree,
 };
@@ -211,7 +211,7 @@ impl Measure {
         let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
         let deepest = self.cutoffs.iter().copied().max().unwrap_or(1);
         let lists = ranking.lists(self, &measured, &seen, usize::from(deepest))?;
-        let catalogue = Catalogue { positives: &self.positives, users: self.users_total };
+        let catalogue = ItemCounts { positives: &self.positives, users: self.users_total };
         let mut sums = vec![Sums::default(); self.cutoffs.len()];
         let mut beside = [0.0; Comparison::SUMS];
         for ((user, list), seen) in measured.iter().zip(lists).zip(&seen) {

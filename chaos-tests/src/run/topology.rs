@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The response of `GET /v1/cluster`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct View {
+pub struct Topology {
     pub cluster_id: Option<String>,
     /// The live model; 0 for none.
     pub live_version: u64,
@@ -100,7 +100,7 @@ struct Progress {
 ///
 /// # Errors
 /// It does not answer, or with something else.
-pub fn look(client: &Client) -> Result<View> {
+pub fn look(client: &Client) -> Result<Topology> {
     read(client, "/v1/cluster")
 }
 
@@ -108,7 +108,7 @@ pub fn look(client: &Client) -> Result<View> {
 ///
 /// # Errors
 /// None does.
-pub fn look_through<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<View> {
+pub fn look_through<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<Topology> {
     let mut last = anyhow::anyhow!("no node is known");
     for addr in addrs {
         match look(&Client::with_timeout(addr, PATIENCE)) {
@@ -125,7 +125,7 @@ fn read<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> Result<T
     serde_json::from_value(body).with_context(|| format!("{path} answered something else"))
 }
 
-impl View {
+impl Topology {
     /// The member of a node's id, by the address where clients reach it.
     pub fn member(&self, id: u64, gateways: &[(Member, String)]) -> Option<Member> {
         let node = self.nodes.iter().find(|node| node.id == id)?;
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn view() -> View {
+    fn view() -> Topology {
         let node = |id: u64| json!({ "id": id, "query_addr": format!("h{id}:1"), "zone": "a", "is_alive": true, "state": "active" });
         let body = json!({
             "cluster_id": "c", "live_version": 2, "replication": 3, "coordinators": [{ "id": 1, "is_alive": true }],

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 /// A catalog and the hash of its cluster. Fixed for a request, so that its version and its map are of one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct CatalogView {
     pub(crate) catalog: Arc<Catalog>,
     hasher: SlotHasher,
 }
 
-impl View {
+impl CatalogView {
     /// Fails while the cluster has no shards yet.
-    pub(crate) fn new(catalog: Arc<Catalog>) -> Result<View> {
+    pub(crate) fn new(catalog: Arc<Catalog>) -> Result<CatalogView> {
         let unborn = || {
             Error::new(Kind::Unavailable, "the cluster has no shards yet: it is waiting for its first nodes to join")
         };
@@ -23,7 +23,7 @@ impl View {
         if catalog.shards.is_empty() {
             return Err(unborn());
         }
-        Ok(View { catalog, hasher })
+        Ok(CatalogView { catalog, hasher })
     }
 
     /// The home of a user.

@@ -3,7 +3,6 @@ SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
 
-DOCENT := target/release/docent
 DATA ?=
 KEEP ?=
 PREV ?= HEAD~1
@@ -16,15 +15,16 @@ help: ## What there is
 setup: ## Install missing system packages
 	@.ci/setup
 
-build: setup ## Build the one binary
+build: setup ## Build the binary for production: target/release/docent
 	cargo build --release --locked -p docent
 
 # All at once: cargo unites features over what is built together, so package by package builds dependencies anew.
 programs: setup ## Build docent and everything that measures and breaks it
 	cargo build --release --locked --workspace --bins
 
-demo: build ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
-	$(DOCENT) demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
+demo: setup ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
+	cargo build --profile demo --locked -p docent
+	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
 test: setup ## The whole test suite, real clusters included
 	if cargo nextest --version >/dev/null 2>&1; then

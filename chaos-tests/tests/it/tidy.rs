@@ -154,7 +154,9 @@ fn a_crate_with_one_owner_is_named_by_that_owner_alone() {
     let metadata = metadata();
     let mut broken = Vec::new();
     for package in metadata.workspace_packages() {
-        let named = normal_dependencies(package);
+        let mut named = normal_dependencies(package);
+        // faiss-sys is a build dependency: it delivers sources.
+        named.extend(package.dependencies.iter().map(|each| each.name.clone()).filter(|name| name == "faiss-sys"));
         for (third_party, owners) in OWNERS {
             if named.contains(*third_party) && !owners.contains(&package.name.as_str()) {
                 broken.push(format!("{} names {third_party}; only {owners:?} may", package.name));
@@ -321,7 +323,8 @@ fn planted_bugs_are_in_no_ordinary_build() {
             broken.push(format!("`make {recipe}` builds planted bugs"));
         }
     }
-    for file in [".ci/run", ".ci/setup", ".cargo/config.toml", ".config/nextest.toml"] {
+    let cargo_config = Some(".cargo/config.toml").filter(|file| root().join(file).exists());
+    for file in [".ci/run", ".ci/setup", ".config/nextest.toml"].into_iter().chain(cargo_config) {
         if std::fs::read_to_string(root().join(file)).unwrap().to_lowercase().contains("sabotage") {
             broken.push(format!("{file} names planted bugs"));
         }

@@ -12,8 +12,11 @@ use clap::{Args, Parser, Subcommand};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The `--version` text. It flags builds with injected bugs, so that nobody mistakes one for a release.
+/// The text of `--version`: nobody must take a demo build, or one with planted bugs, for a real one.
 const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
+    false if cfg!(unoptimised) => {
+        concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build: not for production or measuring; use `make build`)")
+    }
     false => env!("CARGO_PKG_VERSION"),
     true => {
         concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; used to test the checkers)")
@@ -172,6 +175,11 @@ fn start(cli: Cli) -> Result<()> {
     if matches!(cli.command, Command::Coordinator(_) | Command::Node(_)) {
         // Before there are other threads: the kernel ties the request to the thread that makes it.
         crate::local::children::follow_parent()?;
+    }
+    let is_server =
+        matches!(cli.command, Command::Up(_) | Command::Demo(_) | Command::Coordinator(_) | Command::Node(_));
+    if cfg!(unoptimised) && is_server {
+        show::note(format!("docent {VERSION}"));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;

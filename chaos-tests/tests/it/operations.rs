@@ -10,6 +10,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DOCUMENT: &str = "docs/operations.md";
+/// The blocks of the chapter about several machines, which readme.rs runs.
+const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines"];
 /// The blocks that are run, in order, and what each must print.
 const RUN: &[(&str, &[&str])] = &[
     ("look", &["(ready)", "node 104", "users/7", "items/3"]),
@@ -37,7 +39,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
     let blocks = blocks(DOCUMENT).unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
-    assert_eq!(run, RUN.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    assert_eq!(run, INSTALLATION.iter().copied().chain(RUN.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
     let skipped: Vec<&str> = blocks.iter().filter(|block| block.name == "skip").flat_map(|b| b.text.lines()).collect();
     assert_eq!(skipped, SKIPPED.iter().map(|(command, _)| *command).collect::<Vec<_>>());
 }

@@ -1,7 +1,7 @@
-//! A stranger can follow the README: every shell command of it is run here, or stands on a list with the reason why not.
+//! A stranger can follow the README and its sequels: every shell command is run here, or stands on a list with the reason why not.
 //!
 //! A block that is run is named by a comment before it: `<!-- test: NAME -->`. The journey's blocks run in order in one directory,
-//! against the `docent up` of the README; the chapter about several machines runs on loopback addresses of its own, one a machine.
+//! against the `docent up` of the README; the operations guide's chapter about several machines runs on one loopback address a machine.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
 use anyhow::{Context, Result, bail, ensure};
@@ -16,13 +16,15 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+/// The pages whose commands are all accounted for here, in reading order.
+const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/benchmarks.md"];
+/// The page with the chapter about several machines; operations.rs runs the rest of it.
+const OPERATIONS: &str = "docs/operations.md";
+
 /// The journey's blocks after `up`, in order, and what each must print; runs of white space count as one space.
 const JOURNEY: &[(&str, &[&str])] = &[
     ("data", &[]),
-    (
-        "import",
-        &["(ready)", "books.csv ┆ items ┆ 7 ┆ 0", "reads.csv ┆ events ┆ 16 ┆ 0", "reads.csv ┆ events ┆ 0 ┆ 16 ┆ 0 ┆ 0"],
-    ),
+    ("import", &["(ready)", "books.csv ┆ items ┆ 7 ┆ 0", "reads.csv ┆ events ┆ 16 ┆ 0"]),
     (
         "train",
         &[
@@ -33,6 +35,16 @@ const JOURNEY: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "curl",
+        &[
+            "\"outcome\":\"accepted\"",
+            "\"items\":[{\"id\":\"neuromancer\"",
+            "\"title\":\"Solaris\"",
+            "\"source\":\"similar\"",
+        ],
+    ),
+    ("again", &["reads.csv ┆ events ┆ 0 ┆ 16 ┆ 0 ┆ 0"]),
+    (
         "tool",
         &[
             "┆ similar",
@@ -40,18 +52,9 @@ const JOURNEY: &[(&str, &[&str])] = &[
             "┆ live ┆ ials ┆ 8",
             "meaning = \"positive\", likes_from = 3.5",
             "┆ succeeded",
-            "wrote 16 lines to events.jsonl",
+            "wrote 17 lines to events.jsonl",
             "wrote 6 lines to top3.tsv",
-            "events.jsonl ┆ events ┆ 0 ┆ 16",
-        ],
-    ),
-    (
-        "curl",
-        &[
-            "\"outcome\":\"accepted\"",
-            "\"items\":[{\"id\":\"neuromancer\"",
-            "\"title\":\"Solaris\"",
-            "\"source\":\"similar\"",
+            "events.jsonl ┆ events ┆ 0 ┆ 17",
         ],
     ),
     ("python", &["['accepted', 'accepted']", "foundation 0.", "'Solaris'"]),
@@ -68,17 +71,13 @@ const JOURNEY: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Blocks of the chapter about several machines.
-const MACHINES: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines"];
-
 /// Commands of `skip` blocks, and why they are not run.
 const SKIPPED: &[(&str, &str)] = &[
     ("make demo", "installs packages and builds; `docent demo` is what it runs"),
     ("make test", "would run this test"),
+    ("export PATH=\"$PWD/target/demo:$PATH\"", "the test puts the binary under test on the path"),
     ("make proof", "minutes of a whole machine; its short form is run by proof.rs"),
     ("SABOTAGE=ack-before-quorum make proof", "builds a docent that breaks its promises"),
-    ("make build", "the binary under test is its outcome"),
-    ("export PATH=\"$PWD/target/release:$PATH\"", "the test puts the binary under test on the path"),
     (
         "docent-chaos run --scenario leader-loss --cluster cluster.toml --yes-break-this-cluster --report report.html",
         "breaks a cluster; drills.rs runs it on one of its own",
@@ -107,11 +106,12 @@ const SKIPPED: &[(&str, &str)] = &[
 ];
 
 fn blocks() -> Result<Vec<Block>> {
-    docs::blocks("README.md")
+    Ok(PAGES.iter().map(|page| docs::blocks(page)).collect::<Result<Vec<_>>>()?.concat())
 }
 
 fn block(name: &str) -> Result<String> {
-    docs::block("README.md", name)
+    let block = blocks()?.into_iter().find(|block| block.name == name);
+    Ok(block.with_context(|| format!("no block {name} in {PAGES:?}"))?.text)
 }
 
 /// A child that does not outlive the test.
@@ -207,13 +207,12 @@ fn is_free(base: u16) -> bool {
 fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
     let blocks = blocks().unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
-    let wanted: Vec<&str> =
-        ["up"].into_iter().chain(JOURNEY.iter().map(|(name, _)| *name)).chain(MACHINES.iter().copied()).collect();
-    assert_eq!(run, wanted, "the blocks of README.md that are run, in order");
+    let wanted: Vec<&str> = ["up"].into_iter().chain(JOURNEY.iter().map(|(name, _)| *name)).collect();
+    assert_eq!(run, wanted, "the blocks of {PAGES:?} that are run, in order");
     let skipped: Vec<&str> =
         blocks.iter().filter(|block| block.name == "skip").flat_map(|block| block.text.lines()).collect();
     let listed: Vec<&str> = SKIPPED.iter().map(|(command, _)| *command).collect();
-    assert_eq!(skipped, listed, "the commands of README.md that are not run");
+    assert_eq!(skipped, listed, "the commands of {PAGES:?} that are not run");
     let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
     for target in skipped.iter().filter_map(|command| command.strip_prefix("make ")?.split(' ').next()) {
         assert!(
@@ -237,10 +236,10 @@ fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
         let program: &[&str] = if *name == "python" { &["python3", "-c"] } else { &["bash", "-euo", "pipefail", "-c"] };
         let printed = shell.run(program, &at(&block(name).unwrap())).unwrap_or_else(|error| {
             let log = std::fs::read_to_string(shell.dir.path().join("up.log")).unwrap_or_default();
-            panic!("README.md, block {name}: {error}\ndocent up:\n{log}");
+            panic!("block {name}: {error}\ndocent up:\n{log}");
         });
         for part in *expected {
-            assert!(printed.contains(part), "README.md, block {name}: {part:?} is not in\n{printed}");
+            assert!(printed.contains(part), "block {name}: {part:?} is not in\n{printed}");
         }
     }
     let status = cluster.end(Signal::SIGINT).unwrap();
@@ -275,7 +274,7 @@ fn hand_over(from: &Path, to: &Path) -> Result<()> {
 fn settings_for_several_machines_need_the_word_insecure() {
     let shell = Shell::new(None).unwrap();
     for kind in ["coordinator", "node"] {
-        let text: String = block(&format!("{kind}.toml"))
+        let text: String = docs::block(OPERATIONS, &format!("{kind}.toml"))
             .unwrap()
             .lines()
             .filter(|line| !line.starts_with("insecure"))
@@ -290,12 +289,12 @@ fn settings_for_several_machines_need_the_word_insecure() {
 }
 
 #[test]
-fn a_cluster_on_several_machines_starts_from_the_readmes_files() {
+fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let _only_one = lab::lock().unwrap();
     let shell = Shell::new(None).unwrap();
     let dir = shell.dir.path();
-    shell.run(&["bash", "-euo", "pipefail", "-c"], &block("secret").unwrap()).unwrap();
-    let commands = block("machines").unwrap();
+    shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::block(OPERATIONS, "secret").unwrap()).unwrap();
+    let commands = docs::block(OPERATIONS, "machines").unwrap();
     let [coordinator, node, status] = commands.lines().collect::<Vec<_>>()[..] else {
         panic!("three commands: {commands}")
     };
@@ -304,7 +303,7 @@ fn a_cluster_on_several_machines_starts_from_the_readmes_files() {
         let etc = dir.join(format!("machine-{machine}/etc"));
         std::fs::create_dir_all(&etc).unwrap();
         for file in ["coordinator.toml", "node.toml"] {
-            std::fs::write(etc.join(file), of_machine(&block(file).unwrap(), machine, dir)).unwrap();
+            std::fs::write(etc.join(file), of_machine(&docs::block(OPERATIONS, file).unwrap(), machine, dir)).unwrap();
         }
         hand_over(&dir.join("secret"), &etc.join("secret")).unwrap();
         hand_over(&dir.join(format!("token-{machine}")), &etc.join("token")).unwrap();

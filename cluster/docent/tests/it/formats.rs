@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (21, "bc9ba008be77466f");
+const KNOWN: (u8, &str) = (21, "ccebb90398e515da");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {

@@ -214,6 +214,7 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
         let (_, listed) = client.get("/v1/models").unwrap();
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
         let figure = |name: &str| live["metrics"][name].as_f64();
+        assert_eq!(figure("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} trained on the whole history");
         assert_eq!((figure("shortened_users"), figure("left_out_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();

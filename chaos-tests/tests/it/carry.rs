@@ -111,3 +111,18 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     assert_eq!(must(client.get("/v1/users/u9/consent"))["recommend"], false);
     assert_eq!(must(client.get("/v1/items/i9"))["is_taken_down"], true);
 }
+
+/// A3: `export items` wrote the take-down, and `import items` ignored it.
+#[test]
+fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
+    let options = Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() };
+    let lab = Lab::start(&options).unwrap();
+    must(lab.client(0).put("/v1/items/lamp", &json!({ "title": "Lamp" })));
+    must(lab.client(0).post("/v1/items/lamp:take-down", &json!({})));
+    let file = lab.dir().join("items.jsonl");
+    std::fs::write(&file, lab.docent(&["export", "items"]).unwrap()).unwrap();
+    let next = lab.beside(&options).unwrap();
+    next.docent(&["import", "items", file.to_str().unwrap()]).unwrap();
+    let item = must(next.client(0).get("/v1/items/lamp"));
+    assert_eq!(item["is_taken_down"], true, "{item}");
+}

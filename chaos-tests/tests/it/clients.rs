@@ -179,12 +179,13 @@ fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStr
     let comes = AtomicBool::new(true);
     let beside = std::thread::scope(|scope| {
         let there = scope.spawn(|| {
-            let there = gather();
+            // Others must stop too when a node refuses the crowd, or the test would hang instead of failing.
+            let there = std::panic::catch_unwind(std::panic::AssertUnwindSafe(gather));
             comes.store(false, Ordering::Relaxed);
             there
         });
         let while_it_comes = others(&clients, &comes);
-        let there = there.join().unwrap();
+        let there = there.join().flatten().unwrap();
         drop(there);
         while_it_comes
     });

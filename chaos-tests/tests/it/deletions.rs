@@ -92,3 +92,30 @@ fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
     let popular = ids(&client.get("/v1/popular?n=1000").unwrap().1);
     assert!(popular[0] == GONE[0] && !popular.contains(&GONE[1].to_owned()), "{popular:?}");
 }
+
+/// A2, on real shards: a client that sends its queue again undid the erasure.
+#[test]
+fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
+    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let client = lab.client(0);
+    let old = [json!({ "event_id": "e", "user_id": "ann", "item_id": "lamp", "timestamp": 1_600_000_000_000u64 })];
+    assert_eq!(client.ingest(&old).unwrap(), ["accepted"]);
+    lab.docent(&["users", "delete", "ann"]).unwrap();
+    assert_eq!(client.get("/v1/users/ann").unwrap().0, 404);
+    client.ingest(&old).unwrap();
+    let (status, user) = client.get("/v1/users/ann").unwrap();
+    assert_eq!(status, 404, "the erased user is back: {user}");
+}
+
+/// A1, on real shards.
+#[test]
+fn a_deleted_item_stays_deleted_when_a_late_event_names_it() {
+    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let client = lab.client(0);
+    assert_eq!(client.put("/v1/items/lamp", &json!({ "title": "Lamp" })).unwrap().0, 200);
+    lab.docent(&["items", "delete", "lamp"]).unwrap();
+    assert_eq!(client.get("/v1/items/lamp").unwrap().0, 404);
+    assert_eq!(client.ingest(&[json!({ "user_id": "ann", "item_id": "lamp" })]).unwrap(), ["accepted"]);
+    let (status, item) = client.get("/v1/items/lamp").unwrap();
+    assert_eq!(status, 404, "the deleted item is back: {item}");
+}

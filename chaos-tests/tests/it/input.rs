@@ -189,9 +189,10 @@ fn bad_input_gets_a_clear_error_and_leaves_nothing() {
 /// The coordinator's own answer, not that it had no leader while the gateway asked again.
 #[test]
 fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
-    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let mut lab = Lab::start(&Options { nodes: 2, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
     let client = lab.client(0);
-    // The first of them run, and fail for want of events, while the others come.
+    // Without half of the shards jobs wait. Otherwise they fail for want of events, at times as fast as they come.
+    lab.nodes[1].kill().unwrap();
     let asked = (0..1_000).map(|_| client.post("/v1/jobs", &json!({ "dim": 8 })).unwrap());
     let (status, body) = asked.into_iter().find(|(status, _)| *status != 200).expect("room for 1,000 jobs");
     assert_eq!((status, &body["error"]["kind"]), (429, &json!("overloaded")), "{body}");

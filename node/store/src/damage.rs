@@ -142,4 +142,18 @@ mod tests {
         fs::write(state.join("keyspaces").join("1").join("v0"), b"noise").unwrap();
         assert_eq!(mark(&state), None);
     }
+
+    /// B4: the failed operation ended the store's life, and the next start deleted it.
+    #[test]
+    fn a_store_that_met_too_many_open_files_goes_on_and_keeps_its_data() {
+        const EMFILE: i32 = 24;
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        written(&state);
+        let store = Store::open(&state, &StoreOptions::default()).unwrap();
+        store.fail(fjall::Error::Io(std::io::Error::from_raw_os_error(EMFILE)));
+        let has_failed = store.failure().is_some();
+        drop(store);
+        assert_eq!((has_failed, mark(&state).as_deref()), (false, Some(&b"mark"[..])));
+    }
 }

@@ -138,14 +138,14 @@ async fn phases_of_a_blend_out_of_turn_are_refused_with_a_reason() {
 #[tokio::test]
 async fn a_blend_of_data_without_structure_keeps_its_first_weights_and_is_measured_by_those() {
     let mut spurious = 0;
-    for seed in 0..12 {
-        let cluster = Cluster::healthy(1, &Data::random(300, 80, seed));
+    for seed in 0..24 {
+        let cluster = Cluster::healthy(1, &Data::random(300, 300, seed));
         let blended = cluster.run(blend_plan(Hosts::single(1))).await.unwrap();
         let channels = global(&blended).blend.channels;
         let weights: Vec<Weights> = channels.iter().map(|channel| channel.weights).collect();
         let first = [1.0, 1.0, 0.0].map(|base| Weights { base, slope: 0.0 });
         spurious += usize::from(weights != first);
     }
-    // One in forty is a matter of luck.
-    assert!(spurious <= 1, "{spurious} of 12");
+    // One in forty is a matter of luck. Weights judged on the users that chose them moved in six of these.
+    assert!(spurious <= 2, "{spurious} of 24");
 }

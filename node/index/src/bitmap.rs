@@ -34,13 +34,6 @@ impl Bitmap {
         bitmap
     }
 
-    /// The positions for which `is_set` holds.
-    #[must_use]
-    pub fn from_fn(len: usize, is_set: impl Fn(usize) -> bool) -> Self {
-        let word = |first: usize| (first..len.min(first + 64)).rfold(0, |word, at| word << 1 | u64::from(is_set(at)));
-        Self { len, words: (0..len).step_by(64).map(word).collect() }
-    }
-
     /// Number of positions, set or not.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -74,9 +67,8 @@ impl Bitmap {
 
     /// Keeps what both hold. Where the lengths differ, the part that only one covers becomes clear.
     pub fn and(&mut self, other: &Self) {
-        for (index, word) in self.words.iter_mut().enumerate() {
-            *word &= other.words.get(index).copied().unwrap_or(0);
-        }
+        self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word &= other);
+        self.words.iter_mut().skip(other.words.len()).for_each(|word| *word = 0);
     }
 
     /// Number of set positions.

@@ -1,6 +1,7 @@
 //! The sorted ids of a segment in one string: 4 bytes an id beside its text, where an `Arc<str>` each would take 32.
 
 use crate::error::Error;
+use crate::subset::Numbered;
 use std::sync::{Arc, OnceLock};
 
 /// The longest item id, in bytes (design.md section 3).
@@ -12,8 +13,8 @@ pub(crate) struct Ids {
     text: String,
     /// The end offset of each id in `text`.
     ends: Vec<u32>,
-    /// The owner's number for each position, looked up at the first search among a [`crate::Subset`].
-    pub(crate) numbers: OnceLock<Arc<Vec<u32>>>,
+    /// Looked up at the first search among a [`crate::Subset`].
+    pub(crate) numbers: OnceLock<Arc<Numbered>>,
 }
 
 impl Ids {

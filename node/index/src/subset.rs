@@ -15,10 +15,35 @@ pub trait Numbering: Debug + Send + Sync {
 }
 
 /// A segment, known by its numbers, and a subset's positions in it.
-type Translation = (Weak<Vec<u32>>, Arc<Bitmap>);
+type Translation = (Weak<Numbered>, Arc<Bitmap>);
 
-/// Stands for an item that had no number when its segment was first searched.
-const UNNUMBERED: u32 = u32::MAX;
+/// Beyond every bitmap, which ignores it.
+const NOWHERE: u32 = u32::MAX;
+
+/// A segment's positions by the owner's numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Numbered {
+    /// [`NOWHERE`] for an item that is not in the segment.
+    positions: Vec<u32>,
+    /// Positions of items that had no number when this was made.
+    unnumbered: Vec<u32>,
+}
+
+impl Numbered {
+    fn new(ids: &Ids, numbering: &dyn Numbering) -> Numbered {
+        let Numbered { mut positions, mut unnumbered } = Numbered::default();
+        for position in 0..ids.len() as u32 {
+            match numbering.number(ids.get(position as usize)).map(|number| number as usize) {
+                Some(number) => {
+                    positions.resize(positions.len().max(number + 1), NOWHERE);
+                    positions[number] = position;
+                }
+                None => unnumbered.push(position),
+            }
+        }
+        Numbered { positions, unnumbered }
+    }
+}
 
 /// A set of items.
 #[derive(Debug)]
@@ -45,18 +70,26 @@ impl Subset {
 
     /// The positions of its items in a segment.
     pub(crate) fn positions(&self, ids: &Ids) -> Arc<Bitmap> {
-        let number = |position| self.numbering.number(ids.get(position)).unwrap_or(UNNUMBERED);
-        let numbers = ids.numbers.get_or_init(|| Arc::new((0..ids.len()).map(number).collect()));
+        let numbers = ids.numbers.get_or_init(|| Arc::new(Numbered::new(ids, &*self.numbering)));
         let mut translations = self.translations.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, positions)) = translations.iter().find(|(of, _)| of.as_ptr() == Arc::as_ptr(numbers)) {
             return positions.clone();
         }
-        let positions = Arc::new(Bitmap::from_fn(numbers.len(), |position| match numbers[position] {
-            UNNUMBERED => self.contains(ids.get(position)),
-            number => self.members.contains(number),
-        }));
+        let positions = Arc::new(self.translate(ids, numbers));
         translations.retain(|(of, _)| of.strong_count() > 0);
         translations.push((Arc::downgrade(numbers), positions.clone()));
         positions
+    }
+
+    /// Visits the members or the others, whichever are fewer: leaving out one user's own items costs next to nothing.
+    fn translate(&self, ids: &Ids, Numbered { positions, unnumbered }: &Numbered) -> Bitmap {
+        let mut members = Bitmap::all(positions.len());
+        members.and(&self.members);
+        let is_sparse = members.count() <= members.len() / 2;
+        let fewer = if is_sparse { members } else { !members };
+        let late = unnumbered.iter().copied().filter(|at| self.contains(ids.get(*at as usize)) == is_sparse);
+        let found =
+            Bitmap::from_positions(ids.len(), fewer.positions().map(|number| positions[number as usize]).chain(late));
+        if is_sparse { found } else { !found }
     }
 }

@@ -149,7 +149,10 @@ impl Facets {
         };
         match (field, self.columns.get(field), clause.keys()) {
             (Field::Id, _, Some(ids)) => Bitmap::from_positions(len, ids.iter().filter_map(|id| self.number(id))),
-            (Field::Id, _, None) => Bitmap::from_fn(len, |at| clause.holds(self.items[at].0.as_str(), Quantity::None)),
+            (Field::Id, _, None) => Bitmap::from_positions(
+                len,
+                (0..len as u32).filter(|at| clause.holds(self.id(*at).as_str(), Quantity::None)),
+            ),
             (_, None, _) => Bitmap::none(len),
             (_, Some(column), Some(keys)) => {
                 postings(&mut keys.iter().filter_map(|key| Some(&column.terms[*column.places.get(key.as_str())?])))

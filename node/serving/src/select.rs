@@ -103,10 +103,21 @@ impl Selector {
 
     /// Evaluates an encoded [`Selection`]. Locks are held for one clause at a time, so that the log is not held up.
     pub(crate) fn select(&self, encoded: &Query, popularity: &RwLock<Popularity>) -> Result<Arc<Selected>> {
-        if let Some(selected) = self.cached(encoded, popularity) {
-            return Ok(selected);
-        }
-        let selection: Selection = encoded.read()?;
+        self.cached(encoded, popularity).map_or_else(|| Ok(self.evaluate(encoded, &encoded.read()?, popularity)), Ok)
+    }
+
+    /// One clause, cached by itself: a scenario's clauses recur in queries that differ in a price limit or a user.
+    fn clause(&self, clause: &Clause, popularity: &RwLock<Popularity>, len: usize) -> Bitmap {
+        let alone = Selection::default().narrowed(Filter::new(clause.operand.clone(), clause.test.clone()));
+        let encoded = Query::new(&alone);
+        let selected = self.cached(&encoded, popularity).unwrap_or_else(|| self.evaluate(&encoded, &alone, popularity));
+        // Without boosts there is one tier. It is longer than `len` if items have arrived meanwhile.
+        let mut members = Bitmap::all(len);
+        members.and(selected.tiers[0].0.members());
+        members
+    }
+
+    fn evaluate(&self, encoded: &Query, selection: &Selection, popularity: &RwLock<Popularity>) -> Arc<Selected> {
         let fields: BTreeSet<&Field> = selection.fields().collect();
         let of_popularity = fields.contains(&Field::Popularity).then(|| read(popularity).revision());
         let facets = self.facets();
@@ -118,14 +129,15 @@ impl Selector {
         let absent = absent.collect();
         drop(facets);
         let matching = |clause: &Clause| match clause.operand.field {
+            _ if selection.fields().count() > 1 => self.clause(clause, popularity, len),
             Field::Popularity => self.by_popularity(clause, &read(popularity), len),
             _ => self.facets().matching(clause, len),
         };
-        let tiers = tiers(&selection, |filter| filter.evaluate(matching).unwrap_or_else(|| Bitmap::all(len)));
+        let tiers = tiers(selection, |filter| filter.evaluate(matching).unwrap_or_else(|| Bitmap::all(len)));
         let tiers = tiers.map(|(members, factor)| (Subset::new(self.facets.clone(), members), factor)).collect();
         let selected = Arc::new(Selected { tiers, absent, as_of });
         self.cache.lock().unwrap_or_else(PoisonError::into_inner).insert(encoded.clone(), selected.clone());
-        Ok(selected)
+        selected
     }
 
     /// Most items score 0, so only those are looked up for which the clause says something else.

@@ -21,9 +21,10 @@ const USERS: usize = 2_000;
 type Steering = fn(usize) -> Value;
 
 const PLAIN: Steering = |_| json!({});
-const CASES: [(&str, Steering); 5] = [
+const CASES: [(&str, Steering); 6] = [
     ("filter, 10 %", |_| json!({ "filter": "price < 20 and in_stock" })),
     ("the same, new each time", |at| json!({ "filter": format!("price < 19.999{at}1 and in_stock") })),
+    ("the same, no own items", |_| json!({ "filter": "price < 20 and in_stock", "exclude_own": "seller" })),
     ("filter, 10 items", |_| json!({ "filter": "rare" })),
     ("boost, 10 %", |_| json!({ "boost": [{ "filter": "price < 10", "factor": 1.5 }] })),
     ("cap, 2 of 20 brands", |_| json!({ "caps": [{ "by": "brand", "max": 2 }] })),
@@ -52,9 +53,10 @@ pub(crate) fn run(args: &Args, dir: &Path) -> Result<()> {
     };
     let turn = |steering| beside::cpu_ms(&lab, TURN, |_| ask(steering));
     println!("CPU-ms of all members a query; {} rounds, medians (least to most)", args.repeats);
+    (0..USERS * clients.len()).try_for_each(|_| ask(PLAIN))?;
     let mut ratios = Vec::new();
     for (name, steering) in CASES {
-        (0..USERS).try_for_each(|_| ask(PLAIN).and(ask(steering)).and(ask(steering)))?;
+        turn(steering)?;
         let rounds = (0..args.repeats).map(|_| Ok([turn(PLAIN)?, turn(steering)?])).collect::<Result<Vec<_>>>()?;
         let [plain, steered] = [0, 1].map(|side| median(&rounds.iter().map(|round| round[side]).collect::<Vec<_>>()));
         let spread = Spread::of(rounds.iter().map(|[plain, steered]| steered / plain));

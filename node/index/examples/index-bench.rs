@@ -58,7 +58,8 @@ fn report(label: &str, segment: &dyn Segment, queries: &[Vec<f32>], filters: &[B
     for allowed in &filters[1..] {
         print!(" {:>9.1}", median_us(segment, queries, 10, allowed)?);
     }
-    let probes: Vec<Probe<'_>> = queries.iter().take(64).map(|query| Probe { query, allowed: &filters[0] }).collect();
+    let probes: Vec<Probe<'_>> =
+        queries.iter().take(64).map(|query| Probe { query, allowed: &filters[0], among: None }).collect();
     let start = Instant::now();
     std::hint::black_box(segment.search_batch(&probes, 10)?);
     println!(" {:>9.1}", start.elapsed().as_secs_f64() * 1e6 / probes.len() as f64);

@@ -81,7 +81,7 @@ fn check_case(build: Build<'_>, rows: &[Vec<f32>], recall: &mut Recall) {
             for allowed in &filters {
                 let hits = segment.search(query, k, allowed).expect("a valid query");
                 check_answer(segment.as_ref(), rows, query, k, allowed, &hits, recall);
-                probes.push(Probe { query, allowed });
+                probes.push(Probe { query, allowed, among: None });
                 alone.push(hits);
             }
         }
@@ -185,6 +185,9 @@ fn check_refusals(build: Build<'_>) {
         segment.search(&[0.0; 2], 3, &Bitmap::all(99)),
         Err(Error::FilterLength { expected: 100, found: 99 })
     ));
-    let probes = [Probe { query: &[0.0; 2], allowed: &all }, Probe { query: &[0.0; 3], allowed: &all }];
+    let probes = [
+        Probe { query: &[0.0; 2], allowed: &all, among: None },
+        Probe { query: &[0.0; 3], allowed: &all, among: None },
+    ];
     assert!(matches!(segment.search_batch(&probes, 3), Err(Error::VectorLength { .. })));
 }

@@ -4,6 +4,7 @@ use crate::bitmap::Bitmap;
 use crate::error::Error;
 use crate::score::check_vector;
 use crate::top::Hit;
+use std::sync::Arc;
 
 /// The most rows of a segment: faiss numbers its nodes with an i32.
 pub const ROWS_MAX: usize = i32::MAX as usize;
@@ -15,6 +16,8 @@ pub struct Probe<'a> {
     pub query: &'a [f32],
     /// As long as the segment.
     pub allowed: &'a Bitmap,
+    /// A superset of `allowed` that other queries share. An engine may prepare for it.
+    pub among: Option<&'a Arc<Bitmap>>,
 }
 
 /// An immutable set of `len` rows of `dim` components, at positions `0..len`.

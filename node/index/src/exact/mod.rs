@@ -4,10 +4,12 @@
 //! of 64 rows side by side took 64.
 
 mod kernel;
+mod narrowed;
 mod sketch;
 
 pub use kernel::Kernel;
 use kernel::Loaded;
+use narrowed::Narrowed;
 use sketch::{Candidates, Sketch};
 
 use crate::bitmap::Bitmap;
@@ -32,6 +34,7 @@ pub struct Exact {
     components: Vec<f32>,
     /// Empty where no kernel reads it.
     sketch: Box<Sketch>,
+    narrowed: Box<Narrowed>,
     kernel: Loaded,
 }
 
@@ -45,6 +48,7 @@ impl Exact {
             len: 0,
             components: Vec::new(),
             sketch: Box::new(Sketch::new(dim, &[])),
+            narrowed: Box::default(),
             kernel: Loaded::best(),
         };
         exact.components.reserve_exact(rows.size_hint().0.min(ROWS_MAX) * dim);
@@ -137,7 +141,7 @@ impl Segment for Exact {
     }
 
     fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<Hit>, Error> {
-        Ok(self.search_batch(&[Probe { query, allowed }], k)?.swap_remove(0))
+        Ok(self.search_batch(&[Probe { query, allowed, among: None }], k)?.swap_remove(0))
     }
 
     /// Block by block over all queries: a block (5 KiB at 64 components) comes from memory once for the whole batch.
@@ -147,13 +151,14 @@ impl Segment for Exact {
             check_search(self, probe.query, probe.allowed)?;
             let count = probe.allowed.count();
             let is_worth = self.kernel.has_bounds() && count > k && count >= self.len / SPARSE;
-            let query = is_worth.then(|| (self.sketch.query(probe.query), Candidates::new(k)));
+            let narrowed = || probe.among.and_then(|subset| self.narrowed.get(&self.sketch, subset));
+            let query = is_worth.then(|| (narrowed(), self.sketch.query(probe.query), Candidates::new(k)));
             asked.push((probe, k.min(count), query));
         }
         for block in 0..self.sketch.blocks() {
             let coarse = asked.iter_mut().filter_map(|(probe, _, query)| Some((*probe, query.as_mut()?)));
-            let scans = coarse.map(|(probe, (query, candidates))| {
-                self.sketch.scan(self.kernel, block, query, probe.allowed, candidates)
+            let scans = coarse.map(|(probe, (narrowed, query, candidates))| {
+                narrowed.as_deref().unwrap_or(&self.sketch).scan(self.kernel, block, query, probe.allowed, candidates)
             });
             // A fold asks every query, while `any` would end at the first that goes on.
             if !scans.fold(false, |any, is_open| any | is_open) {
@@ -162,7 +167,7 @@ impl Segment for Exact {
         }
         let best = asked.into_iter().map(|(probe, k, query)| {
             let left: Vec<u32> = match query {
-                Some((_, candidates)) => candidates.rows().collect(),
+                Some((.., candidates)) => candidates.rows().collect(),
                 None => probe.allowed.positions().collect(),
             };
             self.best(probe.query, k, &left)
@@ -213,7 +218,7 @@ mod tests {
             for kernel in Kernel::available() {
                 let exact = Exact::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 let all = Bitmap::all(len);
-                let probes: Vec<_> = queries.iter().map(|query| Probe { query, allowed: &all }).collect();
+                let probes: Vec<_> = queries.iter().map(|query| Probe { query, allowed: &all, among: None }).collect();
                 for (query, hits) in queries.iter().zip(exact.search_batch(&probes, len).expect("valid queries")) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {

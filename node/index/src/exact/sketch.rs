@@ -47,6 +47,8 @@ pub(super) struct Rows {
 }
 
 const NOBODY: u32 = u32::MAX;
+const NO_ROWS: Rows =
+    Rows { step: [0.0; LANES], error: [0.0; LANES], norm: [0.0; LANES], positions: [NOBODY; LANES], longest: 0.0 };
 
 /// The coarse copy.
 #[derive(Debug)]
@@ -107,8 +109,7 @@ impl Sketch {
     fn push(&mut self, dim: usize, rows: impl Iterator<Item = (u32, Vec<f64>)>) {
         let first = self.codes.len();
         self.codes.resize(first + dim.div_ceil(4), [[0; 4]; LANES]);
-        let none = [0.0; LANES];
-        let mut block = Rows { step: none, error: none, norm: none, positions: [NOBODY; LANES], longest: 0.0 };
+        let mut block = NO_ROWS;
         for (lane, (position, row)) in rows.enumerate() {
             let Rounded { codes, step, norm, rounded, error } = Rounded::new(&row, ROW_MAX);
             for (d, code) in codes.iter().enumerate() {
@@ -123,6 +124,23 @@ impl Sketch {
             block.longest = block.longest.max((norm * (1.0 + ROUNDINGS) + of_score) as f32);
         }
         self.rows.push(block);
+    }
+
+    /// A copy of some rows, in the same order and with the same bounds.
+    pub(super) fn only(&self, subset: &Bitmap) -> Self {
+        let (fours, blocks) = (self.units.len().div_ceil(4), subset.count().div_ceil(LANES));
+        let (mut codes, mut rows) = (vec![[[0; 4]; LANES]; blocks * fours], vec![NO_ROWS; blocks]);
+        let lanes = (0..self.rows.len() * LANES).map(|at| (at / LANES, at % LANES));
+        let kept = lanes.filter(|(block, lane)| subset.contains(self.rows[*block].positions[*lane]));
+        for (at, (block, lane)) in kept.enumerate() {
+            let (from, to, place) = (&self.rows[block], &mut rows[at / LANES], at % LANES);
+            (to.step[place], to.error[place], to.norm[place]) = (from.step[lane], from.error[lane], from.norm[lane]);
+            (to.positions[place], to.longest) = (from.positions[lane], to.longest.max(from.longest));
+            for four in 0..fours {
+                codes[at / LANES * fours + four][place] = self.codes[block * fours + four][lane];
+            }
+        }
+        Self { units: self.units.clone(), codes, rows }
     }
 
     /// A query of `dim` components, to be asked of every block.
@@ -158,7 +176,8 @@ impl Sketch {
         allowed: &Bitmap,
         candidates: &mut Candidates,
     ) -> bool {
-        let (fours, floor, rows) = (query.codes.len(), candidates.lower.floor(), &self.rows[block]);
+        let Some(rows) = self.rows.get(block) else { return false };
+        let (fours, floor) = (query.codes.len(), candidates.lower.floor());
         candidates.is_complete |= query.norm * rows.longest + LEAST < floor;
         if candidates.is_complete {
             return false;

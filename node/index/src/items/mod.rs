@@ -185,8 +185,10 @@ impl ItemIndex {
             let excluded: Vec<Excluded<'_>> = chunk.iter().map(|query| Excluded::new(query.exclude)).collect();
             let of = |excluded: &Excluded<'_>| excluded.allowed(&self.base.ids, &self.prints, delta.live());
             let allowed: Vec<Cow<'_, Bitmap>> = excluded.iter().map(of).collect();
-            let probes: Vec<Probe<'_>> =
-                chunk.iter().zip(&allowed).map(|(query, allowed)| Probe { query: query.vector, allowed }).collect();
+            let among: Vec<_> =
+                chunk.iter().map(|query| Some(query.exclude.among?.positions(&self.base.ids))).collect();
+            let probe = |at: usize| Probe { query: chunk[at].vector, allowed: &allowed[at], among: among[at].as_ref() };
+            let probes: Vec<Probe<'_>> = (0..chunk.len()).map(probe).collect();
             let hits = self.base.segment.search_batch(&probes, k)?;
             for ((query, excluded), hits) in chunk.iter().zip(&excluded).zip(hits) {
                 answers.push(self.merge(hits, delta.search(query.vector, k, excluded), k));

@@ -77,6 +77,7 @@ impl Handler {
             Request::CancelJob(job) => self.job(Command::CancelJob(job), deadline).await,
             Request::Activate(version) => self.activation(Command::Choose(version), deadline).await,
             Request::Rollback => self.activation(Command::Rollback, deadline).await,
+            Request::SetSplit(split) => self.propose(Command::SetSplit(split), deadline).await.map(|_| self.index()),
             Request::Place { change, is_dry_run } => self.place(change, is_dry_run, deadline).await,
             Request::SetSchedule(schedule) => {
                 schedule.validate()?;
@@ -397,6 +398,7 @@ fn name(request: &Request) -> &'static str {
         Request::CancelJob(_) => "cancel_job",
         Request::Activate(_) => "activate",
         Request::Rollback => "rollback",
+        Request::SetSplit(_) => "set_split",
         Request::Place { .. } => "place",
         Request::SetSchedule(_) => "set_schedule",
         Request::RemoveSchedule(_) => "remove_schedule",

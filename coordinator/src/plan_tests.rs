@@ -321,6 +321,34 @@ fn surplus_versions_are_retired() {
     case.settle(0);
 }
 
+#[test]
+fn a_split_keeps_its_two_versions_until_it_ends() {
+    let mut case = Case::placed(3);
+    let train = |case: &mut Case, activate| {
+        let version = case.log.train(TrainSettings { activate, ..Default::default() });
+        case.log.must(Command::Stage(version));
+        case.settle(0);
+    };
+    let split =
+        |version| Command::SetSplit(Some(docent_types::catalog::TrafficSplit { version, percent: 10, since_ms: 0 }));
+    let state = |case: &Case, version: u64| case.log.state.catalog().models[&version].state;
+    train(&mut case, true);
+    train(&mut case, false);
+    case.log.must(split(2));
+    (0..3).for_each(|_| train(&mut case, true));
+    let states = [1, 2, 3].map(|version| state(&case, version));
+    assert_eq!(states, [ModelState::Live, ModelState::Staged, ModelState::Retired]);
+
+    case.log.must(split(5));
+    case.log.must(Command::SetSplit(None));
+    case.settle(0);
+    assert_eq!([4, 5].map(|version| state(&case, version)), [ModelState::Live, ModelState::Staged]);
+
+    case.log.must(split(1));
+    case.log.must(Command::Rollback);
+    assert_eq!(case.log.state.catalog().split, None);
+}
+
 /// A cluster with a schedule.
 fn scheduled(every_ms: Option<u64>, after_events: Option<u64>) -> Case {
     let mut case = Case::placed(2);

@@ -169,8 +169,8 @@ fn undeclared(catalog: &Catalog, health: &Health) -> Option<Problem> {
 /// The live version where a node cannot answer with it, and the newest version where it was to go live and does not.
 fn models(state: &State) -> impl Iterator<Item = Problem> + '_ {
     let catalog = state.catalog();
-    let live = catalog.live.map_or(0, |live| live.version);
-    let refused = state.refused(live).map(move |(node, why)| Problem {
+    let refusals = catalog.serving().flat_map(|live| state.refused(live).map(move |refusal| (live, refusal)));
+    let refused = refusals.map(|(live, (node, why))| Problem {
         trouble: Trouble::VersionRefused,
         shard: None,
         member: Some(node),

@@ -65,7 +65,7 @@ impl Weigh for Summary {
         let said = self.said.liked.iter().chain(&self.said.disliked);
         let said = said.map(|said| size_of::<Opinion>() + id(&said.item_id));
         let blocks = self.person.blocks.iter().map(|blocked| size_of::<ItemId>() + id(blocked));
-        size_of::<Summary>() + prints.chain(said).chain(blocks).sum::<usize>()
+        size_of::<Summary>() + size_of_val(&*self.said.cues) + prints.chain(said).chain(blocks).sum::<usize>()
     }
 }
 
@@ -201,12 +201,13 @@ impl Histories {
         let hidden = self.rows.fingerprints(tenant, &history.hidden)?;
         let hidden_until_ms = history.hidden_until_ms;
         let person = Person::of(&history);
-        Ok(Summary { person, hidden, hidden_until_ms, said: self.said(history.positives, history.negatives) })
+        let said = Said { cues: history.cues, ..self.said(history.positives, history.negatives) };
+        Ok(Summary { person, hidden, hidden_until_ms, said })
     }
 
     /// Keeps the newest likes and dislikes, up to their limits.
     pub fn said(&self, positives: Vec<Opinion>, negatives: Vec<Opinion>) -> Said {
-        Said { liked: newest(positives, self.history_max), disliked: newest(negatives, DISLIKES_MAX) }
+        Said { liked: newest(positives, self.history_max), disliked: newest(negatives, DISLIKES_MAX), cues: Vec::new() }
     }
 
     /// The context for interpreting events at the current time.

@@ -24,6 +24,8 @@
 //! | [`parts`] | model parts on disk and between nodes |
 //! | [`staging`] | model versions on their way to serving |
 //! | `sabotage` | known bugs of the node that take more than a line |
+//! | `served` | the leader's side of the recommendation store |
+//! | `outcomes` | clicks and purchases of a shard, counted on request |
 //! | [`training`] | cut, input, worker, driver |
 
 pub mod backup;
@@ -35,6 +37,7 @@ pub mod histories;
 pub mod identity;
 pub mod machine;
 pub mod membership;
+mod outcomes;
 pub mod parts;
 pub mod personal;
 mod popular;
@@ -42,6 +45,7 @@ mod ready;
 mod replicas;
 pub mod rows;
 mod sabotage;
+mod served;
 pub mod service;
 pub mod settings;
 pub mod shards;

@@ -7,9 +7,10 @@ use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::{FoldIn, Folded, UserState};
 use docent_runtime::Deadline;
 use docent_serving::cache::By;
-use docent_serving::family::{Kept, Rows, Said, Shares};
+use docent_serving::family::{Rows, Said, Shares};
 use docent_serving::models::{Models, Version};
 use docent_shard::{History, Reading};
+use docent_types::context::Context;
 use docent_types::sabotage::{Bug, is};
 use docent_types::schema::Schema;
 use docent_types::{ItemId, Position, Result, TenantId, UserId};
@@ -31,12 +32,14 @@ impl Personal {
 
     /// Reads the user state that a query needs. If `recommend` is off, no personal data leaves the shard except blocks,
     /// which protect the user.
+    #[allow(clippy::too_many_arguments, reason = "one request, spelled out")]
     pub async fn state(
         &self,
         hosted: &Hosted,
         users: &Arc<Users>,
         tenant: &TenantId,
         user: &UserId,
+        opinions: u32,
         by: By,
         deadline: Deadline,
     ) -> Result<UserState> {
@@ -52,10 +55,13 @@ impl Personal {
             consent: person.consent,
             query: None,
             hidden: Vec::new(),
+            opinions: Vec::new(),
             blocks: person.blocks,
             position: Position { shard: hosted.id, index },
             merged_into: person.merged_into,
             is_unsolved: false,
+            ignored: Vec::new(),
+            fatigued: Default::default(),
         };
         if state.merged_into.is_some() || !state.consent.recommend {
             return Ok(state);
@@ -68,7 +74,13 @@ impl Personal {
                 return Ok(UserState { is_unsolved: true, ..state });
             }
         };
-        let state = UserState { hidden: history.hidden.clone(), ..state };
+        let answers = users.machine.answers(tenant, user);
+        let fatigued = crate::served::fatigued(hosted, answers, &history.said.liked, self.reading(&schema));
+        // Blocks and hidden items hold all the same.
+        let fatigued =
+            fatigued.inspect_err(|error| tracing::debug!(%error, "fatigue is not known")).unwrap_or_default();
+        let state =
+            UserState { hidden: history.hidden.clone(), fatigued, opinions: sample(&history.said, opinions), ..state };
         if by.version == 0 {
             return Ok(state);
         }
@@ -90,6 +102,20 @@ impl Personal {
         }
     }
 
+    /// Adds a request's context to the query of a user who allows personal answers.
+    pub fn situated(&self, mut state: UserState, version: u64, context: &Context) -> UserState {
+        if version != 0 && state.consent.recommend && !state.is_unsolved {
+            // A version that is not here yet costs an unknown user the context, not the answer.
+            let ignored = self.situate(&mut state.query, version, context);
+            state.ignored = ignored.unwrap_or_else(|_| context.keys().cloned().collect());
+        }
+        state
+    }
+
+    fn situate(&self, query: &mut Option<Query>, version: u64, context: &Context) -> Result<Vec<String>> {
+        self.models.get(version)?.model.situate(query, context, self.reading(&self.schema()).now_ms)
+    }
+
     /// Builds a version's retrieval query from a history.
     async fn query(&self, said: &Said, tenant: &TenantId, version: u64, deadline: Deadline) -> Result<Option<Query>> {
         let version = self.models.get(version)?;
@@ -98,7 +124,7 @@ impl Personal {
 
     /// The rows that a version needs of a history's items.
     async fn rows(&self, said: &Said, tenant: &TenantId, version: &Version, deadline: Deadline) -> Result<Rows> {
-        self.rows.get(tenant, version.version, &version.model.reads(said), &Kept::Row, deadline).await
+        self.rows.get(tenant, version.version, &version.model.reads(said), &version.model.row(), deadline).await
     }
 
     /// For each candidate the history items that contributed most to its score, strongest first.
@@ -123,14 +149,16 @@ impl Personal {
 
     /// Reads a basket as a user's history would be read.
     pub async fn fold_in(&self, basket: FoldIn, deadline: Deadline) -> Result<Folded> {
-        let FoldIn { tenant, version, words, candidates, reasons } = basket;
+        let FoldIn { tenant, version, words, context, candidates, reasons } = basket;
         let history = History::of_words(&words)?;
         let said = self.histories.said(history.positives, history.negatives);
         let reasons = match candidates.is_empty() {
             true => Vec::new(),
             false => self.reasons(&said, &tenant, version, &candidates, reasons as usize, deadline).await?,
         };
-        Ok(Folded { query: self.query(&said, &tenant, version, deadline).await?, reasons })
+        let mut query = self.query(&said, &tenant, version, deadline).await?;
+        let ignored = self.situate(&mut query, version, &context)?;
+        Ok(Folded { query, ignored, reasons })
     }
 
     async fn reasons(
@@ -187,6 +215,13 @@ impl Personal {
     pub fn reading<'a>(&self, schema: &'a Schema) -> Reading<'a> {
         self.histories.reading(schema)
     }
+}
+
+/// At most `n` opinions: likes (true), evenly spaced, and dislikes as far as there is room.
+fn sample(said: &Said, n: u32) -> Vec<(ItemId, bool)> {
+    let likes = said.liked.len().min(n as usize);
+    let likes = (0..likes).map(|k| (said.liked[k * said.liked.len() / likes].item_id.clone(), true));
+    likes.chain(said.disliked.iter().map(|opinion| (opinion.item_id.clone(), false))).take(n as usize).collect()
 }
 
 /// Those that contribute, the strongest first.

@@ -86,13 +86,11 @@ impl Readiness {
 
     /// A version that this node has refused will never be here; the coordinator knows.
     fn lack_of_model(&self, catalog: &Catalog, placed: &[ShardId]) -> Option<String> {
-        let version = catalog.live?.version;
         let staged = self.staged.borrow();
-        if staged.refused.contains_key(&version) {
-            return None;
-        }
-        let ready = staged.ready.get(&version);
-        let lacking = placed.iter().find(|shard| ready.is_none_or(|ready| !ready.contains(shard)));
-        lacking.map(|shard| format!("shard {shard} cannot answer with model version {version} yet"))
+        catalog.serving().filter(|version| !staged.refused.contains_key(version)).find_map(|version| {
+            let ready = staged.ready.get(&version);
+            let lacking = placed.iter().find(|shard| ready.is_none_or(|ready| !ready.contains(shard)));
+            lacking.map(|shard| format!("shard {shard} cannot answer with model version {version} yet"))
+        })
     }
 }

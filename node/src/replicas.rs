@@ -369,6 +369,7 @@ impl Replicas {
                     changes,
                     queries,
                     counted: Arc::default(),
+                    outcomes: Arc::default(),
                     histories,
                     consents: Default::default(),
                 }))

@@ -2,15 +2,19 @@
 
 use crate::backup::{check_whole, restoring, standing};
 use crate::digest::Taker;
+use crate::outcomes;
 use crate::personal::Personal;
 use crate::sabotage;
+use crate::served;
 use crate::shards::{Hosted, ItemsRole, Shards};
 use crate::stubs;
 use crate::tallies::Tallies;
 use crate::training::cut::Cuts;
 use bytes::Bytes;
 use docent_proto::internal::query::Query;
-use docent_proto::internal::shard::{PerShard, Read, Request, Response, Search, ShardFilter, ShardHits, Wanted, What};
+use docent_proto::internal::shard::{
+    PerShard, Read, Request, Response, Search, ShardFilter, ShardHits, Traits, Wanted, What,
+};
 use docent_rpc::Handler;
 use docent_runtime::threads::aside;
 use docent_runtime::{Deadline, Threads};
@@ -44,6 +48,8 @@ const LONG_BYTES: usize = 6 << 10;
 /// Items times bytes of the query, which stand for its dimensions, up to which a search runs on the thread that serves: 65,000 items of 64 dimensions,
 /// some 0.3 ms (decision 0044).
 const INLINE_WORK_MAX: usize = 1 << 24;
+/// Even the shortest query may take a pass over all items.
+const ITEM_WORK_MIN: usize = 128;
 /// Tiers of boosts above which a search is long.
 const PASSES_MAX: usize = 8;
 /// Bytes of about a dozen clauses.
@@ -109,11 +115,12 @@ impl ShardService {
                 let ((events, next), _) = hosted.read_leader(deadline, read).await?;
                 Ok(Response::UserEvents(events, next))
             }
-            Request::UserState { shard, tenant, user_id, version, schema } => {
+            Request::UserState { shard, tenant, user_id, opinions, version, schema, context } => {
                 let (hosted, users) = self.shards.users(shard)?;
                 check_whole(&hosted)?;
-                let by = By { schema, version };
-                Ok(Response::UserState(self.personal.state(&hosted, &users, &tenant, &user_id, by, deadline).await?))
+                let state =
+                    self.personal.state(&hosted, &users, &tenant, &user_id, opinions, By { schema, version }, deadline);
+                Ok(Response::UserState(self.personal.situated(state.await?, version, &context)))
             }
             Request::Tallies { shard, known } => {
                 let (hosted, users) = self.shards.users(shard)?;
@@ -151,6 +158,26 @@ impl ShardService {
                 Ok(Response::Cut(self.cuts.pin(&self.shards, (job, epoch, schema), &positions, deadline).await?))
             }
             Request::Pinned { job } => Ok(Response::Cut(self.cuts.held(job))),
+            other => self.answer_served(other, deadline).await,
+        }
+    }
+
+    /// Reads of the recommendation store.
+    async fn answer_served(&self, request: Request, deadline: Deadline) -> Result<Response> {
+        match request {
+            Request::Served { shard, tenant, user_id, since_ms, n } => {
+                let (hosted, users) = self.shards.users(shard)?;
+                let read = move |view: &dyn View| {
+                    users.machine.answers(&tenant, &user_id).followed(view, since_ms, n as usize)
+                };
+                served::read(&hosted, self.threads, deadline, read).await.map(Response::Served)
+            }
+            Request::Outcomes { shard, tenant, since_ms } => {
+                let (replica, personal) = (self.shards.users(shard)?, self.personal.clone());
+                outcomes::count(replica, (tenant, since_ms), personal, self.threads, deadline)
+                    .await
+                    .map(Response::Outcomes)
+            }
             other => self.answer_items(other, deadline).await,
         }
     }
@@ -231,7 +258,11 @@ impl ShardService {
             Wanted::Model { version, query } => {
                 let indexes = search.shards.iter().filter_map(|filter| self.index(*version, filter.shard).ok());
                 let items: usize = indexes.map(|index| index.retriever().len()).sum();
-                if passes * items * query.bytes() <= INLINE_WORK_MAX { Priority::Inline } else { Priority::Usual }
+                if passes * items * query.bytes().max(ITEM_WORK_MIN) <= INLINE_WORK_MAX {
+                    Priority::Inline
+                } else {
+                    Priority::Usual
+                }
             }
         }
     }
@@ -260,11 +291,24 @@ impl ShardService {
                 let question: Kept = question.read()?;
                 Response::Kept(each(shards, |id, ids| self.index(version, id)?.kept(ids, &question)))
             }
+            What::Features { version, query } => Response::Features(each(shards, |id, ids| {
+                let index = self.index(version, id)?;
+                ids.iter().map(|id| index.retriever().features(&query, id.as_str())).collect()
+            })),
+            What::Traits { version } => Response::Traits(each(shards, |id, ids| self.traits(version, id, ids))),
             What::Alike { version } => Response::Alike(each(shards, |id, ids| {
                 let index = self.index(version, id)?;
                 Ok(ids.iter().map(|id| index.retriever().alike(id.as_str())).collect())
             })),
         })
+    }
+
+    fn traits(&self, version: u64, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Traits>> {
+        let (_, items) = self.shards.items(shard)?;
+        let index = (version != 0).then(|| self.index(version, shard)).transpose()?;
+        // A family without rows refuses the question.
+        let mut rows = index.and_then(|index| index.kept(ids, &Kept::Row).ok()).into_iter().flatten();
+        Ok(ids.iter().map(|id| Traits { row: rows.next().flatten(), events: items.serving.events(id) }).collect())
     }
 
     /// The replica's applied log index. Fails if the replica is too stale to serve its items.
@@ -391,6 +435,8 @@ fn is_long_read(read: &Read) -> bool {
     match &read.what {
         What::Metadata => read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>() > FEW,
         What::Kept { question, .. } => question.bytes() > LONG_BYTES,
+        What::Features { .. } => true,
+        What::Traits { .. } => read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>() > 4 * FEW,
         What::Alike { .. } => false,
     }
 }

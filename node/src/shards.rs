@@ -88,6 +88,8 @@ pub struct Users {
     pub queries: Queries,
     /// The latest popularity tallies of these users.
     pub counted: Arc<Counted>,
+    /// The latest count of clicks and purchases.
+    pub(crate) outcomes: crate::outcomes::Latest,
     /// Histories that were asked for.
     pub histories: Cache<Arc<Summary>>,
     /// For [`docent_types::sabotage::Bug::OptOutOnlyInCache`]; nothing in an ordinary build.

@@ -48,6 +48,7 @@ use tokio::sync::watch;
 
 /// Every family of models. The first that suits a job's settings is trained where the job names none.
 const FAMILIES: &[&dyn Family] = &[
+    &docent_families::hybrid::Hybrid,
     &docent_families::blend::Blend,
     &docent_families::ials::Ials,
     &docent_families::graph::Graph,
@@ -427,6 +428,12 @@ impl Ground {
             every,
         };
         supervisor.spawn_cancellable("popularity", OnExit::Fatal, popular.follow(supervisor.clone()));
+        let (clock, threads) = (self.platform.clock.clone(), self.platform.threads);
+        let expiry = crate::served::Expiry { shards: shards.clone(), catalog: catalog.clone(), clock, threads };
+        supervisor.spawn_cancellable("answer expiry", OnExit::Fatal, expiry.run());
+        supervisor.spawn_cancellable("answer writer", OnExit::Fatal, gateway.clone().write_answers());
+        supervisor.spawn_cancellable("outcomes", OnExit::Fatal, gateway.clone().publish_outcomes());
+        supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());
         if settings.verify_interval_s > 0 {
             let every = Duration::from_secs(settings.verify_interval_s);
             let clock = self.platform.clock.clone();

@@ -146,7 +146,10 @@ fn wished(catalog: &Catalog) -> BTreeMap<ShardId, NodeId> {
 }
 
 fn has_live(catalog: &Catalog, shard: ShardId, node: NodeId) -> bool {
-    catalog.live_model().is_none_or(|model| model.staged.contains(&(shard, node)))
+    catalog
+        .serving()
+        .filter_map(|version| catalog.models.get(&version))
+        .all(|model| model.staged.contains(&(shard, node)))
 }
 
 pub(crate) struct Steward {

@@ -98,7 +98,9 @@ impl Tallies {
         known: &[(u16, u64)],
         deadline: Deadline,
     ) -> Result<Vec<TallyPart>> {
-        let (view, index) = hosted.read_leader(deadline, |_| hosted.view()).await?;
+        // Entries that change no user, such as stored answers, call for no new count.
+        let ((index, view), _) =
+            hosted.read_leader(deadline, |_| Ok((hosted.role.changes().newest(), hosted.view()?))).await?;
         let turn = async { Ok(self.used.clone().lock_owned().await) };
         let mut used = deadline.bound("the counts before this one", turn).await?;
         let (started, schema) = (self.clock.monotonic(), self.catalog.borrow().schema.clone());

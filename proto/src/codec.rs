@@ -63,10 +63,11 @@ impl<U: Message + Default + 'static> Decoder for Counting<U> {
 
 /// The field numbers that lead from a request to the lists of its `Emphasis`.
 fn nested<U: 'static>() -> &'static [u32] {
-    let paths: [(TypeId, &[u32]); 6] = [
+    let paths: [(TypeId, &[u32]); 7] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
         (TypeId::of::<v1::PopularRequest>(), &[9]),
+        (TypeId::of::<v1::OnboardingRequest>(), &[8]),
         (TypeId::of::<v1::RecommendBatchRequest>(), &[1, 14]),
         (TypeId::of::<v1::ExplainRequest>(), &[1, 14]),
         (TypeId::of::<v1::ChangeScenariosRequest>(), &[1, 2, 4]),

@@ -13,11 +13,13 @@
 //! | [`import`] | the register of imports |
 //! | [`schema`] | what events mean |
 //! | [`study`] | searches for settings |
+//! | [`experiments`] | the recommendation store and its outcomes |
 //! | [`error`] | errors as details and as gRPC statuses |
 
 pub mod catalog;
 pub mod error;
 pub mod event;
+pub mod experiments;
 pub mod import;
 pub mod item;
 pub mod query;

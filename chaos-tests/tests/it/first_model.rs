@@ -14,7 +14,9 @@ fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_wa
     lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
     let said = lab.docent(&["train", "--wait"]).unwrap();
-    for part in ["version 1 is live", "blend of graph and ials", "; popularity 0.", "graph alone 0.", "ials alone 0."] {
+    for part in
+        ["version 1 is live", "hybrid (", "the learned ranker is", "; popularity 0.", "graph alone 0.", "ials alone 0."]
+    {
         assert!(said.contains(part), "no {part:?}: {said}");
     }
     let listed = lab.client(0).get("/v1/models").unwrap().1;
@@ -28,7 +30,7 @@ fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_wa
     // What is set is obeyed, and the rest follows the data.
     lab.docent(&["train", "--dim", "8", "--regularization", "0.5", "--wait", "--force"]).unwrap();
     let settings = jobs::job(&lab.client(1), 2).unwrap()["settings"].clone();
-    assert_eq!((&settings["algorithm"], &settings["dim"]), (&json!("blend"), &json!(8)), "{settings}");
+    assert_eq!((&settings["algorithm"], &settings["dim"]), (&json!("hybrid"), &json!(8)), "{settings}");
     assert_eq!(settings["regularization"], 0.5);
     assert!(settings["unobserved_weight"].as_f64().is_some_and(|weight| weight != 0.0), "{settings}");
 }

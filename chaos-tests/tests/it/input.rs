@@ -85,7 +85,7 @@ fn bad_queries(client: &Client) {
     check(vec![
         case("n of 0", recommend(json!({ "user_id": "u", "n": 0 })), 400, "n"),
         case("n of 1001", recommend(json!({ "user_id": "u", "n": 1001 })), 400, "n"),
-        case("reserved", recommend(json!({ "user_id": "u", "diversity": 0.5 })), 501, "diversity"),
+        case("reserved", recommend(json!({ "user_id": "u", "min_coverage": 0.5 })), 501, "min_coverage"),
         case(
             "misspelt dry run",
             client.post("/v1/placement", &json!({ "action": "drain", "node": 102, "dryrun": true })),

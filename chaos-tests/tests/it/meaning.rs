@@ -203,7 +203,7 @@ fn what_is_like_something_disliked_is_shown_less() {
     }
     events.extend(["jazz0", "jazz1", "metal0", "metal1"].map(|item| event("both", item, "like", None, 1)));
     client.ingest(&events).unwrap();
-    for algorithm in ["ials", "graph", "blend"] {
+    for algorithm in ["ials", "graph", "blend", "hybrid"] {
         lab.docent(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
         let shown = |taste: &str| {
             let answer = client.recommend("both", 6).unwrap();

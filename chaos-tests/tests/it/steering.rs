@@ -1,11 +1,9 @@
 //! Steering through a cluster. Most lists are compared with what brute force makes of the whole unsteered ranking.
 
 use docent_chaos::client::{Client, ids};
-use docent_chaos::docs;
-use docent_chaos::lab::{self, Lab, Options};
+use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 const ITEMS: usize = 300;
@@ -28,13 +26,13 @@ fn likes(user: usize) -> Vec<String> {
     (0..12).map(|k| format!("i{}", (user / 5 * 7 + k * k) % 53 * 5 + user % 5)).collect()
 }
 
-fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
+pub(crate) fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
     let (status, body) = reply.unwrap();
     assert_eq!(status, 200, "{body}");
     body
 }
 
-fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
         assert!(start.elapsed() < PATIENCE, "never: {what}");
@@ -91,9 +89,13 @@ fn first(ranking: &[String], n: usize, mut keep: impl FnMut(&str) -> bool) -> Ve
 #[test]
 fn every_form_of_steering_equals_brute_force_with_every_kind_of_model() {
     let lab = shop();
-    for flags in
-        [None, Some("graph --holdout 0"), Some("transitions --holdout 0"), Some("blend --blend-with ials --dim 8")]
-    {
+    for flags in [
+        None,
+        Some("graph --holdout 0"),
+        Some("transitions --holdout 0"),
+        Some("blend --blend-with ials --dim 8"),
+        Some("hybrid --dim 8"),
+    ] {
         flags.into_iter().for_each(|flags| train(&lab, flags));
         let ranking = ids(&ask(&lab.client(0), json!({ "n": 1_000 })));
         assert_eq!(ranking.len(), ITEMS - likes(1).len(), "{flags:?}");
@@ -348,22 +350,5 @@ const FIRST_DAY: &[(&str, &[&str], &[&str])] = &[
 
 #[test]
 fn a_shop_gets_through_its_first_day_by_the_guide() {
-    let blocks = docs::blocks("docs/steering.md").unwrap();
-    assert!(blocks.iter().map(|block| &block.name).eq(FIRST_DAY.iter().map(|(name, ..)| name)));
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let path = format!("{}:{}", lab::docent().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let node = &lab.addresses()[0];
-    for (block, (name, wanted, unwanted)) in blocks.iter().zip(FIRST_DAY) {
-        let mut shell = Command::new("bash");
-        shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
-        let output = shell.current_dir(lab.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
-        let is_right =
-            wanted.iter().all(|part| words.contains(part)) && !unwanted.iter().any(|part| words.contains(part));
-        assert!(
-            is_right && output.status.success() == (*name != "mistake"),
-            "{name}: {wanted:?}, {unwanted:?}\n{printed}"
-        );
-    }
+    crate::guide::run("docs/steering.md", FIRST_DAY);
 }

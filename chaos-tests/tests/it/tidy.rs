@@ -80,6 +80,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("lsm-tree", &["docent-store"]),
     ("faiss-sys", &["docent-index"]),
     ("siphasher", &["docent-placement"]),
+    ("forust-ml", &["docent-families"]),
     ("peg", &["docent-steering"]),
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
@@ -267,7 +268,7 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
         "proto/src/",
     ];
     let allowed = ["node/src/start.rs"];
-    let names = ["ials", "softmax", "towers", "graph", "blend", "transitions"];
+    let names = ["ials", "softmax", "towers", "graph", "blend", "transitions", "hybrid"];
     let mut broken = Vec::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();

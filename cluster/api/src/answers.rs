@@ -1,5 +1,6 @@
 //! Queries and their answers: recommendations, similar items, popular items.
 
+use crate::attributes::{self, AttributeValue};
 use crate::endpoint::Endpoint;
 use crate::errors::Error;
 use crate::foreign;
@@ -11,6 +12,7 @@ use docent_types::query::{self, Source, Verdict};
 use docent_types::{ItemId, Kind};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// Body of `POST /v1/recommend`.
@@ -29,6 +31,10 @@ pub struct Recommend {
     /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
     pub candidates: Option<Vec<String>>,
+    /// Circumstances of the request, with the keys that events have in their `context`. `place` is a latitude and a longitude.
+    #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, AttributeValue>)]
+    pub context: BTreeMap<String, String>,
     /// Name of a scenario. Its filter holds as well as `filter`; its other settings are defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
@@ -44,6 +50,15 @@ pub struct Recommend {
     /// Limits on items that share a value; at most 4.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
     pub caps: Option<Vec<Cap>>,
+    /// Prefers items unlike those above them in the page; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diversity: Option<f64>,
+    /// Share of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exploration: Option<f64>,
+    /// Prefers items that are unlike the history and less popular; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serendipity: Option<f64>,
     /// Item attribute that holds user ids: users do not get the items that name them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_own: Option<String>,
@@ -66,22 +81,16 @@ pub struct Recommend {
     /// Adds the reasons of each item: the items of the user's history that contributed most.
     #[serde(default)]
     pub explain: bool,
+    /// Adds the milliseconds that each stage took.
+    #[serde(default)]
+    pub profile: bool,
     /// Milliseconds until the client gives up, at most 60,000. Default: that of the node's settings, 2,000.
     #[serde(default)]
     pub deadline_ms: u32,
     /// The `session` of an earlier answer: this one is at least as fresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Reserved: refused as `unsupported` until it works, and so are the fields below.
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub context: Option<IgnoredAny>,
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub diversity: Option<IgnoredAny>,
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub exploration: Option<IgnoredAny>,
+    /// Reserved: refused as `unsupported` until it works.
     #[serde(skip_serializing)]
     #[schema(ignore)]
     pub min_coverage: Option<IgnoredAny>,
@@ -90,13 +99,7 @@ pub struct Recommend {
 impl Recommend {
     /// The reserved field that is set, if any.
     pub fn reserved(&self) -> Option<&'static str> {
-        let fields = [
-            ("context", &self.context),
-            ("diversity", &self.diversity),
-            ("exploration", &self.exploration),
-            ("min_coverage", &self.min_coverage),
-        ];
-        fields.into_iter().find(|(_, value)| value.is_some()).map(|(name, _)| name)
+        self.min_coverage.map(|_| "min_coverage")
     }
 }
 
@@ -115,6 +118,9 @@ pub struct Answer {
     pub session: String,
     /// Milliseconds on the node.
     pub took_ms: f32,
+    /// Time by stage; absent unless asked for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub profile: Vec<StageTime>,
     /// Scenario that steered it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<ScenarioRevision>,
@@ -125,6 +131,15 @@ pub struct Answer {
     pub backfilled: u32,
     /// Parts of the request that had no effect, and the reason for a short list.
     pub warnings: Vec<String>,
+}
+
+/// Time that a query spent in one stage, waiting included.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StageTime {
+    /// Name of the stage, such as `retrieval`.
+    pub stage: String,
+    /// Milliseconds.
+    pub ms: f32,
 }
 
 /// Item of an answer.
@@ -139,6 +154,9 @@ pub struct RecommendedItem {
     pub source: Source,
     /// Reasons, the strongest first; empty unless asked for.
     pub reasons: Vec<Reason>,
+    /// With `exploration`: the probability of this item in this position, given the items above it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probability: Option<f32>,
     /// Metadata, where its shard answered in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<Item>,
@@ -265,8 +283,22 @@ pub struct Explanation {
     /// Score, source and reasons; absent if it was ruled out before scoring.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scored: Option<RecommendedItem>,
+    /// Inputs of the ranker; absent if the version has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub features: Vec<Feature>,
     pub model: ModelVersion,
     pub coverage: Coverage,
+}
+
+/// Input of the ranker, for one query and one item.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Feature {
+    /// One of the names in docs/recommending.md.
+    pub name: String,
+    /// Value that the ranker read.
+    pub value: f32,
+    /// Part of the score before boosts; the parts add up to that score.
+    pub contribution: f32,
 }
 
 impl From<BasketEvent> for query::BasketEvent {
@@ -286,9 +318,11 @@ impl From<docent_types::Result<query::Answer>> for QueryResult {
 
 impl From<query::Explanation> for Explanation {
     fn from(explanation: query::Explanation) -> Explanation {
-        let query::Explanation { verdict, message, clause, rank, scored, model, coverage } = explanation;
+        let query::Explanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
+        let feature = |query::Feature { name, value, contribution }| Feature { name, value, contribution };
+        let features = features.into_iter().map(feature).collect();
         let (scored, model) = (scored.map(Into::into), ModelVersion { version: model.version });
-        Explanation { verdict, message, clause, rank, scored, model, coverage: coverage.into() }
+        Explanation { verdict, message, clause, rank, scored, features, model, coverage: coverage.into() }
     }
 }
 
@@ -320,6 +354,7 @@ impl From<query::RecommendedItem> for RecommendedItem {
             id: item.item_id.into(),
             score: item.score,
             source: item.source,
+            probability: item.probability,
             reasons: item.reasons.into_iter().map(reason).collect(),
             item: item.item.map(Into::into),
         }
@@ -335,6 +370,7 @@ impl From<query::Answer> for Answer {
             coverage: answer.coverage.into(),
             session: answer.session,
             took_ms: answer.took_ms,
+            profile: answer.profile.into_iter().map(|(stage, ms)| StageTime { stage: stage.to_owned(), ms }).collect(),
             scenario: answer.scenario.map(|(name, revision)| ScenarioRevision { name, revision }),
             cursor: answer.cursor,
             backfilled: answer.backfilled,
@@ -353,6 +389,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Name of a scenario: its filter also applies, and its other settings act as defaults",
             )
             .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
+            .query::<f64>("diversity", "Prefers items unlike those above them in the page; 0 to 1")
+            .query::<f64>("exploration", "Share of positions that are drawn at random from the best candidates; 0 to 1")
+            .query::<f64>("serendipity", "Prefers items that are unlike the history and less popular; 0 to 1")
             .query::<String>("cursor", "`cursor` from the previous page")
             .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
             .query::<u32>("deadline_ms", "Milliseconds until the client gives up, at most 60,000. Default: 2,000")
@@ -362,7 +401,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         query(endpoint)
             .query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
             .query::<String>("exclude_own", "Item attribute that holds user ids: leaves out the user's own items")
+            .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
             .query::<bool>("explain", "Adds the reasons for each item. Default: false")
+            .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
             .query::<String>("session", "`session` of an earlier answer: this one is at least as fresh")
             .refuses(Kind::Unsupported, "A reserved parameter is set")
     };
@@ -380,6 +421,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .refuses(Kind::NotFound, "There is no such item or scenario"),
         query(Endpoint::get("/v1/items/{id}/similar", "get_similar_items", "List the items most similar to an item"))
             .refuses(Kind::NotFound, "There is no such item"),
+        query(Endpoint::get("/v1/onboarding", "get_onboarding_items", "List items to ask a new user about"))
+            .query::<String>("user_id", "Id of the user; items that the user has answered are left out"),
         query(Endpoint::get("/v1/popular", "get_popular_items", "List the most popular items"))
             .query::<String>(
                 "window",

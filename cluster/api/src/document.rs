@@ -3,7 +3,9 @@
 use crate::endpoint::{Endpoint, REFUSED};
 use crate::errors::{self, Refusal};
 use crate::foreign::Settings;
-use crate::{answers, cluster, events, imports, items, jobs, models, schedules, schema, steering, studies, users};
+use crate::{
+    answers, cluster, events, experiments, imports, items, jobs, models, schedules, schema, steering, studies, users,
+};
 use docent_types::training::Families;
 use utoipa::openapi::path::PathsBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
@@ -15,7 +17,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 type Room = (&'static str, &'static str, fn() -> Vec<Endpoint>);
 
-const ROOMS: [Room; 12] = [
+const ROOMS: [Room; 13] = [
     ("events", "What users did with items", events::endpoints),
     ("users", "Attributes, consent and blocked items", users::endpoints),
     ("items", "Metadata and take-down", items::endpoints),
@@ -27,6 +29,7 @@ const ROOMS: [Room; 12] = [
     ("schedules", "Recurring training", schedules::endpoints),
     ("studies", "Searches for the best settings", studies::endpoints),
     ("models", "Versions, and which one is live", models::endpoints),
+    ("experiments", "Splits, stored recommendations and their outcomes", experiments::endpoints),
     ("cluster", "Members, shards, health", cluster::endpoints),
 ];
 

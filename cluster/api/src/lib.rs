@@ -15,6 +15,7 @@
 //! | [`errors`] | the shape of errors, statuses |
 //! | `document`, `endpoint` | the OpenAPI document |
 //! | `foreign`, `names` | schemas of JSON that `docent-types` owns |
+//! | [`experiments`] | splits, stored recommendations, outcomes |
 //! | `attributes`, `list`, `path`, `time`, `told` | strict reading of fields |
 
 pub mod answers;
@@ -24,6 +25,7 @@ mod document;
 mod endpoint;
 pub mod errors;
 pub mod events;
+pub mod experiments;
 mod foreign;
 pub mod imports;
 pub mod items;

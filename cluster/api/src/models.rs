@@ -46,6 +46,9 @@ pub struct Model {
     /// Summary of the comparison with baselines and the live version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compared: Option<String>,
+    /// Share of the users that it gets during a split.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split_percent: Option<u32>,
     /// Reason for the failure, if the version failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -65,6 +68,7 @@ impl From<catalog::Model> for Model {
             parent: model.parent,
             held_back: None,
             compared: None,
+            split_percent: None,
             error: model.error,
         }
     }
@@ -103,7 +107,7 @@ impl From<&catalog::ModelPart> for ModelPart {
 pub struct Activation {
     /// Live version.
     pub version: u64,
-    /// Number of activations and rollbacks so far.
+    /// Number of activations, rollbacks and changes of the split so far.
     pub epoch: u64,
     /// Version that was live before: the one that a rollback returns to.
     pub previous: Option<u64>,

@@ -1,6 +1,7 @@
 //! The schema: what events mean, and what attributes hold.
 
 use crate::endpoint::Endpoint;
+use crate::experiments::Recording;
 use crate::foreign;
 use docent_types::Kind;
 use docent_types::schema::form::{Form, Holding, TypeForm};
@@ -28,6 +29,9 @@ pub struct Schema {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub user_attributes: BTreeMap<String, Holding>,
+    /// The recommendation store; off when left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recommendations: Option<Recording>,
     /// Only tells what would come of a request. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -35,15 +39,16 @@ pub struct Schema {
 
 impl From<Form> for Schema {
     fn from(form: Form) -> Schema {
-        let Form { revision, types, item_attributes, user_attributes } = form;
-        Schema { revision, types, item_attributes, user_attributes, dry_run: false }
+        let Form { revision, types, item_attributes, user_attributes, recommendations } = form;
+        let recommendations = recommendations.map(Into::into);
+        Schema { revision, types, item_attributes, user_attributes, recommendations, dry_run: false }
     }
 }
 
 impl From<Schema> for Form {
     fn from(schema: Schema) -> Form {
-        let Schema { revision, types, item_attributes, user_attributes, .. } = schema;
-        Form { revision, types, item_attributes, user_attributes }
+        let Schema { revision, types, item_attributes, user_attributes, recommendations, .. } = schema;
+        Form { revision, types, item_attributes, user_attributes, recommendations: recommendations.map(Into::into) }
     }
 }
 

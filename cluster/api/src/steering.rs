@@ -30,6 +30,15 @@ pub struct Scenario {
     /// Limits on items that share a value; at most 4.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
     pub caps: Option<Vec<Cap>>,
+    /// Prefers items unlike those above them in the page; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diversity: Option<f64>,
+    /// Share of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exploration: Option<f64>,
+    /// Prefers items that are unlike the history and less popular; 0 to 1. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serendipity: Option<f64>,
     /// Item attribute that holds user ids: users do not get the items that name them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_own: Option<String>,
@@ -88,17 +97,54 @@ fn each<T, U>(list: Option<Vec<T>>, convert: impl Fn(T) -> U) -> Option<Vec<U>> 
 
 impl From<Scenario> for Steering {
     fn from(scenario: Scenario) -> Steering {
-        let Scenario { revision: _, n, filter, boost, pins, caps, exclude_own, include_seen, backfill } = scenario;
+        let Scenario {
+            revision: _,
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        } = scenario;
         let boost = each(boost, |Boost { filter, factor }| steering::Boost { filter, factor });
         let pins = each(pins, |Pin { item_id, position }| steering::Pin { item_id, position });
         let caps = each(caps, |Cap { by, max, within }| steering::Cap { by, max, within });
-        Steering { n, filter, boost, pins, caps, exclude_own, include_seen, backfill }
+        Steering {
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        }
     }
 }
 
 impl From<steering::Scenario> for Scenario {
     fn from(scenario: steering::Scenario) -> Scenario {
-        let Steering { n, filter, boost, pins, caps, exclude_own, include_seen, backfill } = scenario.steering;
+        let Steering {
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        } = scenario.steering;
         let boost = each(boost, |steering::Boost { filter, factor }| Boost { filter, factor });
         let pins = each(pins, |steering::Pin { item_id, position }| Pin { item_id, position });
         let caps = each(caps, |steering::Cap { by, max, within }| Cap { by, max, within });
@@ -109,6 +155,9 @@ impl From<steering::Scenario> for Scenario {
             boost,
             pins,
             caps,
+            diversity,
+            exploration,
+            serendipity,
             exclude_own,
             include_seen,
             backfill,

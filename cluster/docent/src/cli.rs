@@ -2,8 +2,8 @@
 
 use crate::client::Cluster;
 use crate::commands::{
-    backup, demo, evaluate, export, generate, import, imports, items, member, models, placement, recommend, recover,
-    report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    backup, demo, evaluate, export, features, generate, import, imports, items, member, models, placement, recommend,
+    recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::failure::{Exit, Failure, Result};
 use crate::json;
@@ -111,8 +111,13 @@ enum Command {
     Similar(recommend::SimilarArgs),
     /// List the most popular items
     Popular(recommend::PopularArgs),
+    /// List the items to ask a new user about
+    Onboarding(recommend::OnboardingArgs),
     /// Tell why an item is in a user's list, or why it is not
     Explain(recommend::ExplainArgs),
+    /// Inspect the inputs of the ranker
+    #[command(subcommand)]
+    Features(features::Command),
     /// Store filters, boosts, pins and caps under a name
     #[command(subcommand)]
     Scenario(scenario::Scenario),
@@ -135,9 +140,11 @@ enum Command {
     /// Show or change the schema of event types and attributes
     #[command(subcommand)]
     Schema(schema::Schema),
-    /// List, activate or roll back model versions
-    #[command(subcommand)]
-    Models(models::Models),
+    /// List, activate or roll back model versions, or split the users between two
+    Models {
+        #[command(subcommand)]
+        command: Option<models::Models>,
+    },
     /// Manage users: profile, events, consent, blocked items, erasure
     #[command(subcommand)]
     Users(users::Users),
@@ -206,9 +213,11 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Backup(command) => backup::run(shared, &command).await,
         Command::Recommend(args) => recommend::recommend(shared, &args).await,
         Command::Explain(args) => recommend::explain(shared, &args).await,
+        Command::Features(command) => features::run(shared, &command).await,
         Command::Scenario(command) => scenario::run(shared, &command).await,
         Command::Similar(args) => recommend::similar(shared, &args).await,
         Command::Popular(args) => recommend::popular(shared, &args).await,
+        Command::Onboarding(args) => recommend::onboarding(shared, &args).await,
         Command::Train(args) => train::train(shared, &args).await,
         Command::Evaluate(args) => evaluate::run(shared, &args).await,
         Command::Jobs => train::jobs(shared).await,
@@ -217,7 +226,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Cancel(args) => train::cancel(shared, &args).await,
         Command::Schedule(command) => schedule::run(shared, &command).await,
         Command::Schema(command) => schema::run(shared, &command).await,
-        Command::Models(command) => models::run(shared, &command).await,
+        Command::Models { command } => models::run(shared, &command.unwrap_or(models::Models::List)).await,
         Command::Users(command) => users::run(shared, &command).await,
         Command::Items(command) => items::run(shared, &command).await,
         Command::Export(args) => export::run(shared, &args).await,

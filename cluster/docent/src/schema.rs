@@ -5,6 +5,7 @@ use crate::failure::{Failure, Result};
 use docent_proto::v1;
 use docent_types::Error;
 use docent_types::schema::form::{Form, TypeForm};
+use docent_types::schema::recording::Recording;
 use serde_json::json;
 use std::fmt::Write;
 use std::path::Path;
@@ -106,6 +107,11 @@ pub fn text(form: &Form) -> String {
             let _ = writeln!(text, "{} = \"{}\"", key(name), holding.0);
         }
     }
+    if let Some(Recording { keep_days, fatigue, purchases }) = &form.recommendations {
+        let purchases = toml::Value::from(purchases.clone());
+        let _ = writeln!(text, "\n[recommendations]\nkeep_days = {keep_days}\nfatigue = {fatigue}");
+        let _ = writeln!(text, "purchases = {purchases}");
+    }
     text
 }
 
@@ -153,10 +159,12 @@ mod tests {
         schema.types.insert("odd".into(), EventType { weight: 0.1, ..rated });
         schema.attributes.items.insert("a b".into(), AttributeType::Vector(3));
         schema.attributes.users.insert("age".into(), AttributeType::Number);
+        schema.recommendations = Some(Recording::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &text(&Form::from(&schema))).unwrap();
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
         let read = read.schema().unwrap();
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
+        assert_eq!(read.recommendations, schema.recommendations);
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub struct Catalog {
     pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
     /// Stored steering, by name.
     pub scenarios: BTreeMap<String, Arc<Scenario>>,
+    /// The version that a share of the users gets instead of the live one.
+    pub split: Option<TrafficSplit>,
 }
 
 /// Parameters fixed at cluster creation.
@@ -113,12 +115,23 @@ pub struct Replica {
 pub struct Activation {
     /// The live version.
     pub version: u64,
-    /// Rises with each activation and rollback.
+    /// Rises with each activation, rollback and change of the split.
     pub epoch: u64,
     /// The version that was live before; nodes keep it for rollback.
     pub previous: Option<u64>,
     /// Versions up to this one do not become live by themselves any more: they were there when somebody last chose one.
     pub settled: u64,
+}
+
+/// An experiment that compares a version with the live one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficSplit {
+    /// A staged version, or the rollback target.
+    pub version: u64,
+    /// Its share of the users, 1 to 99.
+    pub percent: u32,
+    /// The time of the last change, by the proposer's clock.
+    pub since_ms: i64,
 }
 
 /// The lifecycle state of a model version.
@@ -294,6 +307,17 @@ impl Catalog {
     /// The live model.
     pub fn live_model(&self) -> Option<&Model> {
         self.live.and_then(|live| self.models.get(&live.version))
+    }
+
+    /// The versions that answers use: the live one, and that of a split.
+    pub fn serving(&self) -> impl Iterator<Item = u64> + use<> {
+        self.live.map(|live| live.version).into_iter().chain(self.split.map(|split| split.version))
+    }
+
+    /// A version's share of the users, if it takes part in a split.
+    pub fn split_percent(&self, version: u64) -> Option<u32> {
+        let (split, live) = (self.split?, self.live?);
+        (version == split.version).then_some(split.percent).or((version == live.version).then_some(100 - split.percent))
     }
 
     /// A member of either kind.

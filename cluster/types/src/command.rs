@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::id::{EventId, ItemId, TenantId, UserId};
 use crate::item::{Item, ItemChange, ItemState};
+use crate::served::Served;
 use crate::user::{Consent, Profile, User, UserChange};
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +107,15 @@ pub enum UserCommand {
         write: u64,
         command: Box<UserCommand>,
     },
+    /// Store answers of known users whose consent allows it. Readers ignore a second copy.
+    StoreAnswers {
+        tenant: TenantId,
+        answers: Vec<(UserId, Served)>,
+        /// The schema revision that the proposer knew.
+        schema: u64,
+    },
+    /// Remove these users' stored answers from before a time.
+    ExpireAnswers { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
 }
 
 /// Some events of one user.
@@ -125,7 +135,7 @@ pub enum UserOutcome {
     Done,
     /// Nothing is kept about such a user.
     NotFound,
-    /// To `TakeBack`: so many events are gone.
+    /// To `TakeBack` and `ExpireAnswers`: so many events or answers are gone.
     TookBack(u64),
     /// To `Restore` and `RestoreDone`.
     Restore(RestoreOutcome),

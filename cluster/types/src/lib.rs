@@ -25,11 +25,14 @@
 //! | [`error`] | the one error that crosses process boundaries |
 //! | [`codec`] | version byte + postcard, for records and messages |
 //! | [`limits`] | every size limit a client can meet |
+//! | [`served`] | stored answers, and the events that followed them |
+//! | [`outcomes`] | clicks and purchases per shown item, with intervals |
 //! | [`sabotage`] | known bugs for the proof of the checkers; absent from every ordinary build |
 
 pub mod catalog;
 pub mod codec;
 pub mod command;
+pub mod context;
 pub mod error;
 pub mod event;
 pub mod health;
@@ -37,12 +40,14 @@ pub mod id;
 pub mod import;
 pub mod item;
 pub mod limits;
+pub mod outcomes;
 pub mod placement;
 pub mod quality;
 pub mod query;
 pub mod sabotage;
 pub mod schedule;
 pub mod schema;
+pub mod served;
 pub mod shard;
 pub mod steering;
 pub mod study;

@@ -32,6 +32,12 @@ pub const FUTURE_MS_MAX: i64 = 86_400_000;
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Visitors that were merged into one user: more share a device, or are a fault.
 pub const MERGED_MAX: usize = 1_000;
+/// Stored answers of one user. Part of the replicated behaviour.
+pub const STORED_ANSWERS_MAX: u32 = 100;
+/// Stored items of one answer.
+pub const STORED_ITEMS_MAX: usize = 100;
+/// Days for which answers are stored.
+pub const STORED_DAYS_MAX: u32 = 366;
 /// Items or events of a basket.
 pub const BASKET_MAX: usize = 200;
 /// Queries of one batch.

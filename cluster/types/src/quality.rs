@@ -19,6 +19,10 @@ pub const RIVALS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popula
 /// Follows a family's name in the figure that this model has by itself, where a version has several.
 pub const ALONE: &str = ".alone.ndcg@20";
 
+/// Names of a learned ranker's figures: 1 if it is on, its trees, and its gain in [`COMPARED_BY`] over fixed weights with the
+/// standard error of that.
+pub const RANKER: [&str; 4] = ["ranker.on", "ranker.trees", "ranker.gain", "ranker.gain.error"];
+
 /// Least users that prove anything.
 const USERS_MIN: f64 = 30.0;
 /// Standard errors by which a version must be behind to be held back.
@@ -92,7 +96,18 @@ impl Model {
         let alone =
             |(name, figure): (&String, &f64)| Some(format!(", {} alone {figure:.4}", name.strip_suffix(ALONE)?));
         let alone: String = self.metrics.iter().filter_map(alone).collect();
-        Some(format!("{title}{chosen}: {COMPARED_BY} {ours:.4}; popularity {popularity:.4}{alone}"))
+        let ranker = self.ranker().unwrap_or_default();
+        Some(format!("{title}{chosen}: {COMPARED_BY} {ours:.4}; popularity {popularity:.4}{alone}{ranker}"))
+    }
+
+    /// Tells whether the version's ranker was switched on, and why; `None` if its family has none.
+    fn ranker(&self) -> Option<String> {
+        let [is_on, trees, gain, error] = RANKER.map(|name| self.metrics.get(name).copied());
+        let gain = format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, PROOF * error?);
+        Some(match is_on? > 0.0 {
+            true => format!("; the learned ranker is on, with {} trees: {gain}", trees?),
+            false => format!("; the learned ranker is off, because {gain} proves no gain"),
+        })
     }
 
     /// A reason to reject the version if it does not beat popularity, which needs no model. `None` if it does, or if
@@ -125,6 +140,9 @@ impl Catalog {
         }
         if live.settled >= model.version {
             return Some(format!("version {} was made live by hand after this one was trained", live.version));
+        }
+        if let Some(split) = self.split {
+            return Some(format!("versions {} and {} are being compared in a split", live.version, split.version));
         }
         model.behind_popularity().or_else(|| self.worse_than_live(model))
     }
@@ -184,6 +202,12 @@ fn by_their_days(model: &Model, rival: &Model) -> Verdict {
             "its {COMPARED_BY} of {ours:.4} {is} that of live version {version}, {theirs:.4} ({low:.4} to {high:.4})"
         )
     };
+    // A job that left out whole users measured a model of less data than it published.
+    let users = |model: &Model| model.metrics.get(RIVALS[0]).copied();
+    let share = users(model).zip(users(rival)).map_or(1.0, |(ours, theirs)| (ours / theirs).min(1.0));
+    if (low * share..low).contains(&ours) {
+        return unknown("this one was measured on fewer users, which may explain its lower figure".to_owned());
+    }
     if ours < low { Verdict::Worse(told("lies below")) } else { Verdict::Fit(told("is no worse than")) }
 }
 

@@ -1,5 +1,6 @@
 //! Queries and answers as the domain knows them; the wire forms are converted at the edge.
 
+use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
@@ -15,6 +16,8 @@ pub struct Recommend {
     /// The name of the scenario that `steering` builds on.
     pub scenario: Option<String>,
     pub steering: Steering,
+    /// The circumstances of the request, for a model that has learned from those of events.
+    pub context: Context,
     /// The only items to rank, at most 1,000.
     pub candidates: Option<Vec<ItemId>>,
     /// Items not to return, at most 10,000.
@@ -23,6 +26,8 @@ pub struct Recommend {
     pub cursor: Option<String>,
     /// Names the history items that contributed most.
     pub explain: bool,
+    /// Reports the time of each stage.
+    pub profile: bool,
     /// Milliseconds until the caller gives up; 0 for the default.
     pub deadline_ms: u32,
     /// A client's session token from an earlier answer: the answer is at least as fresh as that one.
@@ -36,10 +41,12 @@ impl Recommend {
             subject,
             scenario: None,
             steering: Steering::default(),
+            context: Context::new(),
             candidates: None,
             exclude_ids: Vec::new(),
             cursor: None,
             explain: false,
+            profile: false,
             deadline_ms: 0,
             session: None,
         }
@@ -63,6 +70,8 @@ pub enum Subject {
     /// Nearness to an item.
     Similar(ItemId),
     Popular(Among),
+    /// Items to ask a new user about, without those that the user has answered.
+    Onboarding(Option<UserId>),
 }
 
 impl Subject {
@@ -163,6 +172,8 @@ pub struct RecommendedItem {
     pub item: Option<Item>,
     /// Explanations, strongest first; empty unless requested.
     pub reasons: Vec<Reason>,
+    /// With exploration: the probability of this item in this position, given the items above it.
+    pub probability: Option<f32>,
 }
 
 /// A reason that an answer is incomplete or stale.
@@ -214,6 +225,8 @@ pub struct Answer {
     pub session: String,
     /// Milliseconds this took on the gateway.
     pub took_ms: f32,
+    /// Milliseconds by stage, in order of first use; empty unless requested.
+    pub profile: Vec<(&'static str, f32)>,
     /// The name and revision of the scenario that steered it.
     pub scenario: Option<(String, u64)>,
     /// Popular items added because the ranking had too few.
@@ -237,8 +250,19 @@ pub struct Explanation {
     pub rank: Option<u32>,
     /// Its score, source and reasons, unless it was ruled out before scoring.
     pub scored: Option<RecommendedItem>,
+    /// The inputs of the ranker, if the version has one.
+    pub features: Vec<Feature>,
     pub model: ModelRef,
     pub coverage: Coverage,
+}
+
+/// An input of a ranker, for one query and one item.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Feature {
+    pub name: String,
+    pub value: f32,
+    /// Its part of the score before boosts; the parts add up to that score.
+    pub contribution: f32,
 }
 
 /// The reason that an item is or is not in a list.
@@ -255,6 +279,8 @@ pub enum Verdict {
     Seen,
     Own,
     Filtered,
+    /// Shown too often without a positive event.
+    Fatigued,
     Capped,
     Outranked,
     /// The model has no score for it, and back-fill is off.

@@ -6,15 +6,18 @@
 //! |---|---|
 //! | [`attribute`] | types of attributes |
 //! | [`defaults`] | the event types that a new cluster knows |
+//! | [`recording`] | the declaration of the recommendation store |
 //! | [`form`] | the schema as people write it: JSON and TOML |
 
 pub mod attribute;
 pub mod defaults;
 pub mod form;
+pub mod recording;
 
 use crate::error::{Error, Result};
 use crate::event;
 use attribute::AttributeType;
+use recording::Recording;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,6 +42,8 @@ pub struct Schema {
     pub types: BTreeMap<String, EventType>,
     /// Declared attribute types. An undeclared attribute accepts any text.
     pub attributes: Attributes,
+    /// The recommendation store; off unless declared.
+    pub recommendations: Option<Recording>,
 }
 
 /// Declared attributes, by name.
@@ -101,7 +106,7 @@ pub struct Scale {
 
 impl Default for Schema {
     fn default() -> Schema {
-        Schema { revision: 1, types: defaults::types(), attributes: Attributes::default() }
+        Schema { revision: 1, types: defaults::types(), attributes: Attributes::default(), recommendations: None }
     }
 }
 
@@ -118,6 +123,7 @@ impl Schema {
             event::name("types", name)?;
             declared.validate().map_err(|error| error.at(&format!("types.{name}")))
         })?;
+        self.recommendations.iter().try_for_each(Recording::validate).map_err(|error| error.at("recommendations"))?;
         let Attributes { items, users } = &self.attributes;
         for (field, declared) in [("item_attributes", items), ("user_attributes", users)] {
             if declared.len() > TYPES_MAX {
@@ -155,7 +161,8 @@ impl Schema {
         let of = |whose, old: &Declared, new: &Declared| attribute_changes(whose, old, new);
         let items = of("item attribute", &self.attributes.items, &new.attributes.items);
         let users = of("user attribute", &self.attributes.users, &new.attributes.users);
-        events.chain(items).chain(users).collect()
+        let recording = recording::change(self.recommendations.as_ref(), new.recommendations.as_ref());
+        events.chain(items).chain(users).chain(recording).collect()
     }
 }
 

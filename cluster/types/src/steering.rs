@@ -32,6 +32,12 @@ pub struct Steering {
     pub boost: Option<Vec<Boost>>,
     pub pins: Option<Vec<Pin>>,
     pub caps: Option<Vec<Cap>>,
+    /// Prefers items unlike those above them in the page; 0 to 1.
+    pub diversity: Option<f64>,
+    /// Share of positions that are drawn at random from the best candidates; 0 to 1.
+    pub exploration: Option<f64>,
+    /// Prefers items that are unlike the history and less popular; 0 to 1.
+    pub serendipity: Option<f64>,
     /// An item attribute that holds user ids: users do not get the items that name them.
     pub exclude_own: Option<String>,
     /// Allows items that the user's or the session's events would hide. Blocks hold regardless.
@@ -87,6 +93,9 @@ impl Steering {
         let count = |field, value| in_range(field, value, 1..=ANSWER_ITEMS_MAX);
         self.n.map_or(Ok(()), |n| count("n", n))?;
         self.filter.as_deref().map_or(Ok(()), filter_size)?;
+        in_range("diversity", self.diversity.unwrap_or(0.0), 0.0..=1.0)?;
+        in_range("exploration", self.exploration.unwrap_or(0.0), 0.0..=1.0)?;
+        in_range("serendipity", self.serendipity.unwrap_or(0.0), 0.0..=1.0)?;
         self.exclude_own.as_ref().map_or(Ok(()), |name| event::name("exclude_own", name))?;
         each("boost", self.boost.as_deref(), BOOSTS_MAX, |boost, _| {
             filter_size(&boost.filter).and(in_range("factor", boost.factor, 0.001..=1_000.0))

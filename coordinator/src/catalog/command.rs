@@ -3,7 +3,7 @@
 //! Whatever a clock, a random number or a setting decides is in the command: the proposer put it there.
 
 use docent_proto::internal::coordinator::TrainedModel;
-use docent_types::catalog::{Activation, Cluster, Job, Replica, Step};
+use docent_types::catalog::{Activation, Cluster, Job, Replica, Step, TrafficSplit};
 use docent_types::import::Import;
 use docent_types::placement::{Cause, NodeState};
 use docent_types::schedule::Schedule;
@@ -185,6 +185,8 @@ pub enum Command {
     /// An import begins, or what became of it.
     RecordImport(Import),
     ChangeScenarios(ScenarioChanges),
+    /// Starts, changes or ends the split.
+    SetSplit(Option<TrafficSplit>),
 }
 
 /// See [`Command::Join`]. The proposer has verified the token.

@@ -11,6 +11,7 @@
 //! | `scenarios` | stored steering |
 //! | `schedules` | training that begins by itself |
 //! | `studies` | searches for settings |
+//! | `split` | a share of the users for a second version |
 //! | `models` | the life of a model version |
 
 pub mod command;
@@ -24,6 +25,7 @@ pub(crate) mod properties;
 mod scenarios;
 mod schedules;
 mod schema;
+mod split;
 mod studies;
 
 pub use command::{Answer, Attempt, Command, Join, Outcome};
@@ -118,6 +120,7 @@ impl State {
             Command::FailModel { version, error } => self.fail_model(version, error),
             Command::Activate(version) => self.activate(version),
             Command::Choose(version) => self.choose(version),
+            Command::SetSplit(split) => self.set_split(split),
             Command::Rollback => self.rollback(),
             Command::RetireOld { staged_max, records_max } => Ok(self.retire_old(staged_max, records_max)),
             Command::Unstage { node, version, shards } => self.unstage(node, version, &shards),

@@ -101,6 +101,7 @@ impl State {
             ModelState::Failed => return Ok(Step::Same(Answer::Done)),
             state => return Err(conflict(format!("version {version} is {}; it cannot fail any more", name(state)))),
         }
+        self.catalog_mut().split.take_if(|split| split.version == version);
         self.book.refused.remove(&version);
         let model = self.model_mut(version)?;
         model.state = ModelState::Failed;
@@ -174,6 +175,8 @@ impl State {
             }
         }
         catalog.live = Some(activation);
+        // The comparison was with the version that is no longer live.
+        catalog.split = None;
         Step::Changed(Answer::Activated(activation))
     }
 
@@ -195,11 +198,11 @@ impl State {
         Step::Changed(Answer::Done)
     }
 
-    fn model(&self, version: u64) -> Result<&Model, Error> {
+    pub(super) fn model(&self, version: u64) -> Result<&Model, Error> {
         self.catalog.models.get(&version).ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
 
-    fn model_mut(&mut self, version: u64) -> Result<&mut Model, Error> {
+    pub(super) fn model_mut(&mut self, version: u64) -> Result<&mut Model, Error> {
         let model = self.catalog_mut().models.get_mut(&version);
         model.ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
@@ -219,10 +222,12 @@ impl Old {
 
 /// Staged versions beyond `staged_max` and records beyond `records_max`, oldest first.
 pub(crate) fn old(catalog: &Catalog, staged_max: u32, records_max: u32) -> Old {
-    let previous = catalog.live.and_then(|live| live.previous);
+    let needed = [catalog.live.and_then(|live| live.previous), catalog.split.map(|split| split.version)];
     let of = |states: &[ModelState]| -> Vec<u64> {
-        let models =
-            catalog.models.values().filter(|model| states.contains(&model.state) && Some(model.version) != previous);
+        let models = catalog
+            .models
+            .values()
+            .filter(|model| states.contains(&model.state) && !needed.contains(&Some(model.version)));
         models.map(|model| model.version).collect()
     };
     let beyond = |mut versions: Vec<u64>, max: u32| {

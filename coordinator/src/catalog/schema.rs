@@ -14,7 +14,7 @@ impl State {
             return Err(unborn());
         }
         let current = &self.catalog.schema;
-        if (&current.types, &current.attributes) == (&schema.types, &schema.attributes) {
+        if **current == (Schema { revision: current.revision, ..schema.clone() }) {
             return Ok(Step::Same(Answer::Revision(current.revision)));
         }
         if current.revision != schema.revision {

@@ -7,12 +7,14 @@
 //! | [`gradient`] | sampled softmax and two towers, over a parameter server |
 //! | [`transitions`] | decayed transitions between items |
 //! | [`blend`] | the graph filter, a model with vectors and popularity in one ranking |
+//! | [`hybrid`] | graph, transitions, iALS, content and context under a learned ranker |
 //!
 //! Several of them share [`part`], the layouts of files, and `vectors`, everything about a row for each item.
 
 pub mod blend;
 pub mod gradient;
 pub mod graph;
+pub mod hybrid;
 pub mod ials;
 pub mod part;
 pub mod transitions;

@@ -5,7 +5,7 @@ use crate::route::Repeat;
 use docent_proto::internal::coordinator::{Request as Ask, Response as Told};
 use docent_proto::internal::shard::Request;
 use docent_runtime::Deadline;
-use docent_types::catalog::{Activation, Catalog, Model};
+use docent_types::catalog::{Activation, Catalog, Model, TrafficSplit};
 use docent_types::command::ItemCommand;
 use docent_types::health::{Problem, Trouble};
 use docent_types::placement::{PlacementChange, PlannedMove};
@@ -38,6 +38,8 @@ pub struct Listed {
     pub held_back: Option<String>,
     /// The result of comparing this version with the previously live one.
     pub compared: Option<String>,
+    /// Its share of the users during a split.
+    pub split_percent: Option<u32>,
 }
 
 /// Timeout for discovering unknown leaders.
@@ -120,6 +122,7 @@ impl Gateway {
             let listed = |model: &Model| Listed {
                 held_back: catalog.held_back(model),
                 compared: catalog.compared(model),
+                split_percent: catalog.split_percent(model.version),
                 model: model.clone(),
             };
             Ok(catalog.models.values().map(listed).collect())
@@ -150,6 +153,23 @@ impl Gateway {
     /// The coordinator's: `Conflict` when there is none.
     pub async fn rollback(&self) -> Result<Activation> {
         self.admit_write("rollback_model", self.change_live(Ask::Rollback)).await
+    }
+
+    /// Gives a version a share of the users, replacing any earlier split.
+    ///
+    /// # Errors
+    /// The coordinator's: `Invalid`, `NotFound`, `Conflict` when the version is not staged or none is live.
+    pub async fn set_split(&self, version: u64, percent: u32) -> Result<()> {
+        let split = TrafficSplit { version, percent, since_ms: self.shared.clock.now_ms() };
+        self.admit_write("set_split", self.change(Ask::SetSplit(Some(split)))).await
+    }
+
+    /// Returns all users to the live version.
+    ///
+    /// # Errors
+    /// `Unavailable` without a coordinator.
+    pub async fn end_split(&self) -> Result<()> {
+        self.admit_write("end_split", self.change(Ask::SetSplit(None))).await
     }
 
     async fn change_live(&self, ask: Ask) -> Result<Activation> {

@@ -11,6 +11,8 @@ use std::sync::Arc;
 pub(crate) struct CatalogView {
     pub(crate) catalog: Arc<Catalog>,
     hasher: SlotHasher,
+    /// The split's version, if the request's user gets it.
+    assigned: Option<u64>,
 }
 
 impl CatalogView {
@@ -23,7 +25,7 @@ impl CatalogView {
         if catalog.shards.is_empty() {
             return Err(unborn());
         }
-        Ok(CatalogView { catalog, hasher })
+        Ok(CatalogView { catalog, hasher, assigned: None })
     }
 
     /// The home of a user.
@@ -72,9 +74,16 @@ impl CatalogView {
         self.catalog.nodes.get(&node).is_some_and(|member| member.is_alive)
     }
 
-    /// The live version, 0 while there is none.
+    /// Selects the version for a user. Each version draws its own users, and a larger share includes a smaller one.
+    pub(crate) fn assign(&mut self, tenant: &TenantId, user_id: &UserId) {
+        let bucket = |version: u64| self.hasher.mark(tenant, &format!("{version}\0{user_id}")) % 100;
+        let split = self.catalog.split.filter(|split| bucket(split.version) < u64::from(split.percent));
+        self.assigned = split.map(|split| split.version);
+    }
+
+    /// The version that answers: the assigned one, else the live one, or 0 while there is none.
     pub(crate) fn version(&self) -> u64 {
-        self.catalog.live.map_or(0, |live| live.version)
+        self.assigned.or(self.catalog.live.map(|live| live.version)).unwrap_or(0)
     }
 
     /// The live activation's epoch, 0 while there is none.

@@ -10,6 +10,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("GET", "/v1/users/*/recommendations"),
     ("GET", "/v1/items/*/similar"),
     ("GET", "/v1/popular"),
+    ("GET", "/v1/onboarding"),
     ("GET", "/v1/explain/*/*"),
     ("POST", "/v1/recommend"),
     ("POST", "/v1/recommend:batch"),

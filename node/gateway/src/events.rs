@@ -230,6 +230,7 @@ impl Gateway {
             })
             .await?;
         }
+        let sample = valid.last().map(|(place, event)| (*place, event.user_id.clone()));
         let mut new = BTreeSet::new();
         for (place, result) in self.append(&view, valid, Writing { intake, received_ms: now_ms }, deadline).await? {
             if result.outcome == Outcome::Accepted && intake != Intake::Export {
@@ -251,6 +252,9 @@ impl Gateway {
         results.iter().for_each(|result| {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1)
         });
+        if let Some((_, user_id)) = sample.filter(|(place, _)| results[*place].outcome == Outcome::Accepted) {
+            self.shared.freshness.events.offer(user_id);
+        }
         let warnings = doubts.warnings(&view.catalog.schema, &results);
         refused_as_a_whole(&results).map_or(Ok(Ingested { results, warnings }), Err)
     }

@@ -2,6 +2,7 @@
 
 use crate::caller::{Caller, Right};
 use crate::catalog::CatalogView;
+use crate::freshness::Freshness;
 use crate::health::Phase;
 use crate::ids::Ids;
 use crate::known::KnownItems;
@@ -9,6 +10,7 @@ use crate::memory::Memory;
 use crate::route::Route;
 use crate::route::health::Health;
 use crate::route::leaders::Leaders;
+use crate::served::Outbox;
 use crate::settings::GatewaySettings;
 use bytes::Bytes;
 use docent_proto::internal::coordinator;
@@ -55,6 +57,8 @@ pub(crate) struct Shared {
     pub(crate) coordinators: Arc<dyn Coordinator>,
     pub(crate) ids: Ids,
     pub(crate) known: KnownItems,
+    pub(crate) outbox: Outbox,
+    pub(crate) freshness: Freshness,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory: Memory,
     pub(crate) hits: Hits,
@@ -95,6 +99,8 @@ impl Gateway {
             document: OnceLock::new(),
             ids: Ids::new(&*clock),
             known: KnownItems::new(settings.known_items_max),
+            outbox: Outbox::default(),
+            freshness: Freshness::default(),
             clock,
             memory: Memory::new(
                 settings.memory_bytes_max,

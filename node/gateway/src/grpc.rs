@@ -215,6 +215,16 @@ impl Docent for Grpc {
         })
     }
 
+    async fn get_recommendation_history(
+        &self,
+        request: Request<v1::GetRecommendationHistoryRequest>,
+    ) -> Answer<v1::RecommendationHistory> {
+        let v1::GetRecommendationHistoryRequest { user_id: user, n } = request.into_inner();
+        answer(self.0.recommendation_history(user_id(user)?, n).await, |answers| v1::RecommendationHistory {
+            recommendations: answers.into_iter().map(Into::into).collect(),
+        })
+    }
+
     async fn delete_user_events(
         &self,
         request: Request<v1::DeleteUserEventsRequest>,
@@ -267,6 +277,10 @@ impl Docent for Grpc {
         answer(self.0.recommend(request.into_inner().try_into().map_err(status)?).await, Into::into)
     }
 
+    async fn onboarding(&self, request: Request<v1::OnboardingRequest>) -> Answer<v1::RecommendResponse> {
+        answer(self.0.recommend(request.into_inner().try_into().map_err(status)?).await, Into::into)
+    }
+
     async fn recommend_batch(&self, request: Request<v1::RecommendBatchRequest>) -> Answer<v1::RecommendBatchResponse> {
         let queries = request.into_inner().queries.into_iter().map(Recommend::try_from).collect();
         answer(self.0.recommend_batch(queries).await, |results| v1::RecommendBatchResponse {
@@ -294,9 +308,10 @@ impl Docent for Grpc {
     }
 
     async fn list_models(&self, _request: Request<v1::ListModelsRequest>) -> Answer<v1::ListModelsResponse> {
-        let listed = |Listed { model, held_back, compared }: Listed| v1::Model {
+        let listed = |Listed { model, held_back, compared, split_percent }: Listed| v1::Model {
             held_back: held_back.unwrap_or_default(),
             compared: compared.unwrap_or_default(),
+            split_percent,
             ..(&model).into()
         };
         answer(self.0.models().await, |models| v1::ListModelsResponse {
@@ -311,6 +326,19 @@ impl Docent for Grpc {
 
     async fn rollback_model(&self, _request: Request<v1::RollbackModelRequest>) -> Answer<v1::ActivateModelResponse> {
         answer(self.0.rollback().await, Into::into)
+    }
+
+    async fn set_split(&self, request: Request<v1::SetSplitRequest>) -> Answer<v1::SplitResponse> {
+        let v1::SetSplitRequest { version, percent } = request.into_inner();
+        answer(self.0.set_split(version, percent).await, |()| v1::SplitResponse {})
+    }
+
+    async fn end_split(&self, _: Request<v1::EndSplitRequest>) -> Answer<v1::SplitResponse> {
+        answer(self.0.end_split().await, |()| v1::SplitResponse {})
+    }
+
+    async fn get_outcomes(&self, _: Request<v1::GetOutcomesRequest>) -> Answer<v1::Outcomes> {
+        answer(self.0.outcomes().await, Into::into)
     }
 
     async fn start_training(&self, request: Request<v1::StartTrainingRequest>) -> Answer<v1::Job> {

@@ -9,12 +9,14 @@
 //! | [`data`] | handlers of events, users, items |
 //! | [`ask`] | handlers of queries |
 //! | [`admin`] | handlers of cluster, models, jobs, health |
+//! | `experiments` | handlers of splits, stored recommendations, outcomes |
 //! | [`schema`], [`scenario`], [`schedule`], [`study`] | handlers of these |
 
 mod admin;
 mod ask;
 mod body;
 mod data;
+mod experiments;
 mod guard;
 mod json;
 pub(crate) mod problem;
@@ -68,10 +70,12 @@ fn route<H: Handler<T, App>, T: 'static>(method: MethodFilter, path: &'static st
 fn asking() -> Vec<Route> {
     vec![
         route(GET, "/v1/users/{id}/recommendations", ask::recommendations),
+        route(GET, "/v1/users/{id}/recommendations/history", experiments::history),
         route(GET, "/v1/users/{id}/events", data::get_events),
         route(DELETE, "/v1/users/{id}/events", data::delete_events_of_item),
         route(GET, "/v1/items/{id}/similar", ask::similar),
         route(GET, "/v1/popular", ask::popular),
+        route(GET, "/v1/onboarding", ask::onboarding),
         route(GET, "/v1/explain/{user}/{item}", ask::explain),
         route(POST, "/v1/models/{version}", admin::model_action),
         route(GET, "/healthz", admin::healthz),
@@ -114,6 +118,9 @@ fn plain() -> Vec<Route> {
         route(POST, "/v1/placement", admin::change_placement),
         route(GET, "/v1/models", admin::models),
         route(POST, "/v1/models:rollback", admin::rollback),
+        route(PUT, "/v1/split", experiments::set_split),
+        route(DELETE, "/v1/split", experiments::end_split),
+        route(GET, "/v1/outcomes", experiments::outcomes),
         route(GET, "/v1/jobs", admin::jobs),
         route(POST, "/v1/jobs", admin::start_training),
         route(POST, "/v1/jobs/{job}", admin::job_action),

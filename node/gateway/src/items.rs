@@ -53,7 +53,8 @@ impl Gateway {
                 for items in batch::split(items) {
                     let ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
                     let command = ItemCommand::Put { tenant: tenant.clone(), items };
-                    self.write_items_once(shard, command, deadline).await?;
+                    let (position, _, holders) = self.write_items_once(shard, command, deadline).await?;
+                    self.shared.freshness.items.offer((position, holders));
                     self.shared.known.insert(&ids);
                 }
                 Ok(())
@@ -246,7 +247,7 @@ impl Gateway {
     }
 
     /// Until every replica has applied `position`; those that cannot be reached refuse to show anything by themselves soon.
-    async fn wait_everywhere(
+    pub(crate) async fn wait_everywhere(
         &self,
         view: &CatalogView,
         position: Position,

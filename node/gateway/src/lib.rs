@@ -26,6 +26,9 @@
 //! | [`origin`] | what a page on the web may not send |
 //! | `cors` | the queries that pages of named origins may send |
 //! | `gzip` | compressed requests and answers |
+//! | [`served`] | the recommendation store: its queue, its writer, histories |
+//! | [`outcomes`] | clicks and purchases of all shards, and their gauges |
+//! | `freshness` | the time from an acknowledged write to an answer |
 //! | `health`, `reflection` | the standard gRPC services |
 
 pub mod admin;
@@ -37,6 +40,7 @@ mod cors;
 pub mod events;
 mod exchange;
 pub mod export;
+mod freshness;
 pub mod gateway;
 mod grpc;
 pub mod guard;
@@ -50,6 +54,7 @@ mod known;
 mod memory;
 pub mod merge;
 pub mod origin;
+pub mod outcomes;
 mod queue;
 pub mod recommend;
 pub mod recovery;
@@ -57,6 +62,7 @@ mod reflection;
 mod route;
 pub mod scenarios;
 pub mod schema;
+pub mod served;
 pub mod service;
 pub mod settings;
 pub mod training;

@@ -88,6 +88,7 @@ impl Gateway {
             }
             self.move_events(&visitor, &user, events, &mut merged).await?;
         }
+        self.move_answers(&visitor, &user).await?;
         if self.find_user(&user).await?.is_none_or(|user| !user.merged.contains(&visitor)) {
             self.erase(visitor).await?;
             return Err(Error::new(Kind::Conflict, "the user was erased meanwhile, and the visitor with them"));

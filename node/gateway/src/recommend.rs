@@ -5,12 +5,15 @@
 //! | [`draft`] | pure: a query's state, from its request to its answer |
 //! | [`subject`] | the search for a user, a basket or an item, and its reasons |
 //! | [`fill`] | pins and rounds of candidates, until the page is full |
+//! | [`vary`] | a round under the dials, or of onboarding |
+//! | [`profile`] | the time of each stage |
 //! | [`why`] | the fate of one item |
 //! | [`plan`] | pure: which node is asked about which shards |
 //! | [`merge`] | pure: the exact top-n of ranked lists |
 //! | [`coverage`] | pure: what an answer saw and missed |
 //! | [`session`] | the session token |
 //! | [`scan`] | the scatter of scans |
+//! | `shown` | the record of an answer, and fatigue |
 //! | [`hydrate`] | metadata |
 
 pub(crate) mod coverage;
@@ -19,9 +22,12 @@ mod fill;
 pub(crate) mod hydrate;
 pub(crate) mod merge;
 pub(crate) mod plan;
+mod profile;
 pub(crate) mod scan;
 pub(crate) mod session;
+mod shown;
 mod subject;
+mod vary;
 mod why;
 
 use crate::catalog::CatalogView;
@@ -71,6 +77,7 @@ impl Gateway {
             Subject::User(_) | Subject::Basket(..) => "recommend",
             Subject::Similar(_) => "similar",
             Subject::Popular(_) => "popular",
+            Subject::Onboarding(_) => "onboarding",
         };
         let work = async {
             let draft = self.draft(&request, Detail::Full).await?;
@@ -121,7 +128,9 @@ impl Gateway {
     }
 
     async fn answer(&self, mut draft: Draft<'_>) -> Result<Answer> {
+        self.lap(&mut draft, "admission");
         self.aim(&mut draft).await?;
+        self.lap(&mut draft, "history");
         let (mut items, cursor) = self.fill(&mut draft).await?.finish();
         if items.is_empty() && !draft.is_exhausted && draft.request.cursor.is_some() {
             // The same cursor again would send a client round in circles.
@@ -129,8 +138,11 @@ impl Gateway {
         }
         if draft.request.explain {
             self.add_reasons(&draft, &mut items).await;
+            self.lap(&mut draft, "reasons");
         }
-        Ok(draft.finish(items, cursor, self.shared.ids.next(), &*self.shared.clock))
+        let id = self.shared.ids.next();
+        self.record(&mut draft, &id, &items);
+        Ok(draft.finish(items, cursor, id, &*self.shared.clock))
     }
 
     async fn draft<'r>(&self, request: &'r Recommend, detail: Detail) -> Result<Draft<'r>> {

@@ -104,7 +104,7 @@ impl Gateway {
         self.admit("get_user", work).await
     }
 
-    async fn read_user(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
+    pub(crate) async fn read_user(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
         let (view, tenant) = (self.view()?, self.tenant());
         let shard = view.user_shard(&tenant, user_id)?;
         let request = Request::GetUser { shard, tenant, user_id: user_id.clone() };

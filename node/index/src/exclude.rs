@@ -33,18 +33,19 @@ impl<'a, const N: usize> From<&'a [&'a str; N]> for Exclude<'a> {
 }
 
 /// [`Exclude`] as searches ask it.
-pub(crate) struct Excluded<'a> {
+pub struct Excluded<'a> {
     ids: BTreeSet<&'a str>,
     prints: &'a [u64],
     among: Option<&'a Subset>,
 }
 
 impl<'a> Excluded<'a> {
-    pub(crate) fn new(exclude: Exclude<'a>) -> Self {
+    pub fn new(exclude: Exclude<'a>) -> Self {
         Self { ids: exclude.ids.iter().copied().collect(), prints: exclude.prints, among: exclude.among }
     }
 
-    pub(crate) fn has(&self, id: &str, print: u64) -> bool {
+    /// Whether the item of this id and fingerprint is left out.
+    pub fn has(&self, id: &str, print: u64) -> bool {
         self.ids.contains(id)
             || self.prints.binary_search(&print).is_ok()
             || self.among.is_some_and(|subset| !subset.contains(id))

@@ -37,7 +37,7 @@ pub mod top;
 pub use bitmap::Bitmap;
 pub use error::Error;
 pub use exact::{Exact, Kernel};
-pub use exclude::Exclude;
+pub use exclude::{Exclude, Excluded};
 #[cfg(feature = "faiss")]
 pub use hnsw::Hnsw;
 pub use items::neighbours::{Neighbour, NeighbourIndex, Scored, Sources};

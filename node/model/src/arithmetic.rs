@@ -2,7 +2,7 @@
 
 /// `base^exponent` for an exponent from 0 on, used to the nearest 2^-20, from multiplications and square roots alone: IEEE rounds those the
 /// same everywhere.
-pub(crate) fn power(base: f64, exponent: f64) -> f64 {
+pub fn power(base: f64, exponent: f64) -> f64 {
     const BITS: u32 = 20;
     let scaled = (exponent * f64::from(1u32 << BITS)).round() as u64;
     let mut result = (0..scaled >> BITS).fold(1.0, |product, _| product * base);
@@ -28,7 +28,7 @@ const SERIES: [f64; 11] = {
 
 /// The natural logarithm of a finite number of at least 2^-1022: `2 artanh((m - 1) / (m + 1))` of the mantissa in [sqrt 1/2, sqrt 2], by its
 /// series to 10^-16.
-pub(crate) fn ln(x: f64) -> f64 {
+pub fn ln(x: f64) -> f64 {
     let exponent = (x.to_bits() >> 52) as i64 - 1023;
     let mantissa = f64::from_bits(x.to_bits() << 12 >> 12 | 1023 << 52);
     let (mantissa, exponent) =
@@ -39,6 +39,39 @@ pub(crate) fn ln(x: f64) -> f64 {
         series = series * t * t + factor;
     }
     exponent as f64 * std::f64::consts::LN_2 + 2.0 * t * series
+}
+
+/// `e^x` for `x <= 0`, to seven digits: a series of `x / 256`, squared eight times. Below -40 it is `e^-40`.
+pub(crate) fn exp(x: f64) -> f64 {
+    let small = x.max(-40.0) / 256.0;
+    let series = (1..=7).rev().fold(1.0, |sum, k| 1.0 + sum * (small * (1.0 / f64::from(k))));
+    (0..8).fold(series, |root, _| root * root)
+}
+
+/// The dot product, summed in eight lanes. Values beyond the shorter vector count as 0.
+pub fn dot(a: &[f32], b: &[f32]) -> f32 {
+    let len = a.len().min(b.len());
+    let ((a, a_rest), (b, b_rest)) = (a[..len].as_chunks::<8>(), b[..len].as_chunks::<8>());
+    let lanes = a.iter().zip(b).fold([0.0f32; 8], |sums, (a, b)| std::array::from_fn(|at| sums[at] + a[at] * b[at]));
+    a_rest.iter().zip(b_rest).fold(lanes.iter().sum(), |sum, (a, b)| sum + a * b)
+}
+
+/// One over a vector's length; 0 for a vector of zeros.
+pub fn inverse_norm(vector: &[f32]) -> f32 {
+    let squares = dot(vector, vector);
+    if squares.is_normal() { 1.0 / squares.sqrt() } else { 0.0 }
+}
+
+/// Adds `factor` times a vector to `sum`.
+pub fn add_scaled(sum: &mut [f32], factor: f32, vector: &[f32]) {
+    sum.iter_mut().zip(vector).for_each(|(sum, value)| *sum += factor * value);
+}
+
+/// The vector of this direction and length; zeros stay zeros.
+pub fn with_norm(mut vector: Vec<f32>, norm: f32) -> Vec<f32> {
+    let factor = norm * inverse_norm(&vector);
+    vector.iter_mut().for_each(|value| *value *= factor);
+    vector
 }
 
 #[cfg(test)]

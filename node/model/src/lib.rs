@@ -14,6 +14,9 @@
 //! | [`softmax`] | sampled softmax over bags of history: the core of the parameter server |
 //! | [`tower`] | two towers over the same: hidden layers for items, their features and users |
 //! | [`blend`] | one ranking from the scores of several models, and its weights |
+//! | [`content`] | TF-IDF vectors, and their projection into the space of a model's rows |
+//! | [`priors`] | the lift of items under a user's attributes or a request's context |
+//! | [`ranker`] | learning to rank: the listwise loss, linear weights, trees |
 //! | [`init`] | first rows from (seed, id) |
 //! | [`fold_in`] | one user's vector at read time, and what contributed to a score |
 //! | [`rank`], [`metrics`] | full ranking and Recall, NDCG, HR, MRR, MAP |
@@ -21,8 +24,9 @@
 //! | [`popularity`], [`mean`] | the baseline, category means |
 
 pub mod adjacency;
-mod arithmetic;
+pub mod arithmetic;
 pub mod blend;
+pub mod content;
 pub mod evaluation;
 pub mod fold_in;
 pub mod gramian;
@@ -34,7 +38,9 @@ pub mod mean;
 pub mod metrics;
 pub mod parallel;
 pub mod popularity;
+pub mod priors;
 pub mod rank;
+pub mod ranker;
 pub mod rows;
 pub mod settings;
 pub mod softmax;

@@ -16,6 +16,8 @@ struct Inner {
     floor: u64,
     /// Everything up to here is noted.
     last: u64,
+    /// No id has changed after here.
+    newest: u64,
     /// The newest change of each id that changed since `floor`.
     changed: BTreeMap<Arc<str>, u64>,
 }
@@ -23,7 +25,7 @@ struct Inner {
 impl Changes {
     /// Remembers the changes of at most `ids_max` ids.
     pub fn new(ids_max: usize) -> Changes {
-        Changes { ids_max, inner: Mutex::new(Inner { floor: 0, last: 0, changed: BTreeMap::new() }) }
+        Changes { ids_max, inner: Mutex::new(Inner { floor: 0, last: 0, newest: 0, changed: BTreeMap::new() }) }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -34,7 +36,10 @@ impl Changes {
     pub fn note(&self, index: u64, ids: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.inner();
         inner.last = index;
-        inner.changed.extend(ids.into_iter().map(|id| (id, index)));
+        for id in ids {
+            inner.changed.insert(id, index);
+            inner.newest = index;
+        }
         if inner.changed.len() > self.ids_max {
             inner.changed.clear();
             inner.floor = index;
@@ -43,12 +48,17 @@ impl Changes {
 
     /// Anything may have changed up to log index `index`: the state did not come from the log.
     pub fn restart(&self, index: u64) {
-        *self.inner() = Inner { floor: index, last: index, changed: BTreeMap::new() };
+        *self.inner() = Inner { floor: index, last: index, newest: index, changed: BTreeMap::new() };
     }
 
     /// The log index up to which changes are noted.
     pub fn last(&self) -> u64 {
         self.inner().last
+    }
+
+    /// The log index of the newest noted change.
+    pub fn newest(&self) -> u64 {
+        self.inner().newest
     }
 
     /// Whether an id may have changed after log index `index`.

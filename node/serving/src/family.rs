@@ -5,7 +5,9 @@
 use docent_index::{EngineChoice, Exclude, ScoredItem, Settings, Subset};
 use docent_proto::internal::query::Query;
 use docent_shard::Opinion;
+use docent_types::context::{Context, Cue};
 use docent_types::item::{Item, ItemState};
+use docent_types::query::Feature;
 use docent_types::training::Declared;
 use docent_types::{Error, ItemId, Kind, Result, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -25,6 +27,8 @@ pub struct Said {
     pub liked: Vec<Opinion>,
     /// Items that the user dislikes.
     pub disliked: Vec<Opinion>,
+    /// The user's attributes.
+    pub cues: Vec<Cue>,
 }
 
 /// Rows by item; items without a row in the version are missing.
@@ -35,8 +39,18 @@ pub trait Model: Debug + Send + Sync {
     /// Items of a history whose rows the other functions need.
     fn reads(&self, said: &Said) -> Vec<ItemId>;
 
+    /// The form in which those rows are read.
+    fn row(&self) -> Kept {
+        Kept::Row
+    }
+
     /// Builds the retrieval query for a history; `None` if the version can infer nothing from it.
     fn query(&self, said: &Said, rows: &Rows) -> Result<Option<Query>>;
+
+    /// Adds a request's context to a query, or makes one of the context alone. Returns the keys that had no effect.
+    fn situate(&self, _query: &mut Option<Query>, context: &Context, _now_ms: i64) -> Result<Vec<String>> {
+        Ok(context.keys().cloned().collect())
+    }
 
     /// The candidate data needed to explain a recommendation.
     fn asks(&self, said: &Said) -> Vec<Kept>;
@@ -68,6 +82,11 @@ pub trait Retriever: Debug + Send + Sync {
 
     /// The stored data of each item, even if taken down; `None` for items that the version lacks.
     fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>>;
+
+    /// The inputs of an item's score; none for a family without a ranker.
+    fn features(&self, _query: &Query, _id: &str) -> Result<Vec<Feature>> {
+        Ok(Vec::new())
+    }
 
     /// The vectors of everything that can be found, for exports.
     ///
@@ -126,6 +145,8 @@ pub enum Kept {
     Row,
     /// The weights that the items of these fingerprints have for it, in their order.
     Weights(Vec<u64>),
+    /// The item's row together with what its metadata says, in the family's own layout.
+    Content,
 }
 
 /// The contribution of each history item to a candidate's score.

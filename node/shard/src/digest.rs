@@ -44,6 +44,8 @@ impl Chain {
                 self.link(key, &[&[VERSION], rest]);
             }
             Kind::UserLineage | Kind::ItemLineage => {}
+            // Not in backups.
+            Kind::Served | Kind::ServedWindow => {}
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => {}
         }
         Ok(())

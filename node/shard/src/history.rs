@@ -7,6 +7,7 @@ use crate::key::{self, Kind};
 use crate::record::{self, EventRecord, Sequence, UserRecord, decode, stored};
 use crate::user::UserShard;
 use crate::view::View;
+use docent_types::context::Cue;
 use docent_types::error::Result;
 use docent_types::event::Event;
 use docent_types::schema::Schema;
@@ -37,6 +38,8 @@ pub struct History {
     pub hidden: Vec<ItemId>,
     /// The moment at which the first of them is hidden no more, milliseconds since 1970; `i64::MAX` where none is known.
     pub hidden_until_ms: i64,
+    /// The user's attributes.
+    pub cues: Vec<Cue>,
     /// Likes, sorted by item.
     pub positives: Vec<Opinion>,
     /// Dislikes, sorted by item.
@@ -53,6 +56,7 @@ impl Default for History {
             blocks: Vec::new(),
             hidden: Vec::new(),
             hidden_until_ms: i64::MAX,
+            cues: Vec::new(),
             positives: Vec::new(),
             negatives: Vec::new(),
             is_whole: false,
@@ -166,7 +170,8 @@ impl UserShard {
         let gathered = if is_whole { gathered.finish()? } else { History::default() };
         let blocks = self.blocks(view, tenant, user_id)?;
         let (consent, merged_into) = (record.consent, record.merged_into);
-        Ok(Some(History { consent, merged_into, blocks, is_whole, ..gathered }))
+        let cues = crate::cues::of_user(&record.attributes, reading.schema);
+        Ok(Some(History { consent, merged_into, blocks, cues, is_whole, ..gathered }))
     }
 
     /// A page of a user's kept events by their ids, after `after`: at most `n`, and about `bytes_max` stored bytes. The second value is where the
@@ -218,7 +223,12 @@ impl UserShard {
         Ok(has_events)
     }
 
-    fn user_record(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<Option<UserRecord>> {
+    pub(crate) fn user_record(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        user_id: &UserId,
+    ) -> Result<Option<UserRecord>> {
         view.get(&self.key(tenant, Kind::User, user_id))?.map(|bytes| decode("user", &bytes)).transpose()
     }
 

@@ -44,6 +44,10 @@ pub enum Kind {
     ItemWritten = 20,
     /// As [`Kind::WrittenAt`], of an item shard.
     ItemWrittenAt = 21,
+    /// One stored answer of a user.
+    Served = 32,
+    /// The range of a user's stored answers.
+    ServedWindow = 33,
 }
 
 impl Kind {
@@ -70,6 +74,8 @@ impl Kind {
             Deleted,
             ItemWritten,
             ItemWrittenAt,
+            Served,
+            ServedWindow,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }

@@ -19,9 +19,12 @@
 //! | `once` | commands that come twice and count once |
 //! | [`digest`] | digests of a state, to compare replicas and backups |
 //! | [`restore`] | a state out of a backup |
+//! | [`served`] | the recommendation store: answers, their expiry, fatigue |
+//! | `outcomes` | clicks and purchases, counted from stored answers and events |
 //! | `features` | how much a user likes an item, from what the events of both say |
 
 pub mod conformance;
+pub mod cues;
 pub mod digest;
 mod features;
 mod guard;
@@ -30,8 +33,10 @@ pub mod item;
 pub mod key;
 mod merge;
 mod once;
+mod outcomes;
 pub mod record;
 pub mod restore;
+pub mod served;
 pub mod tally;
 pub mod training;
 pub mod user;

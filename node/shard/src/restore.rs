@@ -112,7 +112,9 @@ pub fn page(view: &dyn View, after: Option<&[u8]>, bytes_max: usize, see: See<'_
 /// Whether a backup is without it.
 fn stays(kind: Kind) -> bool {
     use Kind::*;
-    matches!(kind, UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
+    // Stored answers must not outlive their retention, and name model versions that a backup lacks.
+    matches!(kind, Served | ServedWindow)
+        || matches!(kind, UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
 }
 
 /// Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
@@ -256,7 +258,7 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
                     && parts.rest.len() == size_of::<u64>()
                     && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }
-            Kind::UserLineage | Kind::ItemLineage => false,
+            Kind::UserLineage | Kind::ItemLineage | Kind::Served | Kind::ServedWindow => false,
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => false,
         }
 }

@@ -4,14 +4,17 @@
 //! because a scan's beginning costs as much as some hundred records.
 
 use crate::UserShard;
+use crate::cues;
 use crate::features::confidence;
 use crate::key::{self, Kind};
 use crate::record::{EventRecord, UserRecord, decode, stored};
 use crate::view::View;
+use docent_placement::hash::fingerprint;
+use docent_types::context::{Circumstances, Cue, Situation};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
 use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 /// A user's positive events with one item.
@@ -35,6 +38,7 @@ pub struct TrainingUser {
     pub user_id: UserId,
     /// One for each item, sorted by number; not empty.
     pub positives: Vec<Pair>,
+    pub circumstances: Circumstances,
 }
 
 /// Gives an item's number, the same one each time; asked for items of positives alone.
@@ -50,8 +54,7 @@ pub fn training_users(
     visit: &mut dyn FnMut(TrainingUser) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let mut current = Current::new(Slot(slots.first));
-    // Users without consent are few: their ids are kept rather than everybody's, those of one slot at a time.
-    let (mut refusing, mut refusing_of) = (BTreeSet::new(), Slot(slots.first));
+    let (mut profiles, mut profiles_of) = (Profiles::new(), Slot(slots.first));
     let mut is_over = false;
     let (from, to) = key::of_slots(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
@@ -61,12 +64,13 @@ pub fn training_users(
         match parts.kind {
             // In each slot all users come before the first event.
             Kind::User => {
-                if refusing_of != parts.slot {
-                    refusing.clear();
-                    refusing_of = parts.slot;
+                if profiles_of != parts.slot {
+                    profiles.clear();
+                    profiles_of = parts.slot;
                 }
-                if !decode::<UserRecord>("user", value)?.consent.train {
-                    refusing.insert(parts.rest.to_vec());
+                let UserRecord { consent, attributes, .. } = decode("user", value)?;
+                if !consent.train || !attributes.is_empty() {
+                    profiles.insert(parts.rest.to_vec(), (!consent.train, cues::of_user(&attributes, schema)));
                 }
             }
             Kind::Event => {
@@ -74,7 +78,7 @@ pub fn training_users(
                     if let Some(user) = current.finish(number)? {
                         is_over = visit(user)?.is_break();
                     }
-                    current.begin(&parts, &refusing)?;
+                    current.begin(&parts, &mut profiles)?;
                 }
                 if !current.is_refusing {
                     current.add(&decode("event", value)?, schema);
@@ -102,10 +106,9 @@ impl UserShard {
     ) -> Result<Option<TrainingUser>> {
         let record = view.get(&self.key(tenant, Kind::User, user_id))?;
         let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
-        if !record.is_some_and(|user| user.consent.train) {
-            return Ok(None);
-        }
-        let mut current = Current::new(self.slot(tenant, user_id));
+        let Some(record) = record.filter(|user| user.consent.train) else { return Ok(None) };
+        let attributes = cues::of_user(&record.attributes, schema);
+        let mut current = Current { attributes, ..Current::new(self.slot(tenant, user_id)) };
         let events = self.key(tenant, Kind::Event, user_id);
         current.key.extend_from_slice(&events[key::prefix(current.slot, tenant, Kind::Event).len()..]);
         view.scan_prefix(&events, &mut |_, value| {
@@ -116,12 +119,16 @@ impl UserShard {
     }
 }
 
+/// Whether each user of a slot refuses training, and the attributes, by key. Users with neither are left out.
+type Profiles = BTreeMap<Vec<u8>, (bool, Vec<Cue>)>;
+
 /// The user whose events are read, and those so far that say something.
 struct Current {
     slot: Slot,
     /// The id as keys have it, with its end mark: no other's begins with it. Empty before the first user.
     key: Vec<u8>,
     is_refusing: bool,
+    attributes: Vec<Cue>,
     /// Ids of their items, side by side.
     text: String,
     rows: Vec<Row>,
@@ -136,23 +143,33 @@ struct Row {
     word: f32,
     timestamp_ms: i64,
     index: u64,
+    /// The item's fingerprint and the event's context, if it has one.
+    context: Option<Box<(u64, Situation)>>,
 }
 
 impl Current {
     fn new(slot: Slot) -> Self {
-        Self { slot, key: Vec::new(), is_refusing: false, text: String::new(), rows: Vec::new(), has_refusals: false }
+        Self {
+            slot,
+            key: Vec::new(),
+            is_refusing: false,
+            attributes: Vec::new(),
+            text: String::new(),
+            rows: Vec::new(),
+            has_refusals: false,
+        }
     }
 
     fn is_of(&self, parts: &key::Parts<'_>) -> bool {
         !self.key.is_empty() && self.slot == parts.slot && parts.rest.starts_with(&self.key)
     }
 
-    fn begin(&mut self, parts: &key::Parts<'_>, refusing: &BTreeSet<Vec<u8>>) -> Result<()> {
+    fn begin(&mut self, parts: &key::Parts<'_>, profiles: &mut Profiles) -> Result<()> {
         let (_, event_id) = key::split_id(parts.rest)?;
         self.slot = parts.slot;
         self.key.clear();
         self.key.extend_from_slice(&parts.rest[..parts.rest.len() - event_id.len()]);
-        self.is_refusing = refusing.contains(&self.key);
+        (self.is_refusing, self.attributes) = profiles.remove(&self.key).unwrap_or_default();
         Ok(())
     }
 
@@ -162,7 +179,10 @@ impl Current {
             let start = self.text.len();
             self.text.push_str(event.item_id);
             let (id, timestamp_ms, index) = (start..self.text.len(), event.timestamp_ms, event.at.index);
-            self.rows.push(Row { id, item: 0, word, timestamp_ms, index });
+            let situation = Situation { position: event.position, ..cues::situation(event.context.iter().copied()) };
+            let context =
+                (situation != Situation::default()).then(|| Box::new((fingerprint(event.item_id), situation)));
+            self.rows.push(Row { id, item: 0, word, timestamp_ms, index, context });
             self.has_refusals |= word < 0.0;
         }
     }
@@ -193,14 +213,18 @@ impl Current {
         }
         self.rows.sort_by_key(|row| row.item);
         let mut positives = Vec::with_capacity(self.rows.len());
-        for rows in self.rows.chunk_by(|a, b| a.item == b.item) {
+        let mut situations = BTreeMap::new();
+        for rows in self.rows.chunk_by_mut(|a, b| a.item == b.item) {
             if let Some((confidence, last_ms)) = confidence(rows.iter().map(|row| (row.word, row.timestamp_ms))) {
                 let since = rows.iter().map(|row| row.index).min().unwrap_or(0);
                 positives.push(Pair { item: rows[0].item, confidence, last_ms, since });
+                let mut newest = rows.iter_mut().filter(|row| row.timestamp_ms == last_ms);
+                situations.extend(newest.find_map(|row| row.context.take()).map(|context| *context));
             }
         }
         self.rows.clear();
         let (user, _) = key::split_id(&self.key)?;
-        Ok(Some(TrainingUser { slot: self.slot, user_id: stored(UserId::new(user))?, positives }))
+        let circumstances = Circumstances { attributes: std::mem::take(&mut self.attributes), situations };
+        Ok(Some(TrainingUser { slot: self.slot, user_id: stored(UserId::new(user))?, positives, circumstances }))
     }
 }

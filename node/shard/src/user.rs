@@ -108,6 +108,16 @@ impl UserShard {
                 self.merge_into(tx, tenant, user_id, into, instead_of.as_ref())
             }
             UserCommand::TakeIn { tenant, user_id, visitor } => self.take_in(tx, tenant, user_id, visitor),
+            UserCommand::StoreAnswers { tenant, answers, schema } => {
+                answers
+                    .iter()
+                    .try_for_each(|(user_id, answer)| self.answers(&tenant, user_id).store(tx, answer, schema))?;
+                Ok((UserOutcome::Done, Effects::of(tenant)))
+            }
+            UserCommand::ExpireAnswers { tenant, user_ids, before_ms } => {
+                let removed = user_ids.iter().map(|user_id| self.answers(&tenant, user_id).expire(tx, before_ms));
+                Ok((UserOutcome::TookBack(removed.sum::<Result<u64>>()?), Effects::of(tenant)))
+            }
             UserCommand::Digest => Ok((UserOutcome::Done, Effects::default())),
             UserCommand::Restore(part) => {
                 let outcome = restore::part(tx, Keyspace::Users, self.hasher, &part)?;
@@ -222,7 +232,7 @@ impl UserShard {
         key::erased(self.slot(tenant, user_id), tenant, self.hasher.mark(tenant, user_id.as_str()))
     }
 
-    fn erased(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<Option<ErasedRecord>> {
+    pub(crate) fn erased(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<Option<ErasedRecord>> {
         let bytes = view.get(&self.erased_key(tenant, user_id))?;
         bytes.map(|bytes| decode("mark of an erased user", &bytes)).transpose()
     }
@@ -419,6 +429,7 @@ impl UserShard {
             return Ok((UserOutcome::NotFound, Effects::of(tenant)));
         }
         keys.into_iter().for_each(|key| tx.delete(key));
+        self.answers(&tenant, &user_id).expire(tx, i64::MAX)?;
         Ok((UserOutcome::Done, Effects { users_changed: vec![user_id], ..Effects::of(tenant) }))
     }
 

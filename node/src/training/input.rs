@@ -14,7 +14,10 @@ use docent_train::input::Inputs;
 use docent_train::{
     Earlier, Error, ItemInfo, ItemInput, ItemNumbers, PartInfo, PartSink, PartSource, Positive, UserHistory, UserInput,
 };
+use docent_types::context::Circumstances;
+use docent_types::item::Item;
 use docent_types::schema::Schema;
+use docent_types::schema::attribute::AttributeType;
 use docent_types::{Keyspace, Kind, NodeId, ShardId, SlotRange, TenantId, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -81,7 +84,8 @@ fn history(user: TrainingUser) -> UserHistory {
         since: pair.since,
     };
     let positives = user.positives.into_iter().map(positive).collect();
-    UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives }
+    let circumstances = Some(user.circumstances).filter(|known| *known != Circumstances::default()).map(Arc::new);
+    UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, circumstances }
 }
 
 impl Input {
@@ -153,6 +157,19 @@ impl ItemInput for Input {
         metrics::counter!("docent_train_items_read_total").increment(found.len() as u64);
         self.known.put(vworker, cut, &found);
         Ok(found)
+    }
+
+    fn visit(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), Error> {
+        let (pin, slots) = self.of(Keyspace::Items, vworker)?;
+        let read = records(&*pin.view, &TenantId::default(), slots, &mut |_, record| {
+            visit(&record.item);
+            Ok(ControlFlow::Continue(()))
+        });
+        read.map_err(input_error)
+    }
+
+    fn declared(&self) -> BTreeMap<String, AttributeType> {
+        self.schema.attributes.items.clone()
     }
 }
 

@@ -7,6 +7,8 @@
 //! | [`grammar`] | the filter language |
 //! | [`rules`] | a query's steering merged with its scenario's, compiled |
 //! | [`page`] | positions: pins and caps |
+//! | [`variety`] | diversity, exploration, serendipity and onboarding: the choice for each position |
+//! | [`space`] | the similarity of items |
 //! | [`cursor`] | the state carried from page to page |
 
 pub mod cursor;
@@ -15,3 +17,5 @@ pub mod filter;
 pub mod grammar;
 pub mod page;
 pub mod rules;
+pub mod space;
+pub mod variety;

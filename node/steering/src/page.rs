@@ -6,6 +6,7 @@
 use crate::cursor::{Cursor, Print};
 use crate::field::Operand;
 use crate::filter::{Filter, Test};
+use crate::variety::Chooser;
 use docent_placement::hash::fingerprint;
 use docent_types::item::Item;
 use docent_types::query::RecommendedItem;
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::BitAnd;
 
 /// A page being filled. Positions count from 1 at the top of the first page.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Page {
     earlier: Cursor,
     n: usize,
@@ -24,7 +25,7 @@ pub struct Page {
 }
 
 /// A cap and its use so far.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Quota {
     operand: Operand,
     cap: Cap,
@@ -87,6 +88,11 @@ impl Page {
         &self.items
     }
 
+    /// The items so far, for adding metadata.
+    pub fn items_mut(&mut self) -> &mut [RecommendedItem] {
+        &mut self.items
+    }
+
     /// Positions still to fill.
     pub fn lacking(&self) -> usize {
         self.n - self.items.len()
@@ -127,6 +133,47 @@ impl Page {
             self.items.push(admitted);
         }
         Progress::Full
+    }
+
+    /// Like [`Page::offer`], but `chooser` picks among the candidates that no cap holds back. It must have been made for
+    /// this `pool`. Candidates need metadata only if there are caps.
+    pub fn offer_to(&mut self, mut chooser: Chooser<'_>, pool: &[RecommendedItem]) -> Progress {
+        let good_until = self.binding().map(|quota| quota.last).min().unwrap_or(usize::MAX);
+        let keys: Vec<_> = pool.iter().map(|candidate| self.keys(candidate)).collect();
+        let mut left: Vec<usize> = (0..pool.len()).collect();
+        while self.lacking() > 0 {
+            let position = self.position();
+            if let Some(pin) = self.pins.first_entry().filter(|pin| *pin.key() <= position) {
+                self.items.push(pin.remove());
+                continue;
+            }
+            if position > good_until {
+                return Progress::Reopened;
+            }
+            let has_room = |(quota, key): &(usize, Print)| {
+                let Quota { last, counts, cap, .. } = &self.quotas[*quota];
+                *last < position || counts.get(key).is_none_or(|count| u32::from(*count) < cap.max)
+            };
+            let open: Vec<usize> = left.iter().copied().filter(|at| keys[*at].iter().all(has_room)).collect();
+            let Some((chosen, probability)) = chooser.choose(&self.items, &open) else {
+                // All are refused, which records the values that earlier pages used up.
+                return self.offer(left.into_iter().map(|at| pool[at].clone()).collect());
+            };
+            left.retain(|at| *at != chosen);
+            if self.admit(&pool[chosen], position) {
+                self.items.push(RecommendedItem { probability, ..pool[chosen].clone() });
+            }
+        }
+        Progress::Full
+    }
+
+    /// The counters that a candidate would raise, each with the index of its quota.
+    fn keys(&self, candidate: &RecommendedItem) -> Vec<(usize, Print)> {
+        let of_quotas = self.quotas.iter().enumerate().flat_map(|(at, quota)| {
+            let values = candidate.item.iter().flat_map(|item| quota.operand.values(item));
+            values.map(move |value| (at, quota.key(&value)))
+        });
+        of_quotas.collect()
     }
 
     /// Counts the candidate towards the caps, unless one holds it back.
@@ -174,6 +221,8 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::space::Space;
+    use crate::variety::{Dials, Goal};
     use docent_types::ItemId;
     use docent_types::query::Source;
     use proptest::prelude::*;
@@ -184,7 +233,7 @@ mod tests {
         let item_id = ItemId::new(rank.to_string()).unwrap();
         let attributes = FIELDS.iter().zip(values).map(|(name, value)| (name.to_string(), value.to_string())).collect();
         let item = Some(Item { attributes, ..Item::stub(item_id.clone()) });
-        RecommendedItem { item_id, score: 0.0, source: Source::Model, item, reasons: Vec::new() }
+        RecommendedItem { item_id, score: 0.0, source: Source::Model, item, reasons: Vec::new(), probability: None }
     }
 
     /// The definition: item 0 is pinned, and every other position looks at the whole ranking.
@@ -208,6 +257,7 @@ mod tests {
             ranking in prop::collection::vec([0u8..4, 0..6], 1..40),
             limits in [(1usize..4, 1usize..12), (1..4, 1..12)],
             (pin, n, depth) in (1usize..9, 1usize..12, 1usize..9),
+            has_chooser in any::<bool>(),
         ) {
             let caps = [0, 1].map(|by| {
                 let cap = Cap { by: FIELDS[by].into(), max: limits[by].0 as u32, within: Some(limits[by].1 as u32) };
@@ -223,7 +273,9 @@ mod tests {
                     let open = left.filter(|one| page.open().allows(one.item.as_ref().unwrap(), 0.0));
                     let batch: Vec<_> = open.take(depth).cloned().collect();
                     let is_last = batch.len() < depth;
-                    progress = page.offer(batch);
+                    let space = Space::default();
+                    let neutral = Chooser::new(Goal::Variety(Dials::default()), &batch, batch.len(), &space, &[], 0);
+                    progress = if has_chooser { page.offer_to(neutral, &batch) } else { page.offer(batch) };
                     if progress == Progress::Full || (progress == Progress::Hungry && is_last) {
                         break;
                     }

@@ -6,6 +6,7 @@
 use crate::field::{Field, Operand};
 use crate::filter::Selection;
 use crate::grammar::{Conjunct, Context, all, parse};
+use crate::variety::Dials;
 use docent_types::steering::{Cap, Pin, Steering};
 use docent_types::{Error, Result};
 
@@ -18,6 +19,7 @@ pub struct Rules {
     pub selection: Selection,
     pub pins: Vec<Pin>,
     pub caps: Vec<(Operand, Cap)>,
+    pub dials: Dials,
     /// The attribute that names an item's owner.
     pub owner: Option<Operand>,
     pub include_seen: Option<bool>,
@@ -35,6 +37,7 @@ impl Rules {
         query.validate()?;
         let mut rules = Rules {
             n: query.n.or(scenario.n),
+            dials: Dials::new(query, scenario),
             pins: query.pins.as_ref().or(scenario.pins.as_ref()).cloned().unwrap_or_default(),
             include_seen: query.include_seen.or(scenario.include_seen),
             backfill: query.backfill.or(scenario.backfill),

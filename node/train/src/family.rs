@@ -37,6 +37,11 @@ pub trait Trainable: Declared {
         false
     }
 
+    /// Whether measured runs leave out a few users entirely, so that an ordered family can learn how newcomers behave.
+    fn has_newcomers(&self, _open: &Open) -> bool {
+        false
+    }
+
     /// Models in a version. Each has a run to be measured, and after all of those a run on everything.
     fn models(&self) -> u8 {
         1

@@ -1,6 +1,8 @@
 //! The seams between the trainer and the node that it runs on.
 use crate::{Error, ItemNumbers, PartInfo, load::ItemKey, plan::Earlier};
+use docent_types::{context::Circumstances, item::Item, schema::attribute::AttributeType};
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One positive of a user: an item with everything that the user's events say about it summed up.
@@ -25,6 +27,8 @@ pub struct UserHistory {
     pub id: Arc<str>,
     /// One entry per item, in any order.
     pub positives: Vec<Positive>,
+    /// `None` for a user without attributes and contexts.
+    pub circumstances: Option<Arc<Circumstances>>,
 }
 
 impl UserHistory {
@@ -103,6 +107,15 @@ pub trait ItemInput: Send + Sync {
     /// # Errors
     /// [`Error::Input`] when the store fails or does not hold these slots.
     fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, Error>;
+
+    /// Visits the same items with all their metadata.
+    ///
+    /// # Errors
+    /// As [`Self::items`].
+    fn visit(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), Error>;
+
+    /// The types of items' attributes in the job's schema.
+    fn declared(&self) -> BTreeMap<String, AttributeType>;
 }
 
 /// The destination of a worker's finished parts.

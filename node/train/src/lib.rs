@@ -13,6 +13,7 @@
 //! | [`plan`] | what a job is: settings, hosts; progress and outcome |
 //! | [`input`] | the seams to the node: users, items, where parts go |
 //! | [`numbers`] | numbers for item ids while users are read |
+//! | [`timeline`] | pure: users' positives in the order of time |
 //! | [`message`] | requests and responses between hosts |
 //! | [`family`] | the seam to the families of models, none of which is named here |
 //! | [`driver`] | the phases of a job |
@@ -31,6 +32,7 @@ pub mod message;
 pub mod numbers;
 pub mod packed;
 pub mod plan;
+pub mod timeline;
 pub mod wire;
 pub mod worker;
 

@@ -2,6 +2,7 @@
 use crate::{
     Error, ItemNumbers, Positive, SLOTS, SLOTS_OF_VWORKER, UserHistory, VWORKERS, numbers,
     plan::{Counts, HoldOut, Hosts},
+    timeline::{Timeline, Timelines},
 };
 use docent_model::{Adjacency, parallel};
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
@@ -21,8 +22,7 @@ pub struct UserSide {
     pub held_out: Adjacency,
     /// Of those, the ones that came after the live version's cut.
     pub newer: Adjacency,
-    /// Rows: users; columns: their items, held out or not; values: places in time, from 1. No rows unless [`Splitting::is_ordered`].
-    steps: Adjacency,
+    pub timelines: Arc<Timelines>,
     /// Users with too many items, and how many of those do not count.
     shortened: [u64; 2],
     /// Per user a hash, to draw those that are measured.
@@ -69,8 +69,10 @@ pub(crate) struct Splitting<'a> {
     pub(crate) history_max: usize,
     /// By virtual worker, the cut of the live version; empty where there is none.
     pub(crate) cuts: &'a [u64],
-    /// Whether the order in time is kept, for 8 bytes a positive.
+    /// Whether the order in time is kept, for 24 bytes a positive.
     pub(crate) is_ordered: bool,
+    /// Whether some users are neither trained on nor measured, and have a timeline alone.
+    pub(crate) has_newcomers: bool,
 }
 
 /// The items of some users: keys of all, and the place of each number among them.
@@ -84,7 +86,7 @@ struct Split {
     train: Adjacency,
     held_out: Adjacency,
     newer: Adjacency,
-    steps: Adjacency,
+    timelines: Vec<Timeline>,
     lots: Vec<u64>,
     shortened: [u64; 2],
 }
@@ -97,14 +99,16 @@ impl Split {
             train: Adjacency::with_capacity(users.len(), entries),
             held_out: Adjacency::new(),
             newer: Adjacency::new(),
-            steps: Adjacency::new(),
+            timelines: Vec::new(),
             lots: Vec::with_capacity(users.len()),
             shortened: [0; 2],
         };
         let lots = Lots::new(splitting.seed);
         let cut = splitting.cuts.get(usize::from(vworker)).copied();
-        for user in users {
-            split.push(user, items, (splitting, cut), &lots)?;
+        // An eighth of the users, but no more than 256 in all. Their order is that of a hash.
+        let newcomers = if splitting.has_newcomers { ((users.len() + 4) / 8).min(4) } else { 0 };
+        for (at, user) in users.iter_mut().enumerate() {
+            split.push(user, items, (splitting, cut, at < newcomers), &lots)?;
             split.lots.push(lots.of(&[&user.id]));
         }
         Ok(split)
@@ -115,7 +119,7 @@ impl Split {
         &mut self,
         user: &mut UserHistory,
         items: &Items<'_>,
-        (Splitting { hold_out, history_max, is_ordered, .. }, cut): (Splitting<'_>, Option<u64>),
+        (Splitting { hold_out, history_max, is_ordered, .. }, cut, is_newcomer): (Splitting<'_>, Option<u64>, bool),
         lots: &Lots,
     ) -> Result<(), Error> {
         let positives = &mut user.positives;
@@ -133,8 +137,11 @@ impl Split {
             self.shortened[1] += (positives.len() - newest.len()) as u64;
         }
         let positives = newest.as_ref().unwrap_or(&*positives);
-        if is_ordered {
-            self.steps.push_row(steps(positives, items.keys));
+        let timeline = |parts| Timeline::new(parts, user.circumstances.clone(), items.keys);
+        if is_ordered && is_newcomer {
+            self.timelines.push(timeline([Vec::new(), positives.clone()]));
+            [&mut self.train, &mut self.held_out, &mut self.newer].into_iter().for_each(|rows| rows.push_row([]));
+            return Ok(());
         }
         let count = match hold_out {
             None => 0,
@@ -156,10 +163,11 @@ impl Split {
         let of = |is_held_out: bool| {
             let newest = &newest;
             let is_wanted = move |at: &usize| newest.binary_search(at).is_ok() == is_held_out;
-            positives.iter().enumerate().filter(move |(at, _)| is_wanted(at)).map(|(_, of)| (of.item, of.confidence))
+            positives.iter().enumerate().filter(move |(at, _)| is_wanted(at)).map(|(_, of)| *of)
         };
-        self.train.push_row(of(false));
-        self.held_out.push_row(of(true));
+        self.train.push_row(of(false).map(|of| (of.item, of.confidence)));
+        self.held_out.push_row(of(true).map(|of| (of.item, of.confidence)));
+        self.timelines.extend(is_ordered.then(|| timeline([of(false).collect(), of(true).collect()])));
         let held_out = newest.iter().map(|at| &positives[*at]);
         let newer = held_out.filter(|positive| cut.is_some_and(|cut| positive.since > cut));
         self.newer.push_row(newer.map(|positive| (positive.item, positive.confidence)));
@@ -177,15 +185,6 @@ fn newest(positives: &[Positive], most: usize) -> Option<Vec<Positive>> {
     newest.truncate(most);
     newest.sort_unstable_by_key(|positive| positive.item);
     Some(newest)
-}
-
-/// Each item of `positives` with its place in time, from 1. Of equal times the lower id is the newer, as in serving: the order of the log must not count.
-fn steps(positives: &[Positive], keys: &[ItemKey]) -> Vec<(u32, f32)> {
-    let mut ordered = positives.to_vec();
-    ordered.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&keys[positive.item as usize].1)));
-    let mut steps: Vec<(u32, f32)> = ordered.iter().zip(1u32..).map(|(of, step)| (of.item, step as f32)).collect();
-    steps.sort_unstable_by_key(|(item, _)| *item);
-    steps
 }
 
 /// Random numbers from a seed and names, the same everywhere.
@@ -221,7 +220,12 @@ fn used(earlier: usize, read: &[Read]) -> Vec<bool> {
 
 /// The bytes that histories take.
 fn bytes(read: &[Read]) -> u64 {
-    let of_user = |user: &UserHistory| size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives);
+    let of_user = |user: &UserHistory| {
+        let situations = user.circumstances.iter().flat_map(|of| of.situations.values());
+        let contexts: usize =
+            situations.map(|situation| 2 * size_of_val(situation) + size_of_val(&*situation.cues)).sum();
+        size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives) + contexts
+    };
     let users = read.iter().flat_map(|read| &read.loaded).flat_map(|Loaded(_, users)| users);
     users.map(|user| of_user(user) as u64).sum()
 }
@@ -249,7 +253,7 @@ pub(crate) fn join(
         let split = Split::of(vworker, &mut users, &Items { keys: &touched, places }, splitting)?;
         Ok::<_, Error>((vworker, is_kept.then_some(users), split))
     };
-    let (mut vworkers, mut lots, mut histories, mut steps) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut vworkers, mut lots, mut histories, mut timelines) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let (mut train, mut held_out, mut newer, mut shortened) = (Vec::new(), Vec::new(), Vec::new(), [0; 2]);
     for split in parallel::map(threads, tasks, split) {
         let (vworker, users, split) = split?;
@@ -260,30 +264,37 @@ pub(crate) fn join(
         train.push(split.train);
         held_out.push(split.held_out);
         newer.push(split.newer);
-        steps.push(split.steps);
+        timelines.extend(split.timelines);
         shortened.iter_mut().zip(split.shortened).for_each(|(sum, count)| *sum += count);
     }
     let (adjacency, held_out) = (Adjacency::stacked(threads, &train), Adjacency::stacked(threads, &held_out));
-    let [newer, steps] = [newer, steps].map(|rows| Adjacency::stacked(threads, &rows));
+    let newer = Adjacency::stacked(threads, &newer);
     if u32::try_from(adjacency.rows()).is_err() {
         return Err(Error::Input("this host has more than 2^32 users".into()));
     }
     let by_item = adjacency.transposed(touched.len());
     let touched = Arc::new(touched);
-    Ok((UserSide { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched }, histories))
+    let timelines = Arc::new(Timelines { users: timelines, items: touched.clone() });
+    Ok((UserSide { vworkers, adjacency, by_item, held_out, newer, timelines, shortened, lots, touched }, histories))
 }
 
 impl UserSide {
     /// The touched items that a user is trained on, oldest first. Empty unless a family of the job [asks for the order](crate::family::Trainable::is_ordered).
     pub fn sequence(&self, user: usize) -> Vec<u32> {
-        if user >= self.steps.rows() {
-            return Vec::new();
-        }
-        let ((items, steps), (trained, _)) = (self.steps.row(user), self.adjacency.row(user));
-        let mut sequence: Vec<_> =
-            items.iter().zip(steps).filter(|(item, _)| trained.binary_search(item).is_ok()).collect();
-        sequence.sort_unstable_by(|a, b| a.1.total_cmp(b.1));
-        sequence.into_iter().map(|(item, _)| *item).collect()
+        let (Timelines { users, items }, (trained, _)) = (&*self.timelines, self.adjacency.row(user));
+        let admitted = |positive: &Positive| match Arc::ptr_eq(items, &self.touched) {
+            true => Some(positive.item),
+            false => {
+                let key = &items[positive.item as usize];
+                trained.binary_search_by_key(&key, |at| &self.touched[*at as usize]).ok().map(|at| trained[at])
+            }
+        };
+        users.get(user).into_iter().flat_map(|timeline| &timeline.trained).filter_map(admitted).collect()
+    }
+
+    /// All positives of a newcomer; none of anybody else.
+    fn withheld(&self, user: usize) -> &[Positive] {
+        self.timelines.users.get(user).filter(|timeline| timeline.trained.is_empty()).map_or(&[], |of| &of.held_out)
     }
 
     /// The same users, with nothing held out.
@@ -296,6 +307,7 @@ impl UserSide {
             };
             let mut both = of(&self.adjacency);
             both.extend(of(&self.held_out));
+            both.extend(self.withheld(user).iter().map(|positive| (positive.item, positive.confidence)));
             both.sort_unstable_by_key(|(item, _)| *item);
             adjacency.push_row(both);
         }
@@ -303,8 +315,8 @@ impl UserSide {
         (0..adjacency.rows()).for_each(|_| held_out.push_row([]));
         let by_item = adjacency.transposed(self.touched.len());
         let (vworkers, lots, touched) = (self.vworkers.clone(), self.lots.clone(), self.touched.clone());
-        let (newer, steps, shortened) = (held_out.clone(), self.steps.clone(), self.shortened);
-        Self { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched }
+        let (newer, timelines, shortened) = (held_out.clone(), Arc::new(self.timelines.whole()), self.shortened);
+        Self { vworkers, adjacency, by_item, held_out, newer, timelines, shortened, lots, touched }
     }
 
     /// The same users without their positives of items that are not admitted (by touched item). What was held out of those stays to be measured.
@@ -329,18 +341,20 @@ impl UserSide {
             numbered
         };
         let adjacency = numbered(&self.adjacency, &|item| is_admitted.get(item) == Some(&true));
-        let [held_out, newer, steps] = [&self.held_out, &self.newer, &self.steps].map(|rows| numbered(rows, &|_| true));
+        let timelines = self.timelines.clone();
+        let [held_out, newer] = [&self.held_out, &self.newer].map(|rows| numbered(rows, &|_| true));
         let by_item = adjacency.transposed(touched.len());
         let (vworkers, lots, shortened) = (self.vworkers.clone(), self.lots.clone(), self.shortened);
-        Self { vworkers, adjacency, by_item, held_out, newer, steps, shortened, lots, touched: Arc::new(touched) }
+        Self { vworkers, adjacency, by_item, held_out, newer, timelines, shortened, lots, touched: Arc::new(touched) }
     }
 
     pub(crate) fn counts(&self) -> Counts {
+        let withheld: usize = (0..self.timelines.users.len()).map(|user| self.withheld(user).len()).sum();
         Counts {
             users: self.adjacency.rows() as u64,
             items: 0,
             positives: self.adjacency.entries() as u64,
-            held_out: self.held_out.entries() as u64,
+            held_out: (self.held_out.entries() + withheld) as u64,
             shortened: self.shortened[0],
             left_out: self.shortened[1],
         }
@@ -396,11 +410,16 @@ mod tests {
         let mut number = |at: usize| items.number(&format!("i{at}"), || at as u16).unwrap();
         let positive =
             |(at, time): (usize, &i64)| Positive { item: number(at), confidence: 1.0, last_ts_ms: *time, since: 5 };
-        UserHistory { slot: 3, id: "u".into(), positives: times.iter().enumerate().map(positive).collect() }
+        UserHistory {
+            slot: 3,
+            id: "u".into(),
+            positives: times.iter().enumerate().map(positive).collect(),
+            circumstances: None,
+        }
     }
 
     fn splitting(hold_out: Option<HoldOut>, seed: u64) -> Splitting<'static> {
-        Splitting { hold_out, seed, history_max: 10, cuts: &[], is_ordered: true }
+        Splitting { hold_out, seed, history_max: 10, cuts: &[], is_ordered: true, has_newcomers: false }
     }
 
     fn side(times: &[i64], hold_out: HoldOut, seed: u64) -> UserSide {

@@ -135,6 +135,7 @@ impl From<&Model> for v1::Model {
             // Known to whoever has the catalog.
             held_back: String::new(),
             compared: String::new(),
+            split_percent: None,
         }
     }
 }

@@ -4,8 +4,8 @@ use super::steering::{given, steering};
 use super::{absent_if_empty, item_ids};
 use crate::v1;
 use docent_types::query::{
-    Among, Answer, BasketEvent, Coverage, Degraded, Explanation, ModelRef, Reason, Recommend, RecommendedItem, Source,
-    Subject, Verdict,
+    Among, Answer, BasketEvent, Coverage, Degraded, Explanation, Feature, ModelRef, Reason, Recommend, RecommendedItem,
+    Source, Subject, Verdict,
 };
 use docent_types::{Error, ItemId, Kind, NodeId, Result, UserId, limits};
 
@@ -89,14 +89,8 @@ impl TryFrom<v1::RecommendRequest> for Recommend {
 
     /// Checks every field; reserved ones are refused as unsupported.
     fn try_from(request: v1::RecommendRequest) -> Result<Recommend> {
-        let set = [
-            ("context", !request.context.is_empty()),
-            ("diversity", request.diversity.is_some()),
-            ("exploration", request.exploration.is_some()),
-            ("min_coverage", request.min_coverage.is_some()),
-        ];
-        if let Some((field, _)) = set.into_iter().find(|(_, is_set)| *is_set) {
-            return Err(reserved(field));
+        if request.min_coverage.is_some() {
+            return Err(reserved("min_coverage"));
         }
         let ids = |field, ids| given(ids).map(|ids| item_ids(field, ids)).transpose();
         let event = |(i, v1::BasketEvent { item_id, r#type, value, timestamp_ms })| {
@@ -109,10 +103,12 @@ impl TryFrom<v1::RecommendRequest> for Recommend {
             subject: Subject::of(user_id, ids("item_ids", request.item_ids)?, events)?,
             scenario: absent_if_empty(request.scenario),
             steering: steering(request.n, request.filter, request.emphasis)?,
+            context: request.context.into_iter().collect(),
             candidates: ids("candidates", request.candidates)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: exclude_ids(request.exclude_ids)?,
             explain: request.explain,
+            profile: request.profile,
             deadline_ms: deadline_ms(request.deadline_ms)?,
             session: absent_if_empty(request.session),
         })
@@ -153,6 +149,21 @@ impl TryFrom<v1::PopularRequest> for Recommend {
     }
 }
 
+impl TryFrom<v1::OnboardingRequest> for Recommend {
+    type Error = Error;
+
+    fn try_from(request: v1::OnboardingRequest) -> Result<Recommend> {
+        Ok(Recommend {
+            scenario: absent_if_empty(request.scenario),
+            steering: steering(request.n, request.filter, request.emphasis)?,
+            cursor: absent_if_empty(request.cursor),
+            exclude_ids: exclude_ids(request.exclude_ids)?,
+            deadline_ms: deadline_ms(request.deadline_ms)?,
+            ..Recommend::new(Subject::Onboarding(absent_if_empty(request.user_id).map(UserId::new).transpose()?))
+        })
+    }
+}
+
 /// The wire's name of a source.
 fn source_name(source: Source) -> &'static str {
     match source {
@@ -168,6 +179,7 @@ impl From<RecommendedItem> for v1::RecommendedItem {
         v1::RecommendedItem {
             id: item.item_id.into(),
             score: item.score,
+            probability: item.probability,
             source: source_name(item.source).to_owned(),
             reasons: item.reasons.into_iter().map(Into::into).collect(),
             item: item.item.map(Into::into),
@@ -248,6 +260,7 @@ impl From<Answer> for v1::RecommendResponse {
             coverage: Some(answer.coverage.into()),
             session: answer.session,
             took_ms: answer.took_ms,
+            profile: answer.profile.into_iter().map(|(stage, ms)| v1::StageTime { stage: stage.into(), ms }).collect(),
             cursor: answer.cursor.unwrap_or_default(),
             scenario: answer.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
             backfilled: answer.backfilled,
@@ -266,7 +279,10 @@ impl From<Result<Answer>> for v1::RecommendResult {
 }
 
 impl From<Explanation> for v1::Explanation {
-    fn from(Explanation { verdict, message, clause, rank, scored, model, coverage }: Explanation) -> v1::Explanation {
+    fn from(explanation: Explanation) -> v1::Explanation {
+        let Explanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
+        let feature = |Feature { name, value, contribution }| v1::Feature { name, value, contribution };
+        let features = features.into_iter().map(feature).collect();
         let verdict = match verdict {
             Verdict::Recommended => "recommended",
             Verdict::TakenDown => "taken_down",
@@ -276,12 +292,13 @@ impl From<Explanation> for v1::Explanation {
             Verdict::Seen => "seen",
             Verdict::Own => "own",
             Verdict::Filtered => "filtered",
+            Verdict::Fatigued => "fatigued",
             Verdict::Capped => "capped",
             Verdict::Outranked => "outranked",
             Verdict::Unscored => "unscored",
         };
         let (scored, model, coverage) = (scored.map(Into::into), Some(model.into()), Some(coverage.into()));
-        v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, model, coverage }
+        v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, features, model, coverage }
     }
 }
 
@@ -307,15 +324,8 @@ mod tests {
 
     #[test]
     fn a_reserved_field_is_refused_as_unsupported_by_name() {
-        for (field, request) in [
-            ("context", v1::RecommendRequest { context: [("k".into(), "v".into())].into(), ..request() }),
-            ("diversity", v1::RecommendRequest { diversity: Some(0.0), ..request() }),
-            ("exploration", v1::RecommendRequest { exploration: Some(0.1), ..request() }),
-            ("min_coverage", v1::RecommendRequest { min_coverage: Some(1.0), ..request() }),
-        ] {
-            let error = Recommend::try_from(request).unwrap_err();
-            assert_eq!((error.kind, error.field.as_deref()), (Kind::Unsupported, Some(field)));
-        }
+        let error = Recommend::try_from(v1::RecommendRequest { min_coverage: Some(1.0), ..request() }).unwrap_err();
+        assert_eq!((error.kind, error.field.as_deref()), (Kind::Unsupported, Some("min_coverage")));
     }
 
     #[test]

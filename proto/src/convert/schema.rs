@@ -17,6 +17,7 @@ impl From<Form> for v1::Schema {
             types: types.collect(),
             item_attributes: form.item_attributes.into_iter().map(text).collect(),
             user_attributes: form.user_attributes.into_iter().map(text).collect(),
+            recommendations: form.recommendations.map(Into::into),
         }
     }
 }
@@ -55,6 +56,7 @@ impl TryFrom<v1::Schema> for Form {
             types: schema.types.into_iter().map(declared).collect::<Result<_>>()?,
             item_attributes: holding("item_attributes", schema.item_attributes)?,
             user_attributes: holding("user_attributes", schema.user_attributes)?,
+            recommendations: schema.recommendations.map(Into::into),
         })
     }
 }

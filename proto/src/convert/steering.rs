@@ -18,8 +18,17 @@ impl TryFrom<v1::Scenario> for Steering {
     type Error = Error;
 
     fn try_from(scenario: v1::Scenario) -> Result<Steering> {
-        let v1::Emphasis { boost, pins, caps, exclude_own, include_seen, backfill } =
-            scenario.emphasis.unwrap_or_default();
+        let v1::Emphasis {
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        } = scenario.emphasis.unwrap_or_default();
         let pin = |(i, v1::Pin { item_id, position })| {
             Ok(Pin { item_id: ItemId::new(item_id).map_err(|error| error.at(&format!("pins[{i}]")))?, position })
         };
@@ -29,6 +38,9 @@ impl TryFrom<v1::Scenario> for Steering {
             boost: given(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect()),
             pins: given(pins.into_iter().enumerate().map(pin).collect::<Result<_>>()?),
             caps: given(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect()),
+            diversity,
+            exploration,
+            serendipity,
             exclude_own: absent_if_empty(exclude_own),
             include_seen,
             backfill,
@@ -39,12 +51,27 @@ impl TryFrom<v1::Scenario> for Steering {
 
 impl From<Scenario> for v1::Scenario {
     fn from(Scenario { revision, steering }: Scenario) -> v1::Scenario {
-        let Steering { n, filter, boost, pins, caps, exclude_own, include_seen, backfill } = steering;
+        let Steering {
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        } = steering;
         let pin = |Pin { item_id, position }| v1::Pin { item_id: item_id.into(), position };
         let emphasis = v1::Emphasis {
             boost: boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect(),
             pins: pins.into_iter().flatten().map(pin).collect(),
             caps: caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect(),
+            diversity,
+            exploration,
+            serendipity,
             exclude_own: exclude_own.unwrap_or_default(),
             include_seen,
             backfill,

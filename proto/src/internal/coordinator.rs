@@ -1,7 +1,7 @@
 //! Requests from members to the coordinator. Any coordinator accepts a request; a follower answers `NotLeader` with a
 //! hint.
 
-use docent_types::catalog::{Activation, Job, ModelPart, Replica, Step};
+use docent_types::catalog::{Activation, Job, ModelPart, Replica, Step, TrafficSplit};
 use docent_types::health::Problem;
 use docent_types::import::Import;
 use docent_types::placement::{PlacementChange, PlannedMove};
@@ -66,6 +66,8 @@ pub enum Request {
     /// An import begins, or what became of it.
     RecordImport(Import),
     ChangeScenarios(ScenarioChanges),
+    /// Starts, changes or ends the split.
+    SetSplit(Option<TrafficSplit>),
 }
 
 /// See [`Request::Join`].

@@ -7,13 +7,17 @@ use bytes::Bytes;
 use docent_types::catalog::Replica;
 use docent_types::codec;
 use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::context::Context;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
-use docent_types::query::{Among, ScoredItem};
+use docent_types::outcomes::Outcomes;
+use docent_types::query::{Among, Feature, ScoredItem};
 use docent_types::schema::Schema;
+use docent_types::served::Followed;
 use docent_types::user::{Consent, User};
 use docent_types::{Error, EventId, ItemId, NodeId, Position, ReplicaId, ShardId, TenantId, UserId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A request to a node about shards that it hosts.
@@ -40,10 +44,13 @@ pub enum Request {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
+        /// The most [`UserState::opinions`] to return.
+        opinions: u32,
         /// The model version to make a query for; 0 asks for none.
         version: u64,
         /// The revision of the newest schema that the asker has seen.
         schema: u64,
+        context: Context,
     },
     /// Finds the history items that contributed to each candidate's score; leader only.
     Explain {
@@ -105,6 +112,10 @@ pub enum Request {
         /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
+    /// A user's newest `n` stored answers from a time on; leader only, linearizable.
+    Served { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
+    /// Counts the outcomes of the answers stored from a time on; leader only.
+    Outcomes { shard: ShardId, tenant: TenantId, since_ms: i64 },
     /// Lists a job's pins, whichever attempt made them.
     Pinned { job: u64 },
     /// Makes a query from a history that is not stored; any replica of the item shard, as it has the version.
@@ -161,6 +172,11 @@ pub struct Read {
 /// The data to read for each item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum What {
+    /// The inputs of each item's score for a query.
+    Features {
+        version: u64,
+        query: Query,
+    },
     Metadata,
     /// The data that a model version stores for them.
     Kept {
@@ -172,6 +188,19 @@ pub enum What {
     Alike {
         version: u64,
     },
+    /// Their [`Traits`]; version 0 has no rows.
+    Traits {
+        version: u64,
+    },
+}
+
+/// The data by which items are compared with each other.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Traits {
+    /// `None` if the version lacks the item, or its family has no rows.
+    pub row: Option<Vec<f32>>,
+    /// Kept events with the item.
+    pub events: u64,
 }
 
 /// A replica's Raft log position and its view of the group.
@@ -228,6 +257,8 @@ pub enum Response {
     UserState(UserState),
     /// To `Explain`: for each candidate its strongest history items and their contributions.
     Explained(Vec<Vec<(ItemId, f32)>>),
+    /// The answer to [`What::Features`].
+    Features(PerShard<Vec<Vec<Feature>>>),
     /// Reply to `Search`.
     Hits(PerShard<ShardHits>),
     /// To `Tallies`: what differs, or some of it; the asker asks again until nothing does.
@@ -238,6 +269,7 @@ pub enum Response {
     Kept(PerShard<Vec<Option<Vec<f32>>>>),
     /// To `Read` of what is alike: `None` where the version has nothing to look for.
     Alike(PerShard<Vec<Option<Query>>>),
+    Traits(PerShard<Vec<Traits>>),
     Applied(PerShard<u64>),
     /// To `Cut`, `Pin` and `Pinned`: the pinned positions. To `Cut` those of the shards that this node leads alone.
     Cut(Vec<Position>),
@@ -246,6 +278,8 @@ pub enum Response {
     ReplicaLog(ReplicaLog),
     /// To `Recover`: the log index from which on the replica is alone.
     Recovered(u64),
+    Served(Vec<Followed>),
+    Outcomes(Outcomes),
     /// To `FoldIn`.
     Folded(PerShard<Folded>),
 }
@@ -307,6 +341,8 @@ pub struct UserState {
     pub query: Option<Query>,
     /// Items that the user's events hide now, by item shard. None where `recommend` is off.
     pub hidden: Vec<(ShardId, Fingerprints)>,
+    /// An even sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
+    pub opinions: Vec<(ItemId, bool)>,
     /// Blocked items, sorted by id: these hold whatever else is allowed.
     pub blocks: Vec<ItemId>,
     /// The applied position that this reflects.
@@ -315,6 +351,10 @@ pub struct UserState {
     pub merged_into: Option<UserId>,
     /// The query could not be made in time although the user has a history: consent, hidden items and blocks hold all the same.
     pub is_unsolved: bool,
+    /// Keys of the context that had no effect.
+    pub ignored: Vec<String>,
+    /// Items that step back, with their impressions since the last positive event.
+    pub fatigued: BTreeMap<ItemId, u32>,
 }
 
 /// A shard's part of an answer.
@@ -386,6 +426,7 @@ pub struct FoldIn {
     pub version: u64,
     /// Items with the weight of a like (negative for a dislike) and its time in milliseconds since 1970.
     pub words: Vec<(ItemId, f32, i64)>,
+    pub context: Context,
     /// Items to find reasons for.
     pub candidates: Vec<ItemId>,
     /// Reasons for each candidate.
@@ -393,10 +434,12 @@ pub struct FoldIn {
 }
 
 /// The answer to a [`FoldIn`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Folded {
     /// `None` if the version can make nothing of these items.
     pub query: Option<Query>,
+    /// Keys of the context that had no effect.
+    pub ignored: Vec<String>,
     /// As [`Response::Explained`].
     pub reasons: Vec<Vec<(ItemId, f32)>>,
 }

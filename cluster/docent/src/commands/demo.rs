@@ -172,7 +172,9 @@ async fn data(args: &Args, to: &Cluster, node: &str) -> Result<()> {
 async fn learn(args: &Args, cluster: &Cluster) -> Result<()> {
     step("training across the nodes, on each the users that it hosts");
     let dim = args.dim.map(|dim| ("dim".to_owned(), Value::Whole(dim.into())));
-    let job = train::start(cluster, GivenSettings(dim.into_iter().collect()).into()).await?;
+    // In the unoptimised build, trees would take longer than all the rest of the job.
+    let trees = ("trees".to_owned(), Value::Whole(0));
+    let job = train::start(cluster, GivenSettings(dim.into_iter().chain([trees]).collect()).into()).await?;
     let (job, model) = train::wait(cluster, job.id, true).await?;
     for line in train::summary(&job, &model).lines() {
         say(line);

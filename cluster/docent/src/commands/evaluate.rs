@@ -3,7 +3,7 @@
 use crate::cli::Shared;
 use crate::client::{self, Cluster};
 use crate::commands::flags::{MODEL, ModelArgs};
-use crate::commands::train;
+use crate::commands::{train, variety};
 use crate::failure::{Failure, Result};
 use crate::json;
 use crate::show;
@@ -21,12 +21,13 @@ pub struct EvaluateArgs {
 }
 
 /// Figures of every cut-off, in the order of the table; the first five have intervals.
-const FIGURES: [&str; 8] = ["recall", "ndcg", "hr", "mrr", "map", "coverage", "gini", "novelty"];
+const FIGURES: [&str; 10] =
+    ["recall", "ndcg", "hr", "mrr", "map", "coverage", "gini", "novelty", variety::DISTANCE, variety::UNEXPECTEDNESS];
 
 /// Shows the figures.
 pub async fn run(shared: &Shared, args: &EvaluateArgs) -> Result<()> {
     let cluster = shared.cluster()?;
-    let model = match args.version {
+    let mut model = match args.version {
         Some(version) => find(&cluster, version).await?,
         None => {
             if args.model.0.is_zero("holdout") {
@@ -39,6 +40,9 @@ pub async fn run(shared: &Shared, args: &EvaluateArgs) -> Result<()> {
     let (version, cutoffs) = (model.version, cutoffs(&model));
     if cutoffs.is_empty() {
         return Err(Failure::failed(format!("version {version} was {}", train::UNMEASURED)));
+    }
+    if let Err(why) = variety::add(&cluster, &mut model, &cutoffs).await {
+        show::note(format!("intra-list distance and unexpectedness were not measured: {}", why.error.message));
     }
     if shared.is_json() {
         show::json(&json::write::model(&model));

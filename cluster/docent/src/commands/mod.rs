@@ -3,7 +3,9 @@
 pub mod backup;
 pub mod demo;
 pub mod evaluate;
+pub mod experiments;
 pub mod export;
+pub mod features;
 pub mod flags;
 pub mod generate;
 pub mod import;
@@ -25,4 +27,5 @@ pub mod train;
 pub mod tune;
 pub mod up;
 pub mod users;
+mod variety;
 pub mod verify;

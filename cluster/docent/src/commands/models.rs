@@ -1,7 +1,8 @@
-//! `docent models list|activate|rollback`.
+//! `docent models list|activate|rollback|split`.
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Cluster, Repeat};
+use crate::commands::experiments;
 use crate::commands::flags;
 use crate::commands::train;
 use crate::failure::Result;
@@ -13,7 +14,7 @@ use serde_json::json;
 /// Subcommands of `docent models`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Models {
-    /// List the versions
+    /// List the versions, with their clicks and purchases if recommendations are stored (the default command)
     List,
     /// Make a staged or retired version live everywhere
     Activate {
@@ -25,14 +26,17 @@ pub enum Models {
     },
     /// Reactivate the previous live version
     Rollback,
+    /// Give a version a share of the users, the same ones each time
+    Split(experiments::SplitArgs),
 }
 
 /// Runs the subcommand.
 pub async fn run(shared: &Shared, command: &Models) -> Result<()> {
     let cluster = shared.cluster()?;
     let activated = match command {
-        Models::List => return list(shared, &train::all_models(&cluster).await.map_err(client::failure)?),
+        Models::List => return list(shared, &cluster).await,
         Models::Activate { version, force } => activate(&cluster, *version, *force).await,
+        Models::Split(args) => return experiments::split(shared, &cluster, args).await,
         Models::Rollback => {
             let call = |mut client: Client| async move { client.rollback_model(v1::RollbackModelRequest {}).await };
             cluster.call(Repeat::Never, call).await
@@ -53,9 +57,12 @@ pub async fn activate(cluster: &Cluster, version: u64, force: bool) -> docent_ty
     cluster.call(Repeat::Safe, call).await
 }
 
-fn list(shared: &Shared, models: &[v1::Model]) -> Result<()> {
+async fn list(shared: &Shared, cluster: &Cluster) -> Result<()> {
+    let models = train::all_models(cluster).await.map_err(client::failure)?;
+    let outcomes = experiments::outcomes(cluster, &models).await;
     if shared.is_json() {
-        show::json(&json!({ "models": models.iter().map(json::write::model).collect::<Vec<_>>() }));
+        let models: Vec<_> = models.iter().map(json::write::model).collect();
+        show::json(&json!({ "models": models, "outcomes": outcomes.as_ref().map(experiments::outcomes_json) }));
         return Ok(());
     }
     let rows = models.iter().map(|model| {
@@ -63,7 +70,11 @@ fn list(shared: &Shared, models: &[v1::Model]) -> Result<()> {
         let bytes = model.parts.iter().map(|part| part.bytes).sum();
         vec![
             model.version.to_string(),
-            if model.held_back.is_empty() { model.state.clone() } else { format!("{}, held back", model.state) },
+            match model.split_percent {
+                Some(percent) => format!("{}, {percent}% of users", model.state),
+                None if model.held_back.is_empty() => model.state.clone(),
+                None => format!("{}, held back", model.state),
+            },
             setting("algorithm"),
             setting("dim"),
             train::quality(model).join("\n"),
@@ -79,5 +90,6 @@ fn list(shared: &Shared, models: &[v1::Model]) -> Result<()> {
     });
     let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created", "why"];
     show::say(show::table(&header, &["version", "dim", "job"], rows).to_string());
+    outcomes.iter().for_each(experiments::show_outcomes);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `docent recommend`, `similar`, `popular`, `explain`.
+//! `docent recommend`, `similar`, `popular`, `onboarding`, `explain`.
 
 use super::steering::{ListArgs, PersonalArgs};
 use crate::cli::Shared;
@@ -19,6 +19,9 @@ pub struct RecommendArgs {
     /// Show which items in the user's history contributed most
     #[arg(long)]
     explain: bool,
+    /// Show the milliseconds that each stage took
+    #[arg(long)]
+    profile: bool,
 }
 
 /// Flags of `docent similar`.
@@ -42,6 +45,16 @@ pub struct PopularArgs {
     /// Only items of this category
     #[arg(long)]
     category: Option<String>,
+}
+
+/// Flags of `docent onboarding`.
+#[derive(Debug, clap::Args)]
+pub struct OnboardingArgs {
+    /// Leave out the items that this user has answered
+    #[arg(allow_negative_numbers = true)]
+    user: Option<String>,
+    #[command(flatten)]
+    list: ListArgs,
 }
 
 /// Flags of `docent explain`.
@@ -79,8 +92,11 @@ pub async fn explain(shared: &Shared, args: &ExplainArgs) -> Result<()> {
 
 /// Recommends items to a user or a basket.
 pub async fn recommend(shared: &Shared, args: &RecommendArgs) -> Result<()> {
-    let request =
-        v1::RecommendRequest { explain: args.explain, ..args.list.request(args.user.clone().unwrap_or_default()) };
+    let request = v1::RecommendRequest {
+        explain: args.explain,
+        profile: args.profile,
+        ..args.list.request(args.user.clone().unwrap_or_default())
+    };
     print(shared, &ask(&shared.cluster()?, request).await?, NOTHING);
     Ok(())
 }
@@ -134,6 +150,17 @@ pub async fn popular(shared: &Shared, args: &PopularArgs) -> Result<()> {
     Ok(())
 }
 
+/// Shows the items to ask a new user about.
+pub async fn onboarding(shared: &Shared, args: &OnboardingArgs) -> Result<()> {
+    let v1::RecommendRequest { n, scenario, filter, emphasis, exclude_ids, cursor, deadline_ms, .. } =
+        args.list.request();
+    let user_id = args.user.clone().unwrap_or_default();
+    let request = &v1::OnboardingRequest { user_id, n, scenario, filter, emphasis, exclude_ids, cursor, deadline_ms };
+    let call = |mut client: client::Client| async move { client.onboarding(request.clone()).await };
+    print(shared, &shared.cluster()?.call(Repeat::Safe, call).await.map_err(client::failure)?, NOTHING);
+    Ok(())
+}
+
 /// The message shown for an empty answer.
 const NOTHING: &str = "no items: nothing has been imported yet, or everything is excluded";
 
@@ -149,12 +176,17 @@ fn print(shared: &Shared, answer: &v1::RecommendResponse, why: &str) {
         show::say(table(answer).to_string());
     }
     show::say(footer(answer));
+    if !answer.profile.is_empty() {
+        let rows = answer.profile.iter().map(|time| vec![time.stage.clone(), format!("{:.3}", time.ms)]);
+        show::say(show::table(&["stage", "ms"], &["ms"], rows).to_string());
+    }
 }
 
 /// The items of an answer, for people; a column for reasons where there are any.
 pub fn table(answer: &v1::RecommendResponse) -> comfy_table::Table {
     let has_reasons = answer.items.iter().any(|one| !one.reasons.is_empty());
     let mut header = vec!["", "item", "title", "categories", "score", "source"];
+    header.extend(answer.items.iter().any(|one| one.probability.is_some()).then_some("probability"));
     header.extend(has_reasons.then_some("because of"));
     let rows = answer.items.iter().enumerate().map(|(i, one)| {
         let item = one.item.clone().unwrap_or_default();
@@ -166,6 +198,7 @@ pub fn table(answer: &v1::RecommendResponse) -> comfy_table::Table {
             format!("{:.4}", one.score),
             one.source.clone(),
         ];
+        row.extend(one.probability.map(|probability| format!("{probability:.4}")));
         if has_reasons {
             row.push(reasons(&one.reasons));
         }

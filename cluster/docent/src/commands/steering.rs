@@ -24,6 +24,15 @@ pub(super) struct ListArgs {
     /// Limit the items of a page that share a value, as in 2:brand; may be repeated
     #[arg(long, value_name = "MAX:FIELD", value_parser = numbered::<u32>)]
     cap: Vec<(u32, String)>,
+    /// Prefer items unlike those above them in the page
+    #[arg(long, value_name = "0..1")]
+    diversity: Option<f64>,
+    /// Share of positions that are drawn at random from the best candidates
+    #[arg(long, value_name = "0..1")]
+    exploration: Option<f64>,
+    /// Prefer items that are unlike the history and less popular
+    #[arg(long, value_name = "0..1")]
+    serendipity: Option<f64>,
     /// Leave this item out; may be repeated
     #[arg(long, value_name = "ITEM")]
     exclude: Vec<String>,
@@ -43,6 +52,9 @@ pub(super) struct PersonalArgs {
     /// Recommend what goes with these items, in place of the user's history
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     basket: Vec<String>,
+    /// A circumstance of the request, as in device=phone or place=52.5,13.4; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = keyed)]
+    context: Vec<(String, String)>,
     /// Rank only these items
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     candidates: Vec<String>,
@@ -52,6 +64,10 @@ pub(super) struct PersonalArgs {
     /// Leave out items that have the user's id in this attribute
     #[arg(long, value_name = "ATTRIBUTE")]
     exclude_own: Option<String>,
+}
+
+fn keyed(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("it must be KEY=VALUE")
 }
 
 fn numbered<T: FromStr>(text: &str) -> Result<(T, String), &'static str> {
@@ -66,6 +82,9 @@ impl ListArgs {
             boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
             pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
             caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
+            diversity: self.diversity,
+            exploration: self.exploration,
+            serendipity: self.serendipity,
             backfill: self.backfill,
             ..v1::Emphasis::default()
         };
@@ -85,6 +104,7 @@ impl PersonalArgs {
     /// A request with these flags; `user_id` is empty for a basket alone.
     pub(super) fn request(&self, user_id: String) -> v1::RecommendRequest {
         let mut request = self.list.request();
+        request.context.extend(self.context.clone());
         let emphasis = request.emphasis.get_or_insert_default();
         emphasis.include_seen = self.include_seen.then_some(true);
         emphasis.exclude_own = self.exclude_own.clone().unwrap_or_default();

@@ -1,7 +1,8 @@
-//! `docent users get|delete|consent|events|forget|merge|block`.
+//! `docent users get|delete|consent|events|history|forget|merge|block`.
 
 use crate::cli::Shared;
 use crate::client::{self, Client, Cluster, Repeat};
+use crate::commands::experiments;
 use crate::failure::{Failure, Result};
 use crate::json;
 use crate::show;
@@ -44,6 +45,8 @@ pub enum Users {
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
+    /// Show the recommendations that a user got, and the events that followed
+    History(experiments::HistoryArgs),
     /// Remove some of a user's events; they no longer affect recommendations, counts or future training
     Forget {
         /// The user's id
@@ -118,6 +121,7 @@ pub async fn run(shared: &Shared, command: &Users) -> Result<()> {
             print(shared, &known(&cluster, user).await?);
         }
         Users::Events { user } => events(&cluster, user).await?,
+        Users::History(args) => experiments::history(shared, &cluster, args).await?,
         Users::Forget { user, events, item } => {
             let call = |mut client: Client| {
                 let (user_id, event_ids, item_id) = (user.clone(), events.clone(), item.clone().unwrap_or_default());

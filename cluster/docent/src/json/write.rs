@@ -93,7 +93,10 @@ fn recommended(one: &v1::RecommendedItem) -> Value {
         |r: &v1::Reason| json!({ "item_id": r.item_id, "title": r.title, "contribution": f32(r.contribution) });
     let (reasons, item): (Vec<Value>, _) =
         (one.reasons.iter().map(reason).collect(), one.item.as_ref().map(|i| item(i, false)));
-    json!({ "id": one.id, "score": f32(one.score), "source": one.source, "reasons": reasons, "item": item })
+    json!({
+        "id": one.id, "score": f32(one.score), "source": one.source, "reasons": reasons, "item": item,
+        "probability": one.probability.map(f32),
+    })
 }
 
 fn coverage(coverage: Option<&v1::Coverage>) -> Value {
@@ -112,6 +115,7 @@ pub fn answer(answer: &v1::RecommendResponse) -> Value {
         "model": { "version": model.version, "arm": model.arm },
         "coverage": coverage(answer.coverage.as_ref()),
         "session": answer.session, "took_ms": f32(answer.took_ms),
+        "profile": answer.profile.iter().map(|one| json!({ "stage": one.stage, "ms": f32(one.ms) })).collect::<Vec<_>>(),
         "scenario": answer.scenario.as_ref().map(|one| json!({ "name": one.name, "revision": one.revision })),
         "cursor": (!answer.cursor.is_empty()).then_some(&answer.cursor),
         "backfilled": answer.backfilled, "warnings": answer.warnings,
@@ -120,9 +124,11 @@ pub fn answer(answer: &v1::RecommendResponse) -> Value {
 
 /// The fate of an item in a list.
 pub fn explanation(why: &v1::Explanation) -> Value {
+    let feature = |one: &v1::Feature| json!({ "name": one.name, "value": one.value, "contribution": one.contribution });
     json!({
         "verdict": why.verdict, "message": why.message, "clause": why.clause, "rank": why.rank,
         "scored": why.scored.as_ref().map(recommended),
+        "features": why.features.iter().map(feature).collect::<Vec<_>>(),
         "model": { "version": why.model.as_ref().map_or(0, |model| model.version) },
         "coverage": coverage(why.coverage.as_ref()),
     })
@@ -239,6 +245,7 @@ pub fn model(model: &v1::Model) -> Value {
         "version": model.version, "state": model.state, "job": model.job, "settings": settings(model.settings.as_ref()),
         "metrics": model.metrics, "created_ms": model.created_ms, "parts": parts, "error": model.error,
         "parent": model.parent, "held_back": model.held_back, "compared": model.compared,
+        "split_percent": model.split_percent,
     })
 }
 

@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (21, "ccebb90398e515da");
+const KNOWN: (u8, &str) = (22, "407a45aaefb4501d");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -89,6 +89,7 @@ fn layouts_change_with_the_number() {
         layout::<ItemRecord>(),
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
+        layout::<(docent_shard::served::Window, docent_types::served::Followed, docent_types::outcomes::Outcomes)>(),
         // Messages. Of a shard's answers the parts alone: they hold several kinds of `Result`, which the tracer takes for one.
         layout::<coordinator::Request>(),
         layout::<coordinator::Response>(),
@@ -97,7 +98,7 @@ fn layouts_change_with_the_number() {
         // What queries and questions are made of, which messages have as bytes.
         layout::<(Vec<f32>, History)>(),
         layout::<Kept>(),
-        layout::<(Selection, Cursor, shard::Folded)>(),
+        layout::<(Selection, Cursor, shard::Folded, shard::Traits)>(),
         layout::<shard::Export>(),
         layout::<shard::ExportPage>(),
     ];

@@ -57,6 +57,21 @@ impl AttributeType {
         if is_right { Ok(()) } else { Err(format!("must be {form}")) }
     }
 
+    /// The classes that a value belongs to, for models: each tag, a number's half octave, a place's square degree, or the
+    /// value itself. Times and vectors have none.
+    pub fn labels(self, value: &str) -> Vec<String> {
+        let plain = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
+        let label = match self {
+            AttributeType::Tags => return value.split(BETWEEN_TAGS).filter_map(plain).collect(),
+            AttributeType::Text | AttributeType::Flag => plain(value),
+            // Sign, exponent and the first bit of the mantissa.
+            AttributeType::Number => number(value).map(|number| (number.to_bits() >> 51).to_string()),
+            AttributeType::Place => place(value).map(|[lat, lon]| format!("{},{}", lat.floor(), lon.floor())),
+            AttributeType::Time | AttributeType::Vector(_) => None,
+        };
+        label.into_iter().collect()
+    }
+
     /// The type that all values have, the narrowest first; `None` where there are none.
     pub fn of_values<'a>(values: impl Iterator<Item = &'a str> + Clone) -> Option<AttributeType> {
         let first = values.clone().next()?;
@@ -76,7 +91,8 @@ pub fn number(text: &str) -> Option<f64> {
     text.trim().parse::<f64>().ok().filter(|number| number.is_finite())
 }
 
-fn numbers(text: &str) -> Option<Vec<f64>> {
+/// Reads the finite numbers of a vector.
+pub fn numbers(text: &str) -> Option<Vec<f64>> {
     text.split(BETWEEN_NUMBERS).map(number).collect()
 }
 

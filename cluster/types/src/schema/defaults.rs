@@ -48,7 +48,7 @@ const LIKED: [&str; 21] = [
     "wishlist",
 ];
 /// Somebody paid. Coffee is bought again.
-const BOUGHT: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
+pub(super) const BOUGHT: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
 /// Days for which a purchased item stays hidden.
 const BOUGHT_DAYS: u32 = 90;
 /// Somebody said no.

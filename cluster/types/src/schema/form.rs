@@ -1,6 +1,7 @@
 //! The schema as people write it, in JSON and TOML: whole, with defaults for what a type leaves out. Unknown fields are refused.
 
 use super::attribute::AttributeType;
+use super::recording::Recording;
 use super::{Attributes, Declared, EventType, HIDES_DAYS_MAX, Hides, Meaning, Scale, Schema};
 use crate::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -23,6 +24,9 @@ pub struct Form {
     /// Types of user attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub user_attributes: BTreeMap<String, Holding>,
+    /// The recommendation store; off when left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recommendations: Option<Recording>,
 }
 
 /// [`AttributeType`] as a text: `number`, `vector 64`.
@@ -139,6 +143,7 @@ impl From<&Schema> for Form {
             types: types.collect(),
             item_attributes: holding(&schema.attributes.items),
             user_attributes: holding(&schema.attributes.users),
+            recommendations: schema.recommendations.clone(),
         }
     }
 }
@@ -192,7 +197,8 @@ impl Form {
     pub fn schema(self) -> Result<Schema> {
         let types = self.types.into_iter().map(|(name, form)| (name, form.into())).collect();
         let attributes = Attributes { items: held(self.item_attributes), users: held(self.user_attributes) };
-        let schema = Schema { revision: self.revision.unwrap_or(0), types, attributes };
+        let schema =
+            Schema { revision: self.revision.unwrap_or(0), types, attributes, recommendations: self.recommendations };
         schema.validate()?;
         Ok(schema)
     }

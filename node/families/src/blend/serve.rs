@@ -157,7 +157,7 @@ impl Retriever for BlendIndex {
 
     fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
         match kept {
-            Kept::Row => self.rows.kept(ids, kept),
+            Kept::Row | Kept::Content => self.rows.kept(ids, kept),
             Kept::Weights(_) => self.graph.kept(ids, kept),
         }
     }

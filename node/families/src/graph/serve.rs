@@ -144,7 +144,7 @@ impl<Q: Asked> Retriever for Lists<Q> {
     fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
         match kept {
             Kept::Weights(sources) => Ok(self.index.weights(ids, sources)),
-            Kept::Row => Err(not_kept()),
+            Kept::Row | Kept::Content => Err(not_kept()),
         }
     }
 

@@ -8,12 +8,14 @@
 //!          1 (vectors) count x dim f32
 //!          2 (graph)   sources u32 | sources x (fingerprint u64, length u32) | each source's (item u32, weight f32)
 //!          5 (blend)   length u32 of the graph's part | that part, whole | the part with vectors, whole; both have the same items
+//!          7 (hybrid)  three times (length u64 | a part, whole): graph, transitions, vectors | descriptions, postcard
 //! global   "DOCM" version=1 kind=1 code 0 | the family's [`Global`]
 //! ```
 mod blended;
 mod global;
 mod items;
 mod neighbours;
+mod pieces;
 mod table;
 
 pub use blended::Blended;
@@ -21,6 +23,7 @@ pub use global::Global;
 pub(crate) use global::{code_of, whole};
 pub use items::Items;
 pub use neighbours::{Neighbour, Neighbours};
+pub use pieces::{Description, Pieces};
 pub use table::Row;
 
 use docent_serving::family::Part;
@@ -33,6 +36,7 @@ const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_NEIGHBOURS: u8 = 2;
 const LAYOUT_BLENDED: u8 = 5;
+const LAYOUT_PIECES: u8 = 7;
 /// Length of what every part begins with.
 const HEADER: usize = 8;
 

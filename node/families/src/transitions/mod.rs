@@ -18,9 +18,10 @@ use docent_train::Error;
 use docent_train::family::{Fit, Host, Ranking, Trainable};
 use docent_train::load::UserSide;
 use docent_train::message::Open;
+use docent_train::timeline::Timeline;
 use docent_train::worker::{Measure, Session, Stored};
 use docent_types::training::Unset::Is;
-use docent_types::training::{Declared, Table, number, positive, whole};
+use docent_types::training::{Declared, Families, GivenSettings, Table, number, positive, whole};
 use recent::Recent;
 use std::sync::{Arc, OnceLock};
 
@@ -67,17 +68,7 @@ impl Trainable for Transitions {
     }
 
     fn host(&self, session: Arc<Session>) -> Result<Arc<dyn Host>, Error> {
-        let own @ Own { source_exponent, target_exponent, neighbours, .. } = Own::read(&session.open.algorithm)?;
-        let settings = Settings {
-            user_exponent: 0.0,
-            source_exponent,
-            target_exponent,
-            power: 1.0,
-            neighbours,
-            ..Settings::default()
-        };
-        settings.validate()?;
-        Ok(Arc::new(Counting::new(settings, Arc::new(Steps { own, sequences: OnceLock::new() }), session)))
+        counting(Own::read(&session.open.algorithm)?, true, session)
     }
 
     fn ranking(&self, stored: Stored, measure: &Measure) -> Result<(Measure, Arc<dyn Ranking>), Error> {
@@ -88,6 +79,26 @@ impl Trainable for Transitions {
     fn is_ordered(&self) -> bool {
         true
     }
+}
+
+/// The run of a hybrid. It has the default settings, and takes no order from a history without times.
+pub(crate) fn channel(session: Arc<Session>) -> Result<Arc<dyn Host>, Error> {
+    let defaults = Families::from_iter([&Transitions as &dyn Declared]).settings(GivenSettings::default())?;
+    counting(Own::read(&defaults.algorithm)?, false, session)
+}
+
+fn counting(own: Own, orders_by_id: bool, session: Arc<Session>) -> Result<Arc<dyn Host>, Error> {
+    let Own { source_exponent, target_exponent, neighbours, .. } = own;
+    let settings = Settings {
+        user_exponent: 0.0,
+        source_exponent,
+        target_exponent,
+        power: 1.0,
+        neighbours,
+        ..Settings::default()
+    };
+    settings.validate()?;
+    Ok(Arc::new(Counting::new(settings, Arc::new(Steps { own, orders_by_id, sequences: OnceLock::new() }), session)))
 }
 
 impl Servable for Transitions {
@@ -108,13 +119,17 @@ impl Global for Recent {
 /// Pairs items that follow one another.
 struct Steps {
     own: Own,
+    /// Whether a history in which all times are equal counts.
+    orders_by_id: bool,
     /// Each user's items, oldest first.
     sequences: OnceLock<Vec<Vec<u32>>>,
 }
 
 impl Pairing for Steps {
     fn count(&self, counter: &mut Counter, side: &UserSide, units: &[u64], source: u32) -> Vec<(u32, u64)> {
-        let sequences = self.sequences.get_or_init(|| (0..units.len()).map(|user| side.sequence(user)).collect());
+        let counts = |user| self.orders_by_id || side.timelines.users.get(user).is_some_and(Timeline::has_order);
+        let sequence = |user| if counts(user) { side.sequence(user) } else { Vec::new() };
+        let sequences = self.sequences.get_or_init(|| (0..units.len()).map(sequence).collect());
         for user in side.by_item.row(source as usize).0 {
             let (sequence, mut share) = (&sequences[*user as usize], units[*user as usize] as f64);
             let Some(at) = sequence.iter().position(|item| *item == source) else { continue };

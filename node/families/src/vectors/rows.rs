@@ -17,10 +17,23 @@ use std::sync::Arc;
 /// Changed items that an index always carries along.
 const CHANGES_MIN: usize = 4_096;
 
+/// Gives rows to items that were not trained.
+pub(crate) trait FirstRows: std::fmt::Debug + Send + Sync {
+    /// `None` if the version can tell nothing from the item's metadata.
+    fn first_row(&self, item: &Item) -> Option<Vec<f32>>;
+}
+
+impl FirstRows for Vectors {
+    fn first_row(&self, item: &Item) -> Option<Vec<f32>> {
+        self.means.first_vector(item)
+    }
+}
+
 /// A version's rows in a shard.
 #[derive(Debug)]
 pub(crate) struct Rows {
     vectors: Arc<Vectors>,
+    first: Arc<dyn FirstRows>,
     index: ItemIndex,
     /// Items that the index was built with and that were not trained.
     later: BTreeSet<String>,
@@ -30,12 +43,22 @@ impl Rows {
     /// Rows of the parts' items within the shard's slots, and of the other items that there are. No search reads those of items that are taken down or
     /// deleted, but histories do.
     pub(crate) fn build(vectors: &Arc<Vectors>, parts: &[part::Items], items: &ShardItems<'_>) -> Result<Rows> {
+        Rows::with_first(vectors, vectors.clone(), parts, items)
+    }
+
+    /// The same with other first vectors than the means of categories.
+    pub(crate) fn with_first(
+        vectors: &Arc<Vectors>,
+        first: Arc<dyn FirstRows>,
+        parts: &[part::Items],
+        items: &ShardItems<'_>,
+    ) -> Result<Rows> {
         let mut trained = trained_rows(parts, items.slots)?;
         let (mut shown, mut hidden, mut later) = (Vec::new(), Vec::new(), BTreeSet::new());
         (items.items)(&mut |state| {
             let id = state.item.item_id.as_str();
             let row = trained.remove(id).or_else(|| {
-                let first = vectors.means.first_vector(&state.item)?;
+                let first = first.first_row(&state.item)?;
                 later.insert(id.to_owned());
                 Some(first)
             });
@@ -48,7 +71,7 @@ impl Rows {
             tracing::warn!(%refused, "faiss was not taken; the exact engine answers");
         }
         let index = index.with_prints(fingerprint).with_hidden(hidden).map_err(unbuilt)?;
-        Ok(Rows { vectors: vectors.clone(), index, later })
+        Ok(Rows { vectors: vectors.clone(), first, index, later })
     }
 
     /// The `k` items whose rows are nearest to each of some vectors; none for an empty one.
@@ -113,7 +136,7 @@ impl Retriever for Rows {
     fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
         match kept {
             Kept::Row => Ok(ids.iter().map(|id| self.index.row(id)).collect()),
-            Kept::Weights(_) => Err(not_kept()),
+            Kept::Weights(_) | Kept::Content => Err(not_kept()),
         }
     }
 
@@ -144,7 +167,7 @@ impl Retriever for Rows {
         if self.is_trained(id) {
             return;
         }
-        let (row, first) = (self.index.row(id), self.vectors.means.first_vector(item));
+        let (row, first) = (self.index.row(id), self.first.first_row(item));
         match first {
             Some(first) if row.as_ref() != Some(&first) => {
                 if let Err(error) = self.index.upsert(id, &first) {

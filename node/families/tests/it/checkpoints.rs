@@ -1,6 +1,6 @@
 //! Attempts that end in the middle, and those that go on from what they left.
 use crate::{
-    fixture::{Cluster, Data, PLANS, blend_plan, hosts, kept, phase},
+    fixture::{Cluster, Data, PLANS, blend_plan, hosts, hybrid_plan, kept, phase},
     hashes, measured,
 };
 use docent_families::{gradient, graph, ials};
@@ -97,6 +97,21 @@ async fn what_was_measured_is_not_measured_again() {
             assert_eq!(first_step(&steps, 2, 0), (run == 0).then_some(kept_at));
             assert_eq!(first_step(&steps, 2, 1), Some(if run == 0 { 0 } else { kept_at }));
         }
+    }
+}
+
+#[tokio::test]
+async fn a_hybrid_has_the_same_bytes_in_whichever_run_a_host_dies() {
+    let data = Data::planted(600, 120).cyclic();
+    let expected = Cluster::healthy(1, &data).run(hybrid_plan(Hosts::single(1))).await.unwrap();
+    assert_eq!(expected.figures["ranker.on"], 1.0);
+    for dies_in in 0..6 {
+        let (cluster, steps) = mortal(&data, move |key, step| (key.run, step) == (dies_in, 2));
+        assert!(cluster.run(kept(hybrid_plan(hosts(3, 0)), 3)).await.is_err());
+        let outcome = cluster.run(JobPlan { epoch: 2, ..kept(hybrid_plan(hosts(2, 0)), 2) }).await.unwrap();
+        same(&expected, &outcome);
+        assert_eq!(first_step(&steps, 2, dies_in), Some(2));
+        assert_eq!(first_step(&steps, 2, 0).is_some(), dies_in < 3, "the ranker is learned once");
     }
 }
 

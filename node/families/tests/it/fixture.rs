@@ -1,18 +1,32 @@
 //! Workers in one process, a transport that encodes every message, and a small planted data set.
+mod plans;
+
+pub(crate) use plans::*;
+
 use bytes::Bytes;
-use docent_families::{Family, blend::Blend, gradient::Gradient, graph::Graph, ials::Ials, transitions::Transitions};
+use docent_families::{
+    Family, blend::Blend, gradient::Gradient, graph::Graph, hybrid::Hybrid, ials::Ials, transitions::Transitions,
+};
+use docent_placement::hash::fingerprint;
+use docent_shard::cues;
 use docent_train::{
-    CheckpointStore, Checkpoints, Earlier, Error, Evaluate, HoldOut, Hosts, ItemInfo, ItemInput, ItemNumbers, JobPlan,
-    JobSettings, Outcome, PartInfo, PartSink, PartSource, Peers, Positive, Progress, ReadRequest, Reading,
-    TrainRequest, TrainResponse, UserHistory, UserInput, Worker,
+    CheckpointStore, Earlier, Error, Hosts, ItemInfo, ItemInput, ItemNumbers, JobPlan, Outcome, PartInfo, PartSink,
+    PartSource, Peers, Positive, Progress, ReadRequest, Reading, TrainRequest, TrainResponse, UserHistory, UserInput,
+    Worker,
     driver::Driver,
     family::Trainables,
     input::Inputs,
-    message::{Blob, Key, Message, Open, Source},
-    plan::{Admission, Counts},
+    message::{Blob, Key, Message, Source},
+    plan::Counts,
     worker::{Options, Parts},
 };
 use docent_types::training::{Families, GivenSettings, Value};
+use docent_types::{
+    ItemId,
+    context::{Circumstances, Cue, Situation},
+    item::Item,
+    schema::attribute::AttributeType,
+};
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,9 +57,43 @@ pub(crate) struct User {
     pub(crate) positives: Vec<(Arc<str>, f32, i64)>,
 }
 
+impl User {
+    pub(crate) fn attributes(&self) -> Vec<Cue> {
+        vec![cues::cue("cluster", &(self.id["user-".len()..].parse::<u32>().unwrap() % CLUSTERS).to_string())]
+    }
+}
+
+/// The device on which an item is liked.
+pub(crate) fn device(item: &str) -> &'static str {
+    ["phone", "desk", "car"][usize::from(slot(item) % 3)]
+}
+
+fn metadata(info: &ItemInfo) -> Item {
+    Item {
+        categories: info.categories.iter().map(ToString::to_string).collect(),
+        attributes: [("at".to_owned(), format!("50,{}", f32::from(info.slot) / 4e3))].into(),
+        ..Item::stub(ItemId::new(&info.id).unwrap())
+    }
+}
+
 pub(crate) const CLUSTERS: u32 = 6;
 
 impl Data {
+    pub(crate) fn metadata(&self) -> impl Iterator<Item = Item> {
+        self.items.iter().map(metadata)
+    }
+
+    /// The same with each user's likes in the order of a cycle through the items, all at different times.
+    pub(crate) fn cyclic(&self) -> Arc<Self> {
+        let mut data = self.clone();
+        for user in &mut data.users {
+            let first = usize::from(user.slot) % 3 % user.positives.len();
+            user.positives.rotate_left(first);
+            user.positives.iter_mut().zip(0..).for_each(|((.., time), step)| *time = step * 25 * 3_600_000);
+        }
+        Arc::new(data)
+    }
+
     pub(crate) fn planted(users: u32, items: u32) -> Arc<Self> {
         Self::clustered(users, items, CLUSTERS, 0)
     }
@@ -142,7 +190,12 @@ impl View {
             Ok(Positive { item, confidence: *confidence, last_ts_ms: *last_ts_ms, since })
         };
         let positives = user.positives.iter().map(positive).collect::<Result<_, Error>>()?;
-        Ok(UserHistory { slot: user.slot, id: user.id, positives })
+        let situation = |(id, ..): &(Arc<str>, f32, i64)| {
+            (fingerprint(id), Situation { position: Some(3), ..cues::situation([("device", device(id))].into_iter()) })
+        };
+        let circumstances =
+            Circumstances { attributes: user.attributes(), situations: user.positives.iter().map(situation).collect() };
+        Ok(UserHistory { slot: user.slot, id: user.id, positives, circumstances: Some(Arc::new(circumstances)) })
     }
 
     fn data(&self) -> &Data {
@@ -187,6 +240,15 @@ impl UserInput for View {
 impl ItemInput for View {
     fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, Error> {
         Ok(self.data().items.iter().filter(|item| item.slot / 64 == vworker).cloned().collect())
+    }
+
+    fn visit(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), Error> {
+        self.items(vworker)?.iter().for_each(|info| visit(&metadata(info)));
+        Ok(())
+    }
+
+    fn declared(&self) -> BTreeMap<String, AttributeType> {
+        [("at".to_owned(), AttributeType::Place)].into()
     }
 }
 
@@ -339,7 +401,7 @@ impl Cluster {
             let compute = docent_runtime::Threads::Os;
             let threads = 1 + node as usize % 2;
             let options =
-                Options { node, threads, compute, niceness: 0, sessions_max: 2, histories_bytes_max: 1 << 20 };
+                Options { node, threads, compute, niceness: 0, sessions_max: 2, histories_bytes_max: 1 << 23 };
             let checkpoints = kept[&node].clone();
             let parts = Parts {
                 families: trainables(),
@@ -413,7 +475,7 @@ pub(crate) fn hosts(nodes: u64, deal: u64) -> Hosts {
 }
 
 pub(crate) const FAMILIES: &[&dyn Family] =
-    &[&Blend, &Ials, &Graph, &Gradient::Softmax, &Gradient::Tower, &Transitions];
+    &[&Hybrid, &Blend, &Ials, &Graph, &Gradient::Softmax, &Gradient::Tower, &Transitions];
 
 pub(crate) fn families() -> Families {
     FAMILIES.iter().map(|family| *family as _).collect()
@@ -443,131 +505,4 @@ pub(crate) fn changed(mut plan: JobPlan, settings: &str) -> JobPlan {
 pub(crate) fn phase<M: Message>(request: &TrainRequest) -> Option<M> {
     let TrainRequest::Family { phase, .. } = request else { return None };
     phase.read().ok()
-}
-
-const IALS: &str =
-    "algorithm=ials dim=12 epochs=5 unobserved_weight=0.02 regularization=0.01 popularity_exponent=0 row_precision=f32";
-const GRAPH: &str = "algorithm=graph user_exponent=0.7 target_exponent=0.3 power=1.2 neighbours=15 source_mass_exponent=0.5 target_mass_exponent=0.25";
-const SOFTMAX: &str = "algorithm=softmax dim=12 epochs=6 batch=300 negatives=64";
-
-pub(crate) fn plan(hosts: Hosts) -> JobPlan {
-    job(&[IALS], hosts)
-}
-
-/// iALS with rows of 16 bits, where popular items weigh more.
-pub(crate) fn rounded_plan(hosts: Hosts) -> JobPlan {
-    job(&[IALS, "row_precision=bf16 popularity_exponent=0.25"], hosts)
-}
-
-pub(crate) fn graph_plan(hosts: Hosts) -> JobPlan {
-    job(&[GRAPH], hosts)
-}
-
-/// Item-kNN by TF-IDF.
-pub(crate) fn tf_idf_plan(hosts: Hosts) -> JobPlan {
-    job(
-        &[
-            GRAPH,
-            "user_exponent=0 source_exponent=0.5 target_exponent=0.5 idf_power=2 item_norm=weights",
-            "power=1 source_mass_exponent=0 target_mass_exponent=0",
-        ],
-        hosts,
-    )
-}
-
-pub(crate) fn softmax_plan(hosts: Hosts) -> JobPlan {
-    job(&[SOFTMAX], hosts)
-}
-
-pub(crate) fn tower_plan(hosts: Hosts) -> JobPlan {
-    job(&[SOFTMAX, "algorithm=tower user_hidden=16 item_hidden=32 dense_rate=0.01"], hosts)
-}
-
-/// Sampled softmax with a bias by popularity.
-pub(crate) fn biased_plan(hosts: Hosts) -> JobPlan {
-    job(&[SOFTMAX, "popularity_bias=0.5"], hosts)
-}
-
-/// The same told from each negative by itself.
-pub(crate) fn bpr_plan(hosts: Hosts) -> JobPlan {
-    job(&[SOFTMAX, "loss=bpr"], hosts)
-}
-
-/// The same with hosts that are up to two steps apart.
-pub(crate) fn stale_plan(hosts: Hosts) -> JobPlan {
-    job(&[SOFTMAX, "staleness=2"], hosts)
-}
-
-pub(crate) fn transitions_plan(hosts: Hosts) -> JobPlan {
-    job(&["algorithm=transitions"], hosts)
-}
-
-/// Every family's plan.
-pub(crate) const PLANS: [fn(Hosts) -> JobPlan; 10] = [
-    plan,
-    rounded_plan,
-    graph_plan,
-    tf_idf_plan,
-    softmax_plan,
-    tower_plan,
-    biased_plan,
-    bpr_plan,
-    stale_plan,
-    transitions_plan,
-];
-
-/// A blend of the graph filter and iALS.
-pub(crate) fn blend_plan(hosts: Hosts) -> JobPlan {
-    let JobPlan { settings, .. } = job(&[IALS, GRAPH, "algorithm=blend"], hosts.clone());
-    let evaluate = Evaluate { hold_out: HoldOut::Random(0.25), cutoffs: vec![5, 20], ..Evaluate::default() };
-    let settings = JobSettings { evaluate: Some(evaluate), ..settings };
-    JobPlan { settings, ..plan(hosts) }
-}
-
-/// The plan with a checkpoint at every barrier; the second copy is with the node behind the host.
-pub(crate) fn kept(plan: JobPlan, nodes: u64) -> JobPlan {
-    let next = |host: &u64| host % nodes + 1;
-    let Hosts { users, items } = &plan.hosts;
-    let keepers = Hosts { users: users.iter().map(next).collect(), items: items.iter().map(next).collect() };
-    let checkpoints = Checkpoints { input: [7; 32], keepers, nodes: (1..=nodes).collect(), every: Duration::ZERO };
-    JobPlan { checkpoints: Some(checkpoints), ..plan }
-}
-
-/// The opening of a plan's last run.
-pub(crate) fn open(key: Key, plan: &JobPlan) -> Box<Open> {
-    let JobSettings { algorithm, seed, .. } = plan.settings.clone();
-    Box::new(Open {
-        key,
-        algorithm,
-
-        seed,
-        hosts: plan.hosts.clone(),
-        history_max: plan.settings.history_max,
-        hold_out: None,
-        incumbent: None,
-        base: None,
-        is_count: false,
-        page_timeout_ms: 1000,
-    })
-}
-
-fn job(settings: &[&str], hosts: Hosts) -> JobPlan {
-    let algorithm = families().settings(given(&settings.join(" "))).unwrap().algorithm;
-    JobPlan {
-        job: 5,
-        epoch: 1,
-        settings: JobSettings {
-            algorithm,
-            admission: Admission::default(),
-            history_max: 1_000,
-            seed: 7,
-            evaluate: None,
-        },
-        base: None,
-        incumbent: None,
-        hosts,
-        checkpoints: None,
-        phase_timeout: Duration::from_secs(60),
-        page_timeout: Duration::from_secs(60),
-    }
 }

@@ -1,6 +1,6 @@
 //! The live version measured beside a job's model.
 use crate::{
-    fixture::{Cluster, Data, PLANS, blend_plan, changed, hosts, plan},
+    fixture::{Cluster, Data, PLANS, blend_plan, changed, hosts, hybrid_plan, plan},
     hashes, measured,
 };
 use docent_train::{Comparison, Earlier, Hosts, Incumbent, JobPlan, JobSettings, Outcome, PartInfo};
@@ -37,7 +37,7 @@ async fn a_pilot_is_behind_the_model_of_a_catalogue_that_grew_tenfold_whatever_t
     let now = Data::planted(400, 120);
     let pilot = now.before(400, 12);
     // One of each way to a user's vector, and none.
-    for plan in [PLANS[0], PLANS[2], PLANS[5], PLANS[6], PLANS[9], blend_plan] {
+    for plan in [PLANS[0], PLANS[2], PLANS[5], PLANS[6], PLANS[9], blend_plan, hybrid_plan] {
         let single = || Hosts::single(1);
         let (_, one) = both(1, [&pilot, &now], [plan(single()), by(plan, single())]).await;
         let comparison = one.comparison.unwrap();

@@ -5,6 +5,7 @@ mod blend;
 mod checkpoints;
 mod fixture;
 mod histories;
+mod hybrid;
 mod incumbent;
 mod settings;
 mod size;

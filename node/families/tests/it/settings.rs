@@ -1,5 +1,5 @@
 //! The families' tables of settings, and their global parts.
-use crate::fixture::{Cluster, Data, FAMILIES, PLANS, blend_plan, families, given};
+use crate::fixture::{Cluster, Data, FAMILIES, PLANS, blend_plan, families, given, hybrid_plan};
 use docent_train::Hosts;
 use docent_types::codec;
 use docent_types::training::{GivenSettings, Size, TrainSettings};
@@ -83,8 +83,8 @@ fn settings_outside_their_ranges_are_refused_by_name() {
 
 #[test]
 fn the_first_family_that_suits_is_the_default() {
-    let names = ["", "holdout=0", "warm_epochs=2"].map(|text| settings(text).algorithm.title);
-    assert_eq!(names, ["blend of graph and ials", "ials", "ials"]);
+    let names = ["", "blend_with=ials", "holdout=0", "warm_epochs=2"].map(|text| settings(text).algorithm.title);
+    assert_eq!(names, ["hybrid", "blend of graph and ials", "ials", "ials"]);
 }
 
 /// One flag parses the key for all of them.
@@ -137,7 +137,7 @@ fn what_is_given_is_obeyed_and_the_rest_follows_data_of_any_size() {
 
 #[tokio::test]
 async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
-    for plan in PLANS.into_iter().chain([blend_plan as _]).map(|plan| plan(Hosts::single(1))) {
+    for plan in PLANS.into_iter().chain([blend_plan as _, hybrid_plan as _]).map(|plan| plan(Hosts::single(1))) {
         let name = plan.settings.algorithm.name.clone();
         let global = Cluster::healthy(1, &Data::planted(60, 30)).run(plan).await.unwrap().global;
         for family in FAMILIES {

@@ -24,17 +24,46 @@ fn request(body: answers::Recommend) -> docent_types::Result<Recommend> {
     if let Some(field) = body.reserved() {
         return Err(query::reserved(field));
     }
-    let answers::Recommend { n, filter, boost, pins, caps, exclude_own, include_seen, backfill, .. } = body;
+    let answers::Recommend {
+        n,
+        filter,
+        boost,
+        pins,
+        caps,
+        diversity,
+        exploration,
+        serendipity,
+        exclude_own,
+        include_seen,
+        backfill,
+        ..
+    } = body;
     let ids = |field, ids: Option<Vec<String>>| ids.map(|ids| item_ids(field, ids)).transpose();
     let events = body.events.map(|events| events.into_iter().map(Into::into).collect());
     Ok(Recommend {
         subject: Subject::of(body.user_id.map(UserId::new).transpose()?, ids("item_ids", body.item_ids)?, events)?,
         scenario: body.scenario,
-        steering: Scenario { revision: None, n, filter, boost, pins, caps, exclude_own, include_seen, backfill }.into(),
+        steering: Scenario {
+            revision: None,
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        }
+        .into(),
+        context: body.context,
         candidates: ids("candidates", body.candidates)?,
         exclude_ids: query::exclude_ids(body.exclude_ids)?,
         cursor: body.cursor,
         explain: body.explain,
+        profile: body.profile,
         deadline_ms: query::deadline_ms(body.deadline_ms)?,
         session: body.session,
     })
@@ -70,6 +99,11 @@ pub(super) async fn similar(State(app): State<App>, path: Segment, params: Param
 
 pub(super) async fn popular(State(app): State<App>, params: Params) -> Result<Response, Problem> {
     let subject = Subject::Popular(params.among()?);
+    Ok(shown(app.gateway.recommend(params.request(subject)?).await?))
+}
+
+pub(super) async fn onboarding(State(app): State<App>, params: Params) -> Result<Response, Problem> {
+    let subject = Subject::Onboarding(params.user_id.clone().map(UserId::new).transpose()?);
     Ok(shown(app.gateway.recommend(params.request(subject)?).await?))
 }
 

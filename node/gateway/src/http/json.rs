@@ -80,7 +80,7 @@ impl From<ClusterStatus> for Cluster {
 }
 
 impl From<Listed> for Model {
-    fn from(Listed { model, held_back, compared }: Listed) -> Model {
-        Model { held_back, compared, ..model.into() }
+    fn from(Listed { model, held_back, compared, split_percent }: Listed) -> Model {
+        Model { held_back, compared, split_percent, ..model.into() }
     }
 }

@@ -4,6 +4,7 @@ use super::problem::Problem;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use docent_proto::convert::query;
+use docent_types::context::Context;
 use docent_types::query::{Among, Recommend, Subject};
 use docent_types::steering::Steering;
 use docent_types::{Error, Result};
@@ -14,9 +15,12 @@ pub(crate) struct Params {
     steering: Steering,
     scenario: Option<String>,
     cursor: Option<String>,
+    context: Context,
     exclude_ids: Vec<String>,
     deadline_ms: Option<u32>,
     explain: Option<bool>,
+    profile: Option<bool>,
+    pub(super) user_id: Option<String>,
     session: Option<String>,
     window: Option<String>,
     category: Option<String>,
@@ -79,9 +83,18 @@ impl Params {
             if value.contains('\u{fffd}') {
                 return Err(Error::invalid(name, "the value is not UTF-8"));
             }
+            if let Some(key) = name.strip_prefix("context.") {
+                if params.context.insert(key.to_owned(), value).is_some() {
+                    return Err(Error::invalid(&name, format!("{name} is given twice")));
+                }
+                continue;
+            }
             match name.as_str() {
                 "n" => once(&mut params.steering.n, &name, &value)?,
                 "filter" => once(&mut params.steering.filter, &name, &value)?,
+                "diversity" => once(&mut params.steering.diversity, &name, &value)?,
+                "exploration" => once(&mut params.steering.exploration, &name, &value)?,
+                "serendipity" => once(&mut params.steering.serendipity, &name, &value)?,
                 "include_seen" => once(&mut params.steering.include_seen, &name, &value)?,
                 "exclude_own" => once(&mut params.steering.exclude_own, &name, &value)?,
                 "backfill" => once(&mut params.steering.backfill, &name, &value)?,
@@ -92,17 +105,20 @@ impl Params {
                 }
                 "deadline_ms" => once(&mut params.deadline_ms, &name, &value)?,
                 "explain" => once(&mut params.explain, &name, &value)?,
+                "profile" => once(&mut params.profile, &name, &value)?,
+                "user_id" => once(&mut params.user_id, &name, &value)?,
                 "session" => once(&mut params.session, &name, &value)?,
                 "window" => once(&mut params.window, &name, &value)?,
                 "category" => once(&mut params.category, &name, &value)?,
                 "exclude_ids" => params.exclude_ids.push(value),
-                "context" | "diversity" | "exploration" | "min_coverage" => {
+                "min_coverage" => {
                     return Err(query::reserved(&name));
                 }
                 _ => {
                     return Err(Error::invalid(
                         name,
                         "unknown parameter; known: n, scenario, filter, cursor, exclude_ids, exclude_own, \
+                         diversity, exploration, serendipity, profile, user_id, context.KEY, \
                          include_seen, backfill, explain, deadline_ms, session, window, category",
                     ));
                 }
@@ -127,6 +143,9 @@ impl Params {
             ("window", self.window.is_some(), popular),
             ("category", self.category.is_some(), popular),
             ("explain", self.explain.is_some(), personal),
+            ("context", !self.context.is_empty(), personal),
+            ("profile", self.profile.is_some(), personal),
+            ("user_id", self.user_id.is_some(), (matches!(subject, Subject::Onboarding(_)), "onboarding")),
             ("session", self.session.is_some(), personal),
             ("include_seen", self.steering.include_seen.is_some(), personal),
             ("exclude_own", self.steering.exclude_own.is_some(), personal),
@@ -139,10 +158,12 @@ impl Params {
             subject,
             scenario: self.scenario,
             steering: self.steering,
+            context: self.context,
             candidates: None,
             exclude_ids: query::exclude_ids(self.exclude_ids)?,
             cursor: self.cursor,
             explain: self.explain.unwrap_or(false),
+            profile: self.profile.unwrap_or(false),
             deadline_ms: query::deadline_ms(self.deadline_ms.unwrap_or(0))?,
             session: self.session,
         })

@@ -45,6 +45,11 @@ impl Tally {
         self.user_state = Some(shard);
     }
 
+    /// Whether the user's shard failed to do its part.
+    pub(crate) fn lacks_user_shard(&self) -> bool {
+        self.user_state.is_some_and(|shard| shard.keyspace == docent_types::Keyspace::Users)
+    }
+
     /// Whether no asked shard answered any phase.
     pub(crate) fn is_blind(&self) -> bool {
         !self.asked.is_empty() && self.items.is_empty()

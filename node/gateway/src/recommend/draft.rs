@@ -2,11 +2,13 @@
 
 use super::Detail;
 use super::coverage::Tally;
+use super::profile::Profile;
 use super::scan::Excluded;
 use super::session::Session;
 use crate::catalog::CatalogView;
 use crate::scenarios;
 use docent_proto::convert::query::ANSWER_ITEMS_DEFAULT;
+use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::Wanted;
 use docent_runtime::{Clock, Deadline};
 use docent_steering::cursor::Cursor;
@@ -17,7 +19,7 @@ use docent_types::limits::ANSWER_ITEMS_MAX;
 use docent_types::query::{Answer, ModelRef, Recommend, RecommendedItem, Source};
 use docent_types::steering::Steering;
 use docent_types::{Error, ItemId, Position, Result, ShardId, UserId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// An answer in the making.
@@ -38,6 +40,9 @@ pub(super) struct Draft<'r> {
     /// Allows what the user does not own.
     pub(super) not_own: Filter,
     pub(super) tally: Tally,
+    /// Items of the history that candidates are compared with; empty unless serendipity or onboarding needs them.
+    pub(super) familiar: Vec<ItemId>,
+    pub(super) profile: Profile,
     /// Candidates that came from back-fill.
     pub(super) backfill: BTreeSet<ItemId>,
     /// No item is left for a next page.
@@ -61,6 +66,10 @@ pub(super) struct Person {
     pub(super) position: Position,
     /// Sorted.
     pub(super) blocks: Vec<ItemId>,
+    /// The user is known, and consents to having answers stored.
+    pub(super) is_recorded: bool,
+    /// Items that step back, with their impressions.
+    pub(super) fatigued: BTreeMap<ItemId, u32>,
 }
 
 impl<'r> Draft<'r> {
@@ -72,6 +81,7 @@ impl<'r> Draft<'r> {
         clock: &dyn Clock,
     ) -> Result<Draft<'r>> {
         let (started, now_ms) = (clock.monotonic(), clock.now_ms());
+        docent_types::context::validate(&request.context)?;
         let stored = request.scenario.as_ref().map(|name| scenarios::find(&view.catalog, name)).transpose()?;
         // Whole seconds, so that shards can reuse a filter that names `now`.
         let context = Context { declared: &view.catalog.schema.attributes.items, now_ms: now_ms - now_ms % 1_000 };
@@ -104,6 +114,8 @@ impl<'r> Draft<'r> {
             excluded: Excluded::default(),
             not_own: Filter::default(),
             tally: Tally::default(),
+            familiar: Vec::new(),
+            profile: Profile::new(started),
             backfill: BTreeSet::new(),
             is_exhausted: false,
             scenario: request.scenario.clone().map(|name| (name, revision)),
@@ -115,6 +127,14 @@ impl<'r> Draft<'r> {
 
     pub(super) fn warn(&mut self, warning: impl Into<String>) {
         self.rules.warnings.push(warning.into());
+    }
+
+    /// Passes a query on, and warns of the keys of the context that are not in it.
+    pub(super) fn situated(&mut self, query: Option<Query>, ignored: &[String]) -> Option<Query> {
+        for key in ignored.iter().filter(|_| query.is_some()) {
+            self.warn(format!("context.{key} had no effect: the model has learned nothing about this value"));
+        }
+        query
     }
 
     pub(super) fn is_blocked(&self, id: &ItemId) -> bool {
@@ -142,6 +162,7 @@ impl<'r> Draft<'r> {
             coverage: self.tally.finish(),
             session: self.session.after(self.user.map(|user| user.position), self.view.epoch()).token(),
             took_ms: clock.monotonic().saturating_sub(self.started).as_secs_f32() * 1_000.0,
+            profile: self.profile.stages,
             scenario: self.scenario,
             cursor,
             warnings,

@@ -26,10 +26,10 @@ fn depth(lacking: usize, round: u32, detail: Detail) -> u32 {
 }
 
 fn candidate(ScoredItem { item_id, score }: ScoredItem, source: Source) -> RecommendedItem {
-    RecommendedItem { item_id, score, source, item: None, reasons: Vec::new() }
+    RecommendedItem { item_id, score, source, item: None, reasons: Vec::new(), probability: None }
 }
 
-fn ids(items: &[RecommendedItem]) -> impl Iterator<Item = &ItemId> {
+pub(super) fn ids(items: &[RecommendedItem]) -> impl Iterator<Item = &ItemId> {
     items.iter().map(|item| &item.item_id)
 }
 
@@ -61,16 +61,25 @@ impl Gateway {
             (pins.len(), Page::new(draft.n as usize, draft.cursor.clone(), &draft.rules.caps, pins));
         for round in (0..ROUNDS_MAX).take_while(|round| *round == 0 || !patience.is_over()) {
             let (depth, open) = (depth(page.lacking(), round, draft.detail), page.open());
+            let depth = draft.goal().map_or(depth, |goal| goal.pool(page.lacking()));
             let is_whole = round == 0 && open.is_empty();
             let without: Vec<ItemId> = skipped.iter().chain(ids(page.items())).cloned().collect();
             let mut batch = self.retrieve(draft, open, &without, depth).await?;
             let is_last = batch.len() < depth as usize;
-            let (dropped, mut room) = self.hydrate(draft, &mut batch, 90).await?;
+            let retrieved = batch.len();
+            let (progress, dropped, mut room) = match draft.goal() {
+                // Boxed, so that the future of a plain query stays small.
+                Some(goal) => Box::pin(self.vary(draft, goal, &mut page, batch)).await?,
+                None => {
+                    let (dropped, room) = self.hydrate(draft, &mut batch, 90).await?;
+                    (page.offer(batch), dropped, room)
+                }
+            };
+            let is_spent = is_last && is_whole && retrieved + pinned <= draft.n as usize + dropped.len();
             skipped.extend(dropped);
             // The first batch is as large as the page. Later ones give their room back, or a query could starve itself.
             room.take_if(|_| round == 0).into_iter().for_each(Held::keep);
-            let is_spent = is_last && is_whole && batch.len() + pinned <= page.lacking();
-            match page.offer(batch) {
+            match progress {
                 Progress::Full => draft.is_exhausted = is_spent && draft.tally.is_whole(),
                 Progress::Hungry if is_last => close(draft, &mut page),
                 Progress::Hungry | Progress::Reopened => continue,
@@ -82,7 +91,7 @@ impl Gateway {
     }
 
     /// The best `depth` items that the draft and `filter` allow, channel by channel.
-    pub(super) async fn retrieve(
+    pub(super) async fn scan_channels(
         &self,
         draft: &mut Draft<'_>,
         filter: Filter,
@@ -99,6 +108,7 @@ impl Gateway {
             draft.backfill.extend(hits.iter().filter(|_| channel.is_backfill).map(|hit| hit.item_id.clone()));
             found.extend(hits.into_iter().map(|hit| candidate(hit, channel.source)));
         }
+        self.lap(draft, "retrieval");
         if draft.tally.is_blind() {
             return Err(Error::new(Kind::Unavailable, "no item shard answered in time; try again or ask another node"));
         }
@@ -115,8 +125,10 @@ impl Gateway {
         let (wanted, selection) = (&everything(&draft.request.subject), &Selection { filter, boosts: Vec::new() });
         let scan = Scan { wanted, n: pins.len() as u32, excluded: &draft.excluded, selection };
         let hits = self.scan(&draft.view, scan, &mut draft.tally, share(draft.deadline, 40)).await;
-        let mut items =
-            hits.into_iter().map(|hit| candidate(ScoredItem { score: 0.0, ..hit }, Source::Pinned)).collect();
+        self.lap(draft, "retrieval");
+        let probability = (draft.rules.dials.exploration > 0.0).then_some(1.0);
+        let pinned = |hit| RecommendedItem { score: 0.0, probability, ..candidate(hit, Source::Pinned) };
+        let mut items = hits.into_iter().map(pinned).collect();
         self.hydrate(draft, &mut items, 40).await?.1.into_iter().for_each(Held::keep);
         for pin in pins {
             match items.iter().position(|item| item.item_id == pin.item_id) {
@@ -131,7 +143,7 @@ impl Gateway {
     }
 
     /// Adds metadata, and takes out and returns the items that it rules out: it may be newer than what the scan saw.
-    async fn hydrate(
+    pub(super) async fn hydrate(
         &self,
         draft: &mut Draft<'_>,
         items: &mut Vec<RecommendedItem>,
@@ -143,6 +155,7 @@ impl Gateway {
         }
         let deadline = share(draft.deadline, deadline_percent);
         let (mut found, room) = hydrate::items(self, &draft.view, &ids(items).cloned().collect(), deadline).await?;
+        self.lap(draft, "metadata");
         let filters = draft.rules.conjuncts.iter().map(|conjunct| &conjunct.filter).chain([&draft.not_own]);
         let (checked, now_ms) = (filters.filter(|filter| !filter.reads_popularity()), self.shared.clock.now_ms());
         let is_allowed = |state: &ItemState| {
@@ -162,6 +175,7 @@ impl Gateway {
                 }
             }
         }
+
         Ok((dropped, room))
     }
 }

@@ -1,7 +1,7 @@
 //! The search that a user, a basket or an item stands for, and the reasons for what it finds.
 
 use super::draft::{Channel, Draft, Person};
-use super::{hydrate, share};
+use super::{Detail, hydrate, share};
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::merge::{MERGES_MAX, merged_too_often};
@@ -24,20 +24,33 @@ const RETRY: Duration = Duration::from_millis(25);
 impl Gateway {
     /// Sets the draft's channels and exclusions.
     pub(super) async fn aim(&self, draft: &mut Draft<'_>) -> Result<()> {
-        let (request, version) = (draft.request, draft.view.version());
+        let request = draft.request;
         draft.excluded.add(&draft.view, &self.tenant(), request.exclude_ids.iter().cloned())?;
         draft.excluded.add_prints(draft.cursor.delivered());
-        let model = |query| Wanted::Model { version, query };
+        // The version is known only once the user has been read.
+        let model = |query: Option<Query>, draft: &Draft<'_>| {
+            query.map(|query| Wanted::Model { version: draft.view.version(), query })
+        };
         let (wanted, source) = match &request.subject {
             Subject::User(user_id) => {
-                (self.for_user(draft, user_id).await?.and_then(|state| state.query).map(model), Source::Model)
+                let state = self.for_user(draft, user_id).await?;
+                (model(state.and_then(|state| draft.situated(state.query, &state.ignored)), draft), Source::Model)
             }
             Subject::Basket(events, user_id) => {
-                (self.for_basket(draft, events, user_id.as_ref()).await?.map(model), Source::Model)
+                (model(self.for_basket(draft, events, user_id.as_ref()).await?, draft), Source::Model)
             }
-            Subject::Similar(item_id) => (self.for_item(draft, item_id).await?.map(model), Source::Similar),
+            Subject::Similar(item_id) => (model(self.for_item(draft, item_id).await?, draft), Source::Similar),
             Subject::Popular(among) => (Some(Wanted::Popular(among.clone())), Source::Popular),
+            Subject::Onboarding(user_id) => {
+                if let Some(user_id) = user_id {
+                    self.for_user(draft, user_id).await?;
+                }
+                (Some(everything(&request.subject)), Source::Popular)
+            }
         };
+        if wanted.is_none() && !request.context.is_empty() {
+            draft.warn("context had no effect: no model ranked this list");
+        }
         draft.channels.extend(wanted.map(|wanted| Channel { wanted, source, is_backfill: false }));
         if draft.rules.backfill.unwrap_or(source == Source::Model) {
             draft.channels.push(Channel {
@@ -55,7 +68,7 @@ impl Gateway {
     /// Applies a user's blocks, seen items and own items. Gives the user's state if the answer may be personal.
     async fn for_user(&self, draft: &mut Draft<'_>, user_id: &UserId) -> Result<Option<UserState>> {
         let mut user = (draft.view.user_shard(&self.tenant(), user_id)?, user_id.clone());
-        let state = self.user_state(&mut user, &draft.view, share(draft.deadline, 50)).await;
+        let state = self.user_state(&mut user, draft).await;
         let (shard, id) = user;
         if let Some(owner) = &draft.rules.owner {
             draft.not_own = !Filter::new(owner.clone(), Test::TextIn([user_id.to_string(), id.to_string()].into()));
@@ -71,7 +84,15 @@ impl Gateway {
             state.blocks.clear();
         }
         draft.excluded.add(&draft.view, &self.tenant(), state.blocks.iter().cloned())?;
-        draft.user = Some(Person { shard, id, position: state.position, blocks: std::mem::take(&mut state.blocks) });
+        draft.user = Some(Person {
+            shard,
+            id,
+            position: state.position,
+            blocks: std::mem::take(&mut state.blocks),
+            is_recorded: state.is_known && state.consent.collect && state.consent.recommend,
+            fatigued: std::mem::take(&mut state.fatigued),
+        });
+        self.note_opinions(draft, std::mem::take(&mut state.opinions))?;
         if state.is_unsolved {
             // What the user has seen and blocked is known all the same.
             draft.tally.without_user_state(shard);
@@ -83,16 +104,16 @@ impl Gateway {
     }
 
     /// Reads a user's state, following merges and updating `user` to the merge target.
-    async fn user_state(
-        &self,
-        user: &mut (ShardId, UserId),
-        view: &CatalogView,
-        deadline: Deadline,
-    ) -> Result<UserState> {
+    async fn user_state(&self, user: &mut (ShardId, UserId), draft: &mut Draft<'_>) -> Result<UserState> {
+        let deadline = share(draft.deadline, 50);
         for _ in 0..=MERGES_MAX {
-            let state = self.state_of(user.0, &user.1, view, deadline).await?;
+            // An export is of the live version alone.
+            if draft.detail == Detail::Full {
+                draft.view.assign(&self.tenant(), &user.1);
+            }
+            let state = self.state_of(user.0, &user.1, draft, deadline).await?;
             let Some(into) = &state.merged_into else { return Ok(state) };
-            *user = (view.user_shard(&self.tenant(), into)?, into.clone());
+            *user = (draft.view.user_shard(&self.tenant(), into)?, into.clone());
         }
         Err(merged_too_often())
     }
@@ -101,11 +122,12 @@ impl Gateway {
         &self,
         shard: ShardId,
         user_id: &UserId,
-        view: &CatalogView,
+        draft @ Draft { view, request, .. }: &Draft<'_>,
         deadline: Deadline,
     ) -> Result<UserState> {
         let (version, schema) = (view.version(), view.catalog.schema.revision);
-        let request = Request::UserState { shard, tenant: self.tenant(), user_id: user_id.clone(), version, schema };
+        let (user_id, opinions, context) = (user_id.clone(), draft.opinions_wanted(), request.context.clone());
+        let request = Request::UserState { shard, tenant: self.tenant(), user_id, opinions, version, schema, context };
         match self.shared.route.leader(shard, &request, Repeat::Read, deadline).await? {
             Response::UserState(state) => Ok(state),
             _ => Err(unfitting(shard)),
@@ -135,8 +157,9 @@ impl Gateway {
         let hidden = events.iter().filter(hides).map(|event| event.item_id.clone());
         draft.excluded.add(&draft.view, &self.tenant(), hidden)?;
         let Some(first) = events.first().filter(|_| is_personal) else { return Ok(None) };
+        draft.note_basket(events);
         match self.fold_in(draft, events, Vec::new()).await {
-            Ok(folded) => Ok(folded.query),
+            Ok(folded) => Ok(draft.situated(folded.query, &folded.ignored)),
             Err(error) => {
                 draft.tally.without_user_state(draft.view.item_shard(&self.tenant(), &first.item_id)?);
                 draft.warn(format!("the basket was not used: {error}"));
@@ -147,7 +170,7 @@ impl Gateway {
 
     /// Has the live version read a basket.
     async fn fold_in(&self, draft: &Draft<'_>, events: &[BasketEvent], candidates: Vec<ItemId>) -> Result<Folded> {
-        let Some(first) = events.first() else { return Ok(Folded { query: None, reasons: Vec::new() }) };
+        let Some(first) = events.first() else { return Ok(Folded::default()) };
         let (view, tenant) = (&draft.view, self.tenant());
         let word = |(event, seconds_ago): (&BasketEvent, i64)| {
             let word = event.event_type.as_ref().map_or(1.0, |name| view.catalog.schema.word(name, event.value));
@@ -155,7 +178,8 @@ impl Gateway {
         };
         let (shard, words) =
             (view.item_shard(&tenant, &first.item_id)?, events.iter().rev().zip(0..).map(word).collect());
-        let basket = FoldIn { tenant, version: view.version(), words, candidates, reasons: self.settings().reasons };
+        let (context, reasons) = (draft.request.context.clone(), self.settings().reasons);
+        let basket = FoldIn { tenant, version: view.version(), words, context, candidates, reasons };
         let parts = |response| if let Response::Folded(parts) = response { Some(parts) } else { None };
         self.ask_version(view, shard, &Request::FoldIn { shard, basket }, parts, share(draft.deadline, 50)).await
     }
@@ -186,7 +210,7 @@ impl Gateway {
     }
 
     /// Asks any replica of a shard that has the live version.
-    async fn ask_version<T>(
+    pub(super) async fn ask_version<T>(
         &self,
         view: &CatalogView,
         shard: ShardId,

@@ -5,12 +5,14 @@ use super::scan::{Excluded, Scan};
 use super::{Detail, share};
 use crate::gateway::Gateway;
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::shard::Wanted;
+use docent_proto::internal::shard::{Read, Request, Response, Wanted, What};
 use docent_steering::filter::{Filter, Selection};
 use docent_steering::page::Page;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::ANSWER_ITEMS_MAX;
-use docent_types::query::{Among, Coverage, Explanation, ModelRef, Recommend, RecommendedItem, Source, Verdict};
+use docent_types::query::{
+    Among, Coverage, Explanation, Feature, ModelRef, Recommend, RecommendedItem, Source, Verdict,
+};
 use docent_types::{Error, ItemId, Kind, Result};
 
 impl Gateway {
@@ -29,10 +31,24 @@ impl Gateway {
                 Some(explanation) => explanation,
                 None => self.competed(&mut draft, &state.item).await?,
             };
+            explanation.message.extend(dialled(&draft, &explanation));
             self.add_reasons(&draft, explanation.scored.as_mut_slice()).await;
+            let features = self.features(&draft, &item_id).await;
+            let features = features.inspect_err(|error| tracing::debug!(%error, "an explanation has no features"));
+            explanation.features = features.unwrap_or_default();
             Ok(Explanation { coverage: draft.tally.finish(), ..explanation })
         };
         self.admit("explain", work).await
+    }
+
+    /// The inputs of the item's score, whether or not it is eligible.
+    async fn features(&self, draft: &Draft<'_>, item_id: &ItemId) -> Result<Vec<Feature>> {
+        let wanted = draft.channels.first().map(|channel| channel.wanted.clone());
+        let Some(Wanted::Model { version, query }) = wanted else { return Ok(Vec::new()) };
+        let (shard, what) = (draft.view.item_shard(&self.tenant(), item_id)?, What::Features { version, query });
+        let read = Request::Read(Read { tenant: self.tenant(), what, shards: vec![(shard, vec![item_id.clone()])] });
+        let parts = |response| if let Response::Features(parts) = response { Some(parts) } else { None };
+        Ok(self.ask_version(&draft.view, shard, &read, parts, share(draft.deadline, 60)).await?.concat())
     }
 
     /// The item's popularity, if the filter needs it.
@@ -62,7 +78,9 @@ impl Gateway {
                 Source::Popular => "by its popularity",
                 Source::Model | Source::Similar => "by the model's score",
             };
-            let message = format!("it is in position {position}, {by}");
+            let fatigue = draft.fatigue(&item.item_id).filter(|_| scored.source != Source::Pinned);
+            let fatigue = fatigue.map(|why| format!("; {why}")).unwrap_or_default();
+            let message = format!("it is in position {position}, {by}{fatigue}");
             return Ok(Explanation {
                 rank: Some(position),
                 scored: Some(scored),
@@ -82,9 +100,27 @@ impl Gateway {
     }
 }
 
+/// The end of the message for an item that competed under the dials: its score was not all that counted.
+fn dialled(draft: &Draft<'_>, explanation: &Explanation) -> Option<String> {
+    let (id, dials) = (&explanation.scored.as_ref()?.item_id, draft.rules.dials);
+    let names = dials.turned().collect::<Vec<_>>().join(" and ");
+    let chance = if dials.exploration > 0.0 { ", and each request is a new draw" } else { "" };
+    let has_competed = !names.is_empty() && draft.rules.pins.iter().all(|pin| pin.item_id != *id);
+    has_competed.then(|| format!("; the page is chosen for {names} too{chance}"))
+}
+
 fn told(draft: &Draft<'_>, verdict: Verdict, message: impl Into<String>) -> Explanation {
     let (model, coverage) = (ModelRef { version: draft.view.version() }, Coverage::default());
-    Explanation { verdict, message: message.into(), clause: None, rank: None, scored: None, model, coverage }
+    Explanation {
+        verdict,
+        message: message.into(),
+        clause: None,
+        rank: None,
+        scored: None,
+        features: Vec::new(),
+        model,
+        coverage,
+    }
 }
 
 /// The first rule that keeps an item from competing.
@@ -117,7 +153,12 @@ fn lost(draft: &Draft<'_>, page: &Page, item: &Item, scored: &RecommendedItem, r
     if let Some(pin) = draft.rules.pins.iter().find(|pin| pin.item_id == item.item_id) {
         return told(draft, Verdict::Outranked, format!("it is pinned to position {}, on a later page", pin.position));
     }
-    let order = |one: &RecommendedItem| (draft.backfill.contains(&one.item_id), -one.score, one.item_id.clone());
+    if let Some(message) = draft.fatigue(&item.item_id) {
+        return told(draft, Verdict::Fatigued, message);
+    }
+    let order = |one: &RecommendedItem| {
+        (draft.fatigue(&one.item_id).is_some(), draft.backfill.contains(&one.item_id), -one.score, one.item_id.clone())
+    };
     let is_worse = |other: &RecommendedItem| other.source != Source::Pinned && order(other) > order(scored);
     let was_passed_over = page.lacking() > 0 || page.items().iter().any(is_worse);
     if let Some((cap, value)) = page.capped(item).filter(|_| was_passed_over) {

@@ -45,7 +45,7 @@ async fn errors_keep_their_kind_and_field() {
     let request = v1::RecommendRequest { user_id: "ann".into(), n: 1_001, ..Default::default() };
     let error = from_status(&client.recommend(request).await.unwrap_err());
     assert_eq!((error.kind, error.field.as_deref()), (Kind::Invalid, Some("n")));
-    let request = v1::RecommendRequest { user_id: "ann".into(), diversity: Some(0.5), ..Default::default() };
+    let request = v1::RecommendRequest { user_id: "ann".into(), min_coverage: Some(0.5), ..Default::default() };
     assert_eq!(from_status(&client.recommend(request).await.unwrap_err()).kind, Kind::Unsupported);
     let request = v1::GetUserRequest { user_id: "nobody".into() };
     assert_eq!(from_status(&client.get_user(request).await.unwrap_err()).kind, Kind::NotFound);

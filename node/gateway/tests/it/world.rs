@@ -1,10 +1,13 @@
 //! A fake cluster: item and user shards in memory behind the `Caller` seam, with faults by node and by shard.
 
+mod layout;
+
+pub(crate) use layout::{catalog, families};
+
 use bytes::Bytes;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
-use docent_placement::initial::{Candidate, place};
 use docent_proto::internal::Service;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::Query;
@@ -15,14 +18,12 @@ use docent_proto::internal::shard::{
 use docent_rpc::Caller;
 use docent_rpc::caller::{Bulk, Chunks};
 use docent_runtime::{Deadline, Hits, SystemClock};
-use docent_types::catalog::{Activation, Catalog, Cluster, Member, Model, ModelPart, ModelState};
+use docent_types::catalog::Catalog;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
-use docent_types::placement::NodeState;
 use docent_types::query::Subject;
 use docent_types::query::{Recommend, ScoredItem, rank};
-use docent_types::training::{Families, GivenSettings, TrainSettings};
 use docent_types::user::{Consent, User};
 use docent_types::*;
 use futures::future::BoxFuture;
@@ -100,61 +101,6 @@ pub(crate) fn shard_of(keyspace: Keyspace, id: &str) -> ShardId {
     catalog().shard_of(keyspace, slot).unwrap().id
 }
 
-/// Five nodes (the gateway's is none of them), eight user and four item shards at RF 3.
-pub(crate) fn catalog() -> Catalog {
-    let nodes: Vec<NodeId> = (1..=5).map(NodeId).collect();
-    let candidates: Vec<Candidate> = nodes.iter().map(|node| Candidate { node: *node, zone: String::new() }).collect();
-    let member = |node: &NodeId| Member {
-        id: *node,
-        internal_addr: format!("node-{node}:1"),
-        query_addr: format!("node-{node}:2"),
-        zone: String::new(),
-        is_alive: true,
-        state: NodeState::Active,
-    };
-    let ials = families().settings(GivenSettings::default()).unwrap();
-    Catalog {
-        index: 5,
-        cluster: Some(Cluster {
-            id: ClusterId(1),
-            placement_key: KEY,
-            user_shards: 8,
-            item_shards: 4,
-            replication: 3,
-            expect_nodes: 5,
-        }),
-        nodes: nodes.iter().map(|node| (*node, member(node))).collect(),
-        shards: place(8, 4, 3, &candidates, 1).unwrap().into_iter().map(|shard| (shard.id, shard)).collect(),
-        models: BTreeMap::from([(VERSION, model(ials))]),
-        live: Some(Activation { version: VERSION, epoch: 2, previous: None, settled: 0 }),
-        ..Catalog::default()
-    }
-}
-
-/// The live model.
-pub(crate) fn families() -> Families {
-    Families::from_iter([&docent_families::ials::Ials as _])
-}
-
-fn model(settings: TrainSettings) -> Model {
-    let slots = SlotRange { first: 0, end: SLOTS };
-    Model {
-        version: VERSION,
-        state: ModelState::Live,
-        job: 1,
-        settings,
-        cut: Vec::new(),
-        parts: Vec::new(),
-        global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },
-        metrics: BTreeMap::new(),
-        parent: None,
-        created_ms: 0,
-        staged: BTreeSet::new(),
-        activate: true,
-        error: None,
-    }
-}
-
 /// Items `i0..`: rows of two dimensions with ties, popularity `id % 7`.
 pub(crate) fn things(count: u32) -> BTreeMap<ItemId, Thing> {
     let thing = |i: u32| {
@@ -173,10 +119,13 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         consent: Consent::default(),
         query: vector.map(|vector| Query::new(&vector)),
         hidden: Vec::new(),
+        opinions: Vec::new(),
         blocks: Vec::new(),
         position,
         merged_into: None,
         is_unsolved: false,
+        ignored: Vec::new(),
+        fatigued: BTreeMap::new(),
     };
     (user_id(id), state)
 }
@@ -481,6 +430,9 @@ impl World {
                     (shard, self.serves(shard, node).map(|()| ids.into_iter().map(state).collect()))
                 };
                 Response::Items(shards.into_iter().map(one).collect())
+            }
+            Request::Read(Read { what: What::Features { .. }, shards, .. }) => {
+                Response::Features(shards.iter().map(|(shard, _)| (*shard, Ok(Vec::new()))).collect())
             }
             Request::Read(Read { what: What::Alike { .. }, shards, .. }) => {
                 let query = |id: ItemId| self.things.get(&id)?.row.as_ref().map(Query::new);

@@ -125,6 +125,12 @@ impl NeighbourIndex {
         ids.iter().map(|id| self.ids.position(id).map(weights)).collect()
     }
 
+    /// The positions of the items that are neither hidden nor excluded.
+    #[must_use]
+    pub fn allowed(&self, excluded: &Excluded<'_>) -> Bitmap {
+        excluded.allowed(&self.ids, &self.prints, self.snapshot().live()).into_owned()
+    }
+
     /// Hides an item. Returns whether it could be found until now.
     pub fn remove(&self, id: &str) -> bool {
         crate::ids::check_id(id).is_ok() && self.write(|delta, ids| delta.remove(ids, id))
@@ -203,11 +209,23 @@ impl Scored<'_> {
         let (index, delta) = (self.index, self.index.snapshot());
         let excluded = Excluded::new(exclude.into());
         let allowed: Cow<'_, Bitmap> = excluded.allowed(&index.ids, &index.prints, delta.live());
+        let item = |hit: Hit| ScoredItem { id: Arc::from(index.ids.get(hit.position as usize)), score: hit.score };
+        self.best(k, &allowed).into_iter().map(item).collect()
+    }
+
+    /// The `k` best of some positions that score above 0.
+    #[must_use]
+    pub fn best(&self, k: usize, allowed: &Bitmap) -> Vec<Hit> {
         let reached = self.reached.iter().filter(|position| allowed.contains(**position));
         let mut top = TopK::new(k.min(self.reached.len()));
-        reached.for_each(|position| top.offer(Hit { position: *position, score: self.scores[*position as usize] }));
-        let item = |hit: Hit| ScoredItem { id: Arc::from(index.ids.get(hit.position as usize)), score: hit.score };
-        top.into_hits().into_iter().map(item).collect()
+        reached.for_each(|position| top.offer(Hit { position: *position, score: self.at(*position) }));
+        top.into_hits()
+    }
+
+    /// The score at a position; 0 beyond the last.
+    #[must_use]
+    pub fn at(&self, position: u32) -> f32 {
+        self.scores.get(position as usize).copied().unwrap_or(0.0)
     }
 
     /// The scores of `ids`, those that [`Self::top`] ranks by: 0 for an item that no source reaches, or without a place in the index.

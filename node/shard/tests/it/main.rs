@@ -5,5 +5,6 @@
 mod items;
 mod model;
 mod restore;
+mod served;
 mod support;
 mod users;

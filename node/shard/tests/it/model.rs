@@ -110,6 +110,9 @@ impl Model {
             UserCommand::MergeInto { .. } | UserCommand::TakeIn { .. } | UserCommand::If { .. } => {
                 unreachable!("users.rs has their tests")
             }
+            UserCommand::StoreAnswers { .. } | UserCommand::ExpireAnswers { .. } => {
+                unreachable!("served.rs has their tests")
+            }
             UserCommand::Restore(_) | UserCommand::RestoreDone(_) => unreachable!("restore.rs has their tests"),
         }
     }

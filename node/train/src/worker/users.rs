@@ -73,6 +73,8 @@ fn read(context: &Context, open: &Open, stop: &AtomicBool) -> Result<UserSide, E
         |name: &String| family::named(&context.parts.families, name).is_ok_and(|family| family.is_ordered());
     let splitting = Splitting {
         is_ordered: is_ordered(&open.algorithm.name) || live.is_some_and(is_ordered),
+        has_newcomers: open.hold_out.is_some()
+            && family::named(&context.parts.families, &open.algorithm.name)?.has_newcomers(open),
         hold_out: open.hold_out,
         seed: open.seed,
         history_max: open.history_max as usize,

@@ -1,0 +1,225 @@
+//! Splits, the recommendation store, fatigue and outcomes, through a cluster.
+
+use docent_chaos::client::{Client, ids};
+use docent_chaos::docs;
+use docent_chaos::lab::{self, Lab, Options};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const USERS: usize = 200;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[track_caller]
+fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
+    let (status, body) = reply.unwrap();
+    assert_eq!(status, 200, "{body}");
+    body
+}
+
+/// Reads until the result is as wanted.
+#[track_caller]
+fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+    let start = Instant::now();
+    loop {
+        let found = read();
+        if is_wanted(&found) {
+            return found;
+        }
+        assert!(start.elapsed() < PATIENCE, "still {found:?}");
+        std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
+    }
+}
+
+/// Waits until every node has the catalog of the one that is furthest.
+fn settle(lab: &Lab) {
+    let indexes = || [0, 1, 2].map(|node| must(lab.client(node).get("/v1/cluster"))["catalog_index"].as_u64().unwrap());
+    let newest = indexes().into_iter().max().unwrap();
+    until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
+}
+
+/// Version 1 is live and version 2 staged. Their dimensions differ, so neither can read the other's queries.
+fn shop() -> Lab {
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
+    let events = (0..USERS).flat_map(|user| (0..8).map(move |k| like(user, k)));
+    lab.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
+    for flags in ["--dim 8", "--dim 16 --no-activate"] {
+        let command = format!("train --wait --algorithm ials --holdout 0 {flags}");
+        lab.docent(&command.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+    settle(&lab);
+    lab
+}
+
+fn declare(lab: &Lab, recommendations: Value) {
+    let mut schema = must(lab.client(0).get("/v1/schema"));
+    schema["recommendations"] = recommendations;
+    must(lab.client(0).put("/v1/schema", &schema));
+    settle(lab);
+}
+
+fn split(lab: &Lab, version: u64, percent: u32) {
+    must(lab.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
+    settle(lab);
+}
+
+/// Asks once for every user, and returns those who got version 2.
+fn challengers(client: &Client) -> BTreeSet<String> {
+    let is_challenger = |user: &String| {
+        let answer = client.recommend(user, 5).unwrap();
+        assert_eq!(answer["items"][0]["source"], "model", "{answer}");
+        answer["model"]["version"] == 2
+    };
+    (0..USERS).map(|user| format!("u{user}")).filter(is_challenger).collect()
+}
+
+/// A user's history, once it has `count` answers.
+#[track_caller]
+fn history(client: &Client, user: &str, count: usize) -> Value {
+    let read = || client.get(&format!("/v1/users/{user}/recommendations/history")).unwrap().1;
+    until(read, |body| body["recommendations"].as_array().map(Vec::len) == Some(count))["recommendations"].take()
+}
+
+fn react(client: &Client, user: &str, kind: &str, answer: &Value, index: usize) {
+    let (item, id) = (&answer["items"][index]["id"], &answer["recommendation_id"]);
+    let event = json!({ "user_id": user, "item_id": item, "type": kind, "recommendation_id": id });
+    assert_eq!(client.ingest(&[event]).unwrap(), ["accepted"]);
+}
+
+#[test]
+fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
+    let lab = shop();
+    let client = lab.client(0);
+    for (version, percent, status) in [(2, 0, 400), (2, 100, 400), (1, 10, 409), (9, 10, 404)] {
+        assert_eq!(client.put("/v1/split", &json!({ "version": version, "percent": percent })).unwrap().0, status);
+    }
+    declare(&lab, json!({ "keep_days": 1 }));
+    split(&lab, 2, 20);
+    let few = challengers(&client);
+    assert!((12..=72).contains(&few.len()), "{} is five standard deviations from 40", few.len());
+    assert_eq!(challengers(&lab.client(1)), few);
+    lab.docent(&["export", "recommendations"]).unwrap();
+
+    split(&lab, 2, 50);
+    let half = challengers(&lab.client(2));
+    assert!(half.is_superset(&few) && half.len() > few.len());
+    let user = few.first().unwrap();
+    must(client.put("/v1/scenarios/home", &json!({ "n": 4 })));
+    must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": "alias" })));
+    let answer = client.recommend_with(json!({ "user_id": "alias", "scenario": "home" })).unwrap();
+    for (kind, index) in [("click", 0), ("click", 0), ("purchase", 1), ("dislike", 2)] {
+        react(&client, user, kind, &answer, index);
+    }
+    let row = |group: &Value| {
+        let fields = ["/version", "/scenario", "/shown", "/clicks/count", "/purchases/count"];
+        json!(fields.map(|field| group.pointer(field)))
+    };
+    let rows = || must(client.get("/v1/outcomes"))["groups"].as_array().unwrap().iter().map(row).collect::<Value>();
+    let shown = 5 * half.len();
+    let wanted = json!([[1, null, 5 * USERS - shown, 0, 0], [2, null, shown, 0, 0], [2, "home", 4, 2, 1]]);
+    until(rows, |rows| *rows == wanted);
+
+    must(client.post("/v1/models/2:activate", &json!({})));
+    assert_eq!(challengers(&client).len(), USERS);
+    split(&lab, 1, 50);
+    assert!(challengers(&client).len() < USERS);
+    must(client.delete("/v1/split"));
+    assert_eq!(challengers(&client).len(), USERS);
+}
+
+fn ignored_items_step_back(client: &Client) {
+    let ranking = ids(&client.recommend("u1", 4).unwrap());
+    let answers = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
+    history(client, "u1", 3);
+    assert_eq!(ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
+    let verdict = || must(client.get(&format!("/v1/explain/u1/{}", ranking[0])))["verdict"].take();
+    assert_eq!(verdict(), "fatigued");
+    let all = client.recommend_with(json!({ "user_id": "u1", "candidates": ranking })).unwrap();
+    assert_eq!(ids(&all), [&ranking[2..], &ranking[..2]].concat());
+    react(client, "u1", "click", &answers[0], 0);
+    assert_ne!(verdict(), "fatigued");
+}
+
+#[test]
+fn answers_are_stored_with_their_user_until_erased_or_expired() {
+    let mut lab = shop();
+    let client = lab.client(0);
+    client.recommend("u0", 3).unwrap();
+    assert_eq!(client.get("/v1/users/u0/recommendations/history").unwrap().0, 409);
+    declare(&lab, json!({ "keep_days": 1, "fatigue": 3 }));
+    must(client.patch("/v1/users/u2", &json!({ "consent": { "collect": false } })));
+    let [_, _, _, first] = ["u2", "stranger", "u3", "u0"].map(|user| client.recommend(user, 3).unwrap());
+    history(&client, "u0", 1);
+    let second = client.recommend_with(json!({ "user_id": "u0", "n": 3, "cursor": first["cursor"] })).unwrap();
+    react(&client, "u0", "click", &second, 1);
+    let stored = history(&lab.client(1), "u0", 2);
+    let item = &stored[0]["items"][1];
+    assert_eq!(
+        json!([stored[0]["version"], item["item_id"], item["position"], item["events"][0]["type"]]),
+        json!([1, second["items"][1]["id"], 5, "click"])
+    );
+    ignored_items_step_back(&client);
+    must(client.put("/v1/items/new", &json!({})));
+    until(|| client.metric(r#"docent_freshness_seconds_count{write="item"}"#).unwrap(), |count| *count > 0.0);
+
+    history(&client, "u3", 1);
+    client.recommend("u3", 3).unwrap();
+    must(client.delete("/v1/users/u3"));
+    until(|| client.metric("docent_recommendations_written_total").unwrap(), |written| *written == 9.0);
+    for (user, status) in [("u2", 200), ("u3", 404), ("stranger", 404)] {
+        history(&client, user, 0);
+        assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, status);
+    }
+    must(client.post("/v1/users/u4/merge", &json!({ "from": "u0" })));
+    assert_eq!(history(&client, "u4", 2)[0]["items"][1]["events"][0]["type"], "click");
+    lab.docent(&["verify"]).unwrap();
+
+    declare(&lab, Value::Null);
+    let expired = |node| lab.client(node).metric("docent_recommendations_expired_total").unwrap();
+    until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 7.0);
+    declare(&lab, json!({ "keep_days": 1 }));
+    history(&client, "u4", 0);
+    client.recommend("u4", 3).unwrap();
+    let stored = history(&client, "u4", 1);
+    lab.kill_all_and_restart().unwrap();
+    assert_eq!(history(&lab.client(2), "u0", 1), stored);
+}
+
+/// The blocks of `docs/experiments.md`: name, whether it only reads what is written in the background, and its output.
+const GUIDE: &[(&str, bool, &[&str])] = &[
+    ("shop", false, &["version 1 is live"]),
+    ("store", false, &["not stored -> keep_days 30, fatigue 10"]),
+    ("click", false, &["accepted"]),
+    ("history", true, &["┆ click", r#""type":"click""#]),
+    ("ignore", false, &[]),
+    ("fatigue", true, &["fatigued: it was shown 10 times"]),
+    ("split", false, &["10% of users get version 2"]),
+    ("outcomes", true, &["live, 90% of users", "staged, 10% of users", "0.000% (0.000 to", r#""clicks":{"count":0"#]),
+    ("decide", false, &["all users get the live version", "version 2 is live"]),
+    ("metrics", true, &["docent_outcome_ratio{", r#"docent_freshness_seconds_count{write="event"}"#]),
+];
+
+#[test]
+fn a_shop_runs_an_experiment_by_the_guide() {
+    let blocks = docs::blocks("docs/experiments.md").unwrap();
+    assert!(blocks.iter().map(|block| &block.name).eq(GUIDE.iter().map(|(name, ..)| name)));
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let path = format!("{}:{}", lab::docent().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let node = &lab.addresses()[0];
+    for (block, (name, may_lag, wanted)) in blocks.iter().zip(GUIDE) {
+        let run = || {
+            let mut shell = Command::new("bash");
+            shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
+            let output = shell.current_dir(lab.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+            let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(output.status.success(), "{name}: {printed}");
+            printed
+        };
+        let is_right = |printed: &String| wanted.iter().all(|part| printed.contains(part));
+        let printed = until(run, |printed| is_right(printed) || !may_lag);
+        assert!(is_right(&printed), "{name}: {wanted:?}\n{printed}");
+    }
+}

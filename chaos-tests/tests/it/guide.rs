@@ -1,0 +1,27 @@
+//! Runs the commands of a guide against a new cluster.
+
+use docent_chaos::docs;
+use docent_chaos::lab::{self, Lab, Options};
+use std::process::Command;
+
+/// Each step names a block, the texts that it must print, and those that it must not. A block named `mistake` must fail.
+pub(crate) fn run(document: &str, steps: &[(&str, &[&str], &[&str])]) {
+    let blocks = docs::blocks(document).unwrap();
+    assert!(blocks.iter().map(|block| &block.name).eq(steps.iter().map(|(name, ..)| name)));
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let path = format!("{}:{}", lab::docent().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let node = &lab.addresses()[0];
+    for (block, (name, wanted, unwanted)) in blocks.iter().zip(steps) {
+        let mut shell = Command::new("bash");
+        shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
+        let output = shell.current_dir(lab.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
+        let is_right =
+            wanted.iter().all(|part| words.contains(part)) && !unwanted.iter().any(|part| words.contains(part));
+        assert!(
+            is_right && output.status.success() == (*name != "mistake"),
+            "{name}: {wanted:?}, {unwanted:?}\n{printed}"
+        );
+    }
+}

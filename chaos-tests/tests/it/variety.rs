@@ -1,0 +1,151 @@
+//! The dials, onboarding and profiles through a cluster. Items have no categories here, so only model rows can tell them
+//! apart; the guide's shop covers the fallback.
+
+use crate::steering::{eventually, must};
+use docent_chaos::client::{Client, ids};
+use docent_chaos::lab::{Lab, Options};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// Users of each of four tastes. A taste has 20 items, of which a user likes 12.
+const USERS: [usize; 4] = [100, 80, 60, 40];
+
+fn taste(id: &str) -> usize {
+    id[1..].parse::<usize>().unwrap() / 20
+}
+
+fn tastes(answer: &Value) -> BTreeSet<usize> {
+    ids(answer).iter().map(|id| taste(id)).collect()
+}
+
+/// Five items for a user of the last taste, unless the request says otherwise. That taste is the least popular, so only
+/// the history can lead serendipity away from it.
+fn ask(client: &Client, mut request: Value) -> Value {
+    request["user_id"] = json!("u3-0");
+    request.as_object_mut().unwrap().entry("n").or_insert(json!(5));
+    client.recommend_with(request).unwrap()
+}
+
+fn stock(client: &Client) {
+    let item = |at: usize| json!({ "item_id": format!("i{at}"), "attributes": { "taste": at / 20 } });
+    must(client.put("/v1/items", &json!({ "items": (0..80).map(item).collect::<Vec<_>>() })));
+    let users = (0..4).flat_map(|taste| (0..USERS[taste]).map(move |user| (taste, user)));
+    let events = users.flat_map(|(taste, user)| {
+        (0..12).map(move |k| {
+            let item = 20 * taste + (user + k * [1, 3, 7, 9][user % 4]) % 20;
+            json!({ "user_id": format!("u{taste}-{user}"), "item_id": format!("i{item}"), "type": "like" })
+        })
+    });
+    client.ingest(&events.collect::<Vec<_>>()).unwrap();
+    eventually("counted", || {
+        let (_, popular) = client.get("/v1/popular?n=80&window=7d").unwrap();
+        let people = popular["items"].as_array().into_iter().flatten().filter_map(|item| item["score"].as_f64());
+        people.sum::<f64>() >= (12 * USERS.iter().sum::<usize>()) as f64
+    });
+}
+
+#[test]
+fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let client = &lab.client(0);
+    stock(client);
+    let blind = ask(client, json!({ "diversity": 1 }));
+    assert!(blind["warnings"].to_string().contains("neither model vectors nor categories"), "{blind}");
+    lab.docent(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
+    eventually("live", || ask(client, json!({}))["items"][0]["source"] == "model");
+    dials(client);
+    rules(client);
+    onboarding(client);
+    let shown: Value = serde_json::from_str(&lab.docent(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    for name in ["intra_list_distance", "unexpectedness"] {
+        // Eight items of a user's own taste are left, so a longer list has more of the others.
+        let [short, long] = [10, 20].map(|k| shown["metrics"][format!("{name}@{k}")].as_f64().unwrap());
+        assert!(0.0 < short && short < long && long < 1.0, "{name}: {short}, {long}");
+    }
+}
+
+fn dials(client: &Client) {
+    let plain = ask(client, json!({}));
+    assert_eq!(tastes(&plain), [3].into(), "{plain}");
+    assert!(plain["profile"].is_null() && plain["items"][0]["probability"].is_null(), "{plain}");
+    must(client.put("/v1/scenarios/wide", &json!({ "diversity": 1 })));
+    assert_eq!(ask(client, json!({ "scenario": "wide", "diversity": 0 }))["items"], plain["items"]);
+    let wide = ask(client, json!({ "scenario": "wide", "profile": true }));
+    assert!(tastes(&wide).len() >= 3 && wide["items"][0] == plain["items"][0], "{wide}");
+    let stages: Vec<&Value> = wide["profile"].as_array().unwrap().iter().map(|time| &time["stage"]).collect();
+    assert_eq!(stages, ["admission", "history", "retrieval", "vectors", "variety", "metadata"]);
+    let why = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", ids(&wide)[1])));
+    assert!(why["rank"] == 2 && why["message"].to_string().contains("diversity"), "{why}");
+
+    let surprising = ask(client, json!({ "serendipity": 1 }));
+    assert_ne!(tastes(&surprising), [3].into(), "{surprising}");
+
+    let draw = |_| {
+        let drawn = ask(client, json!({ "exploration": 0.5 }));
+        let first = ids(&drawn).remove(0);
+        let wanted = if first == ids(&plain)[0] { 0.51 } else { 0.01 };
+        assert!((drawn["items"][0]["probability"].as_f64().unwrap() - wanted).abs() < 1e-6, "{drawn}");
+        first
+    };
+    assert!((0..80).map(draw).collect::<BTreeSet<_>>().len() > 5);
+}
+
+fn rules(client: &Client) {
+    must(client.put("/v1/users/u3-0/blocks", &json!({ "item_ids": ["i25"] })));
+    let mut allowed = ids(&ask(client, json!({ "filter": "taste != 0", "n": 100 })));
+    allowed.sort();
+    assert_eq!(allowed.len(), 60 - 12 - 1);
+    for caps in [json!([]), json!([{ "by": "taste", "max": 3, "within": 9 }])] {
+        let mut request = json!({
+            "diversity": 0.5, "exploration": 0.5, "serendipity": 0.5,
+            "filter": "taste != 0", "caps": caps, "pins": [{ "item_id": "i30", "position": 2 }],
+        });
+        let mut list = Vec::new();
+        for _ in 0..10 {
+            let page = ask(client, request.clone());
+            let is_complete = |one: &Value| one["item"].is_object() && one["probability"].is_number();
+            assert!(page["items"].as_array().unwrap().iter().all(is_complete), "{page}");
+            list.extend(ids(&page));
+            request["cursor"] = page["cursor"].clone();
+        }
+        assert_eq!((list[1].as_str(), &request["cursor"]), ("i30", &Value::Null));
+        let is_even = (1..4).all(|wanted| list[..9].iter().filter(|id| taste(id) == wanted).count() == 3);
+        assert!(is_even || caps == json!([]), "{list:?}");
+        list.sort();
+        assert_eq!(list, allowed);
+    }
+}
+
+fn onboarding(client: &Client) {
+    let get = |path: &str| must(client.get(path));
+    assert_eq!(tastes(&get("/v1/popular?n=3")), [0].into());
+    let questions = get("/v1/onboarding?n=4");
+    assert_eq!(tastes(&questions).len(), 4, "{questions}");
+    assert_eq!(tastes(&get("/v1/onboarding?n=4&filter=taste%3E1")), [2, 3].into());
+    // A click is an answer, though it does not hide its item.
+    let asked = ids(&questions);
+    let answer = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
+    client.ingest(&[(0, "click"), (1, "dislike")].map(answer)).unwrap();
+    let rest = ids(&get("/v1/onboarding?n=80&user_id=new"));
+    assert!(rest.len() == 78 && !rest.contains(&asked[0]) && !rest.contains(&asked[1]), "{rest:?}");
+    assert_eq!(taste(&rest[0]), taste(&asked[2]));
+    must(client.put("/v1/users/new/consent", &json!({ "collect": true, "recommend": false, "train": true })));
+    assert_eq!(ids(&get("/v1/onboarding?n=80&user_id=new")).len(), 80, "the history must not be used");
+}
+
+#[test]
+fn the_guide_to_variety_works_as_written() {
+    let steps: &[(&str, &[&str], &[&str])] = &[
+        ("shop", &["version 1 is live"], &[]),
+        ("plain", &["┆ tea"], &["┆ gear", "┆ coffee"]),
+        ("diversity", &["┆ tea", "┆ gear", "┆ coffee"], &["warning"]),
+        ("serendipity", &["2 ┆"], &["┆ tea", "warning"]),
+        ("exploration", &["┆ probability", r#""probability":0."#], &[]),
+        ("scenario", &["scenario discover at revision 1", "chosen for diversity and exploration"], &[]),
+        ("onboarding", &["┆ tea", "┆ gear", "┆ coffee"], &[]),
+        ("answer", &["accepted", r#""id":"kettle""#], &[r#""id":"sencha""#]),
+        ("profile", &["retrieval", "variety"], &[]),
+        ("evaluate", &["ndcg", "intra_list_distance ┆ 0.", "unexpectedness ┆ 0."], &[]),
+    ];
+    crate::guide::run("docs/variety.md", steps);
+}

@@ -1,0 +1,118 @@
+//! The hybrid: the same bytes on any hosts, a ranker only where it is proven, and one path for features.
+use crate::fixture::{Cluster, Data, User, blob, changed, device, hosts, hybrid_plan, phase};
+use crate::hashes;
+use docent_families::hybrid::{Blob, Hybrid, Replayed, Request};
+use docent_index::{EngineChoice, Settings};
+use docent_serving::family::{Model, Part, Retriever, Said, Servable, ShardItems};
+use docent_shard::Opinion;
+use docent_train::{Hosts, Outcome, Peers, message::Key, plan::Admission};
+use docent_types::{ItemId, SlotRange, context::Context, item::ItemState};
+use futures::TryStreamExt;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+#[tokio::test]
+async fn ranker_and_trees_have_the_same_bytes_on_one_to_four_hosts() {
+    let data = Data::planted(1_500, 240).cyclic();
+    let one = Cluster::healthy(1, &data).run(hybrid_plan(Hosts::single(1))).await.unwrap();
+    assert_eq!([one.figures["ranker.on"], one.figures["ranker.trees"]], [1.0, 40.0], "{:?}", one.figures);
+    let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
+    assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
+    for nodes in 2..=4 {
+        let many = Cluster::healthy(nodes, &data).doubling().run(hybrid_plan(hosts(nodes, 1))).await.unwrap();
+        assert_eq!((hashes(&one), &one.figures, &one.reports), (hashes(&many), &many.figures, &many.reports));
+    }
+}
+
+#[tokio::test]
+async fn the_ranker_stays_off_where_too_few_users_could_prove_it() {
+    let mut plan = hybrid_plan(hosts(2, 0));
+    plan.settings.admission = Admission { min_positives: 2, ..Admission::default() };
+    let outcome = Cluster::healthy(2, &Data::planted(25, 60).cyclic()).run(plan).await.unwrap();
+    assert_eq!([outcome.figures["ranker.on"], outcome.figures["ranker.trees"]], [0.0, 0.0]);
+}
+
+/// Serving is told only the past of each moment, on four shards, so a feature that leaked the future would differ.
+#[tokio::test]
+async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
+    let data = Data::planted(400, 120).cyclic();
+    let (cluster, outcome, replayed) = train_and_listen(&data).await;
+    let model = Hybrid.load(&outcome.global).unwrap();
+    let shards = [0, 1, 2, 3].map(|shard| index(&*model, &cluster, &outcome, &data, shard));
+    let mut served = BTreeSet::new();
+    for (user, moment) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
+        served.extend([false, true].map(|has_context| features(&*model, &shards, user, moment, has_context)));
+    }
+    let examples = replayed.iter().flat_map(|user| &user.examples);
+    assert!(examples.clone().all(|example| example.hits[0].1 == 2.0), "every like was in the fourth position");
+    let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
+    assert!(seen.len() > 1_000, "{} examples", seen.len());
+    let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();
+    assert_eq!(idle, [13], "only nearness.place, since no event has a place");
+    for values in seen {
+        assert!(served.contains(&values.map(f32::to_bits)[..]), "serving never gives {values:?}");
+    }
+}
+
+/// Publishes the measured model, and reads the examples when the lead is about to.
+async fn train_and_listen(data: &Arc<Data>) -> (Cluster, Outcome, Vec<Replayed>) {
+    let (cluster, heard) = (Cluster::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
+    let (network, replayed) = (cluster.network.clone(), heard.clone());
+    let cluster = cluster.gated(Box::new(move |node, request| {
+        let (network, heard) = (network.clone(), heard.clone());
+        let vworkers = if matches!(phase(request), Some(Request::Learn)) { 64 } else { 0 };
+        Box::pin(async move {
+            for vworker in 0..vworkers {
+                let request = blob(Key { job: 5, epoch: 1, run: 2 }, Blob::Examples(vworker), 0);
+                let pages: Vec<_> =
+                    network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
+                heard.lock().unwrap().extend(postcard::from_bytes::<Vec<Replayed>>(&pages.concat()).unwrap());
+            }
+        })
+    }));
+    let mut plan = changed(hybrid_plan(Hosts::single(1)), "trees=0");
+    plan.settings.evaluate.as_mut().unwrap().retrain = false;
+    let outcome = cluster.run(plan).await.unwrap();
+    (cluster, outcome, std::mem::take(&mut *replayed.lock().unwrap()))
+}
+
+fn index(model: &dyn Model, cluster: &Cluster, outcome: &Outcome, data: &Data, shard: u16) -> Box<dyn Retriever> {
+    let (slots, stored) = (SlotRange { first: shard * 1_024, end: (shard + 1) * 1_024 }, cluster.parts.lock().unwrap());
+    let parts =
+        outcome.parts[..64].iter().map(|part| Part { name: String::new(), bytes: stored[&part.blake3].clone() });
+    let items = &|visit: &mut dyn FnMut(&ItemState)| {
+        let own = data.metadata().filter(|item| crate::slot(item.item_id.as_str()) / 1_024 == shard);
+        own.for_each(|item| visit(&ItemState { item, is_taken_down: false, events: 0 }));
+        Ok(())
+    };
+    model
+        .index(
+            parts.collect(),
+            &ShardItems { slots, engine: EngineChoice::Exact, settings: &Settings::default(), items },
+        )
+        .unwrap()
+}
+
+/// The bits of the features of a user's next like.
+fn features(
+    model: &dyn Model,
+    shards: &[Box<dyn Retriever>],
+    user: &User,
+    moment: usize,
+    has_context: bool,
+) -> Vec<u32> {
+    let shard = |id: &str| &shards[usize::from(crate::slot(id) / 1_024)];
+    let opinion = |(id, confidence, last_ms)| Opinion { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
+    let mut liked: Vec<Opinion> = user.positives[..moment].iter().cloned().map(opinion).collect();
+    liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
+    let said = Said { liked, disliked: Vec::new(), cues: user.attributes() };
+    let row =
+        |id: ItemId| shard(id.as_str()).kept(&[id.as_str()], &model.row()).unwrap().remove(0).map(|row| (id, row));
+    let mut query = model.query(&said, &model.reads(&said).into_iter().filter_map(row).collect()).unwrap();
+    let (next, _, now_ms) = &user.positives[moment];
+    if has_context {
+        model.situate(&mut query, &Context::from([("device".into(), device(next).into())]), *now_ms).unwrap();
+    }
+    shard(next).features(&query.unwrap(), next).unwrap().iter().map(|feature| feature.value.to_bits()).collect()
+}

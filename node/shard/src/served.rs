@@ -1,0 +1,206 @@
+//! The recommendation store: each user's latest answers, numbered in order of arrival (decision 0049).
+//!
+//! No write here reports its user as changed, so cached histories and queries stay valid.
+
+use crate::history::Opinion;
+use crate::key::{self, Kind};
+use crate::record::{self, EventRecord, decode, encode, stored};
+use crate::user::UserShard;
+use crate::view::{Tx, View};
+use docent_types::limits::STORED_ANSWERS_MAX;
+use docent_types::served::{Followed, Reaction, Served};
+use docent_types::{EventId, ItemId, Result, Slot, SlotRange, TenantId, UserId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Events that a history lists for one item of one answer.
+const REACTIONS_MAX: usize = 10;
+
+/// The numbers of a user's answers. With it a write scans nothing, and a read skips the tombstones of older answers.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Window {
+    first: u64,
+    end: u64,
+    /// No answer is older.
+    oldest_ms: i64,
+    /// The newest schema revision under which an answer was stored.
+    schema: u64,
+}
+
+/// The stored answers of one user.
+#[derive(Clone, Copy, Debug)]
+pub struct Answers<'a> {
+    shard: &'a UserShard,
+    tenant: &'a TenantId,
+    user_id: &'a UserId,
+}
+
+impl UserShard {
+    /// The stored answers of a user.
+    pub fn answers<'a>(&'a self, tenant: &'a TenantId, user_id: &'a UserId) -> Answers<'a> {
+        Answers { shard: self, tenant, user_id }
+    }
+}
+
+impl Answers<'_> {
+    fn key(&self, kind: Kind) -> Vec<u8> {
+        self.shard.key(self.tenant, kind, self.user_id)
+    }
+
+    fn answer_key(&self, number: u64) -> Vec<u8> {
+        [&self.key(Kind::Served)[..], &number.to_be_bytes()].concat()
+    }
+
+    fn window(&self, view: &dyn View) -> Result<Option<Window>> {
+        view.get(&self.key(Kind::ServedWindow))?.map(|bytes| decode("window of answers", &bytes)).transpose()
+    }
+
+    fn scan(&self, view: &dyn View, window: Window, mut visit: impl FnMut(&[u8], Served)) -> Result<()> {
+        view.scan(&self.answer_key(window.first), Some(&self.answer_key(window.end)), &mut |key, value| {
+            visit(key, decode("answer", value)?);
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
+    /// An erasure, an opt-out or a merge may have overtaken the answer on its way here.
+    fn admits(&self, view: &dyn View, answer: &Served) -> Result<bool> {
+        let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? else { return Ok(false) };
+        let erased = if user.was_erased { self.shard.erased(view, self.tenant, self.user_id)? } else { None };
+        let is_erased = erased.is_some_and(|erased| answer.timestamp_ms <= erased.erased_ms);
+        Ok(user.consent.collect && user.consent.recommend && user.merged_into.is_none() && !is_erased)
+    }
+
+    pub(crate) fn store(&self, tx: &mut Tx<'_>, answer: &Served, schema: u64) -> Result<()> {
+        if !self.admits(tx, answer)? {
+            return Ok(());
+        }
+        let mut window = self.window(tx)?.unwrap_or(Window { first: 0, end: 0, oldest_ms: i64::MAX, schema });
+        tx.put(self.answer_key(window.end), encode(answer));
+        window.end += 1;
+        window.oldest_ms = window.oldest_ms.min(answer.timestamp_ms);
+        window.schema = window.schema.max(schema);
+        if window.end - window.first > u64::from(STORED_ANSWERS_MAX) {
+            tx.delete(self.answer_key(window.first));
+            window.first += 1;
+        }
+        tx.put(self.key(Kind::ServedWindow), encode(&window));
+        Ok(())
+    }
+
+    /// Removes the answers from before a time, and returns their number.
+    pub(crate) fn expire(&self, tx: &mut Tx<'_>, before_ms: i64) -> Result<u64> {
+        let Some(window) = self.window(tx)? else { return Ok(0) };
+        let (mut expired, mut times) = (Vec::new(), Vec::new());
+        self.scan(tx, window, |key, answer| match answer.timestamp_ms < before_ms {
+            true => expired.push(key.to_vec()),
+            false => times.push(answer.timestamp_ms),
+        })?;
+        match times.into_iter().min() {
+            Some(oldest_ms) => tx.put(self.key(Kind::ServedWindow), encode(&Window { oldest_ms, ..window })),
+            None => tx.delete(self.key(Kind::ServedWindow)),
+        }
+        let count = expired.len() as u64;
+        expired.into_iter().for_each(|key| tx.delete(key));
+        Ok(count)
+    }
+
+    /// The answers from `since_ms` on, newest first. One that a retry stored twice is returned once.
+    pub fn since(&self, view: &dyn View, since_ms: i64) -> Result<Vec<Served>> {
+        let mut answers: Vec<Served> = Vec::new();
+        if let Some(window) = self.window(view)? {
+            self.scan(view, window, |_, answer| answers.extend((answer.timestamp_ms >= since_ms).then_some(answer)))?;
+        }
+        answers.sort_by(|a, b| (b.timestamp_ms, &b.recommendation_id).cmp(&(a.timestamp_ms, &a.recommendation_id)));
+        answers.dedup_by(|a, b| a.recommendation_id == b.recommendation_id);
+        Ok(answers)
+    }
+
+    /// Visits each event that names one of `answers` and one of its items, with the indexes of both and its id.
+    pub(crate) fn join(
+        &self,
+        view: &dyn View,
+        answers: &[Served],
+        mut visit: impl FnMut((usize, usize), &str, &EventRecord<'_>) -> Result<()>,
+    ) -> Result<()> {
+        if answers.is_empty() {
+            return Ok(());
+        }
+        let by_id: BTreeMap<&str, usize> = answers.iter().map(|answer| &*answer.recommendation_id).zip(0..).collect();
+        let prefix = self.key(Kind::Event);
+        view.scan_prefix(&prefix, &mut |key, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            if let Some(&answer) = event.recommendation_id.and_then(|id| by_id.get(id))
+                && let Some(item) = answers[answer].items.iter().position(|item| item.item_id.as_str() == event.item_id)
+            {
+                visit((answer, item), record::event_id(&key[prefix.len()..])?, &event)?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
+    /// The newest `n` answers from `since_ms` on, with the first events of each item. Scans all of the user's events.
+    pub fn followed(&self, view: &dyn View, since_ms: i64, n: usize) -> Result<Vec<Followed>> {
+        let mut answers = self.since(view, since_ms)?;
+        answers.truncate(n);
+        let mut reactions: Vec<Vec<Vec<Reaction>>> =
+            answers.iter().map(|answer| vec![Vec::new(); answer.items.len()]).collect();
+        self.join(view, &answers, |(answer, item), event_id, event| {
+            let (event_id, event_type) = (stored(EventId::new(event_id))?, event.event_type.to_owned());
+            let list = &mut reactions[answer][item];
+            list.push(Reaction { event_id, event_type, value: event.value, timestamp_ms: event.timestamp_ms });
+            list.sort_by_key(|reaction| reaction.timestamp_ms);
+            list.truncate(REACTIONS_MAX);
+            Ok(())
+        })?;
+        Ok(answers.into_iter().zip(reactions).map(|(answer, reactions)| Followed { answer, reactions }).collect())
+    }
+}
+
+/// Visits the users of `slots` who have stored answers.
+pub(crate) fn windows(
+    view: &dyn View,
+    tenant: &TenantId,
+    slots: SlotRange,
+    mut visit: impl FnMut(UserId, Window) -> Result<()>,
+) -> Result<()> {
+    (slots.first..slots.end).try_for_each(|slot| {
+        let prefix = key::prefix(Slot(slot), tenant, Kind::ServedWindow);
+        view.scan_prefix(&prefix, &mut |key, value| {
+            let (user_id, _) = key::split_id(&key[prefix.len()..])?;
+            visit(stored(UserId::new(user_id))?, decode("window of answers", value)?)?;
+            Ok(ControlFlow::Continue(()))
+        })
+    })
+}
+
+/// The users who may have answers from before a time. Those with an answer stored under a revision newer than
+/// `schema` are left out: a node whose catalog lags must not apply an outdated retention.
+pub fn overdue(
+    view: &dyn View,
+    tenant: &TenantId,
+    slots: SlotRange,
+    before_ms: i64,
+    schema: u64,
+) -> Result<Vec<UserId>> {
+    let mut user_ids = Vec::new();
+    windows(view, tenant, slots, |user_id, window| {
+        user_ids.extend((window.oldest_ms < before_ms && window.schema <= schema).then_some(user_id));
+        Ok(())
+    })?;
+    Ok(user_ids)
+}
+
+/// The items shown at least `threshold` times since their last positive event, with that count. `liked` is sorted by item.
+pub fn fatigued(answers: &[Served], liked: &[Opinion], threshold: u32) -> BTreeMap<ItemId, u32> {
+    let mut counts: BTreeMap<&ItemId, u32> = BTreeMap::new();
+    for answer in answers {
+        for item in &answer.items {
+            let like = liked.binary_search_by(|like| like.item_id.cmp(&item.item_id)).ok();
+            if like.is_none_or(|at| liked[at].last_ms < answer.timestamp_ms) {
+                *counts.entry(&item.item_id).or_default() += 1;
+            }
+        }
+    }
+    counts.into_iter().filter(|(_, count)| *count >= threshold).map(|(id, count)| (id.clone(), count)).collect()
+}

@@ -35,8 +35,11 @@ test: setup ## The whole test suite, real clusters included
 	# The tests' own build has made these programs.
 	$(SMOKE)
 
-quality: programs ## Every data set through a three-node cluster, our metrics beside the independent judge's
-	target/release/docent-quality $(ARGS)
+quality: programs ## Quality on every data set beside its baselines; without ARGS also the cost of a query with everything on
+	missed=0
+	target/release/docent-quality $(ARGS) || missed=1
+	$(if $(ARGS),,target/release/docent-bench --everything || missed=1)
+	exit $$missed
 
 bench: programs ## Import, idle and query figures of a three-node cluster
 	target/release/docent-bench $(ARGS)

@@ -5,6 +5,7 @@
 //! | [`lab`] | a cluster of processes, on loopback or each in a network, on a disk and by a clock of its own; every fault of them |
 //! | [`client`] | a client of one node's query port, and the wire's answers |
 //! | [`data`], [`datasets`], [`lists`] | data sets where they are and by their protocols, the generator where they are not |
+//! | [`corpus`] | a data set with metadata in a cluster: loading, training, checked answers |
 //! | [`docs`] | the commands of a document, which tests run |
 //! | [`ledger`] | what was acked, kept by the test itself |
 //! | [`jobs`] | training jobs as an operator follows them |
@@ -22,6 +23,7 @@
 #![allow(clippy::disallowed_methods, reason = "the lab drives and measures real processes in real time")]
 
 pub mod client;
+pub mod corpus;
 pub mod cost;
 pub mod data;
 pub mod datasets;

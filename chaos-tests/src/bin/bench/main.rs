@@ -1,11 +1,12 @@
 //! `make bench`: import, idle and query figures of a three-node cluster, with the commands that made them. Fails where a figure misses
 //! its bound in the acceptance: 100 us of CPU an event, 15 % of a core when idle, no failed query. With `--catalogue` what an event costs
 //! with few items and with many, with `--against` what a query costs beside another build, with
-//! `--steering` what filters, boosts and caps add to it.
+//! `--steering` what filters, boosts and caps add to it, with `--everything` what the hybrid, context and dials add.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod beside;
 mod catalogue;
+mod everything;
 mod steering;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -54,6 +55,12 @@ struct Args {
     /// Instead of all that: the CPU time of filtered, boosted and capped queries beside plain ones, by turns
     #[arg(long, group = "queries", conflicts_with = "catalogue")]
     steering: bool,
+    /// Instead of all that: the CPU time and latency of the hybrid with context and all dials, beside plain ials
+    #[arg(long, conflicts_with_all = ["catalogue", "queries"])]
+    everything: bool,
+    /// With --everything: further flags for training the hybrid
+    #[arg(long, requires = "everything", allow_hyphen_values = true, value_name = "FLAGS")]
+    train_args: Option<String>,
     /// With --against or --steering: generated data with so many items
     #[arg(long, requires = "queries")]
     items: Option<u64>,
@@ -68,6 +75,9 @@ fn main() -> Result<()> {
     let dir = tempfile::Builder::new().prefix("docent-bench-").tempdir()?;
     if !args.catalogue.is_empty() {
         return catalogue::run(&args, dir.path());
+    }
+    if args.everything {
+        return everything::run(&args, dir.path());
     }
     if args.steering {
         return steering::run(&args, dir.path());

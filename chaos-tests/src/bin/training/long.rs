@@ -32,12 +32,13 @@ const VISITS: f64 = 10.0;
 const GUARD: Duration = Duration::from_secs(600);
 
 /// A job of every family, with passes enough to be measured.
-const FAMILIES: [(&str, &str); 5] = [
-    ("ials", r#"{ "dim": 64, "epochs": 4 }"#),
+const FAMILIES: [(&str, &str); 6] = [
+    ("ials", r#"{ "algorithm": "ials", "dim": 64, "epochs": 4 }"#),
     ("graph", r#"{ "algorithm": "graph", "neighbours": 200 }"#),
     ("softmax", r#"{ "algorithm": "softmax", "dim": 32, "epochs": 1 }"#),
     ("tower", r#"{ "algorithm": "tower", "dim": 32, "epochs": 1 }"#),
     ("blend", r#"{ "algorithm": "blend", "blend_with": "ials", "dim": 32, "epochs": 2 }"#),
+    ("hybrid", r#"{ "algorithm": "hybrid", "dim": 32, "epochs": 2 }"#),
 ];
 
 /// One account, or many.

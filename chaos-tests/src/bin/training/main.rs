@@ -57,7 +57,7 @@ struct Args {
     /// With --size: millions of events
     #[arg(long, value_delimiter = ',', default_value = "5,15,50", requires = "size")]
     millions: Vec<u32>,
-    /// With --kills and --long: families (ials, graph, softmax, tower; with --long also blend); with --scaling: ials, softmax; all where none is named
+    /// With --kills and --long: families (ials, graph, softmax, tower; with --long also blend and hybrid); with --scaling: ials, softmax; all where none is named
     #[arg(long, value_delimiter = ',')]
     families: Vec<String>,
     /// With --kills: least milliseconds between two checkpoints

@@ -1,0 +1,88 @@
+//! Section `context`: one model is asked for each test event, with its context and without.
+
+use crate::figures::{HR_10, Must, NDCG_10, Report, Scores, Sets};
+use crate::trial::{has, hybrid};
+use crate::{Args, sets};
+use anyhow::Result;
+use docent_chaos::corpus::{Cluster, Event, Metadata, draw};
+use docent_model::metrics::Metrics;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const K: usize = 10;
+/// Sample size, of about 12,700 first visits.
+const CHECK_INS: usize = 3_000;
+
+/// A test event, and its request without the context.
+type Case<'a> = (&'a Event, Value);
+
+pub(crate) fn foursquare(args: &Args, report: &mut Report) -> Result<()> {
+    let ((mut train, mut test), venues) = (sets::foursquare(args.validation)?, sets::venues()?);
+    // The place of the check-in itself would give the answer away.
+    let mut latest = BTreeMap::new();
+    for event in train.iter_mut().chain(&mut test) {
+        let previous = latest.insert(event.user, event.item);
+        let place = previous.and_then(|venue| venues.items.get(&venue)?["attributes"]["place"].as_str());
+        event.context.extend(place.map(|place| ("place", place.to_owned())));
+    }
+    let (seen, mut since, mut cases) = (sets::items_by_user(&train), Sets::new(), Vec::new());
+    for event in test.iter().filter(|event| !has(&seen, event.user, event.item)) {
+        // The cluster never hears of test check-ins, so it cannot hide their venues by itself.
+        let visited = since.entry(event.user).or_default();
+        let excluded: Vec<String> = visited.iter().map(u32::to_string).collect();
+        if visited.insert(event.item) {
+            cases.push((event, json!({ "n": K, "exclude_ids": excluded })));
+        }
+    }
+    cases.sort_by_cached_key(|(event, _)| draw("sample", (event.user, event.item)));
+    cases.truncate(CHECK_INS);
+    let cluster = hybrid(args, &train, &venues, "--clock true")?;
+    let with = score(&cluster, &cases, Event::context_with_clock)?;
+    let time = score(&cluster, &cases, |event| Event { context: Vec::new(), ..event.clone() }.context_with_clock())?;
+    let without = score(&cluster, &cases, |_| json!({ "hour": "", "weekday": "" }))?;
+    report.title(&format!("4. Context, {} first visits", cases.len()), with.len());
+    compare(report, ("time and place", &with), &without, Must::ClearlyWin);
+    compare(report, ("time only", &time), &without, Must::Nothing);
+    Ok(())
+}
+
+/// The test is a fifth of all rows, of which two thirds repeat an app. Those with a new app are also shown by themselves.
+pub(crate) fn frappe(args: &Args, report: &mut Report) -> Result<()> {
+    let (train, test) = sets::frappe(args.validation)?;
+    let (cluster, seen) = (hybrid(args, &train, &Metadata::default(), "")?, sets::items_by_user(&train));
+    for (rows, include_seen, must) in
+        [("rows with a new app", false, Must::Nothing), ("rows, known apps included", true, Must::ClearlyWin)]
+    {
+        let events = test.iter().filter(|event| include_seen || !has(&seen, event.user, event.item));
+        let cases: Vec<_> = events.map(|event| (event, json!({ "n": K, "include_seen": include_seen }))).collect();
+        let with = score(&cluster, &cases, Event::context)?;
+        let placeless = score(&cluster, &cases, |event| {
+            event.context.iter().filter(|(key, _)| !["country", "city"].contains(key)).cloned().collect()
+        })?;
+        let without = score(&cluster, &cases, |_| json!({}))?;
+        report.title(&format!("4. Context, {} {rows}", cases.len()), with.len());
+        compare(report, ("all context", &with), &without, must);
+        compare(report, ("no country, city", &placeless), &without, Must::Nothing);
+    }
+    Ok(())
+}
+
+/// Averages each user's cases first, because they are not independent.
+fn score(cluster: &Cluster, cases: &[Case<'_>], context: impl Fn(&Event) -> Value) -> Result<Scores> {
+    let request = |(event, mut request): Case<'_>| {
+        request["context"] = context(event);
+        (event.user, request)
+    };
+    let lists = cluster.ask(&cases.iter().cloned().map(request).collect::<Vec<_>>())?;
+    let mut sums = Scores::new();
+    for ((event, _), list) in cases.iter().zip(lists) {
+        let sum = sums.entry(event.user).or_default();
+        *sum = sum.plus(Metrics::of_list(&list, &[event.item], K));
+    }
+    Ok(sums.into_iter().map(|(user, sum)| (user, sum.means())).collect())
+}
+
+fn compare(report: &mut Report, with: (&str, &Scores), without: &Scores, must: Must) {
+    report.compare(HR_10, with, ("without", without), Must::Nothing);
+    report.compare(NDCG_10, with, ("without", without), must);
+}

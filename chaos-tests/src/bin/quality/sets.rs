@@ -1,0 +1,216 @@
+//! The data sets of `../shared/data` as events and metadata, and their splits.
+
+use crate::figures::Sets;
+use anyhow::{Context, Result, ensure};
+use docent_chaos::corpus::{Event, Metadata, draw};
+use docent_chaos::data;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) const AMAZON: &str = "amazon-grocery";
+pub(crate) const CITEULIKE: &str = "citeulike";
+pub(crate) const FOURSQUARE: &str = "foursquare-nyc";
+pub(crate) const FRAPPE: &str = "frappe";
+pub(crate) const GOWALLA: &str = "gowalla";
+pub(crate) const MOVIELENS: &str = "ml-latest-small";
+pub(crate) const WITHOUT_IDS_PROTOCOL: [&str; 3] = [AMAZON, FOURSQUARE, FRAPPE];
+
+/// The one time of all events that have none, as in an import.
+const UNTIMED_MS: i64 = 1_700_000_000_000;
+const ATTRIBUTE_BYTES_MAX: usize = 2_048;
+
+/// The training part and the test part.
+pub(crate) type Parts = (Vec<Event>, Vec<Event>);
+
+/// Parses each line of a file, except the header of a CSV file.
+pub(crate) fn rows<T>(set: &str, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+    let name = format!("{set}/{file}");
+    let path = data::shared(&name).with_context(|| format!("../shared/data/{name} is not here"))?;
+    let text = std::fs::read_to_string(path).context(name.clone())?;
+    let lines = text.lines().skip(usize::from(file.ends_with(".csv")));
+    lines.map(|line| parse(line.trim()).with_context(|| format!("{name}: cannot read {line:?}"))).collect()
+}
+
+/// The first number of a line, and the others.
+pub(crate) fn numbers(line: &str) -> Option<(u32, Vec<u32>)> {
+    let mut numbers = line.split([' ', ',']).map(|word| word.parse().ok());
+    Some((numbers.next()??, numbers.collect::<Option<_>>()?))
+}
+
+pub(crate) fn untimed(user: u32, item: u32) -> Event {
+    Event { user, item, time_ms: UNTIMED_MS, context: Vec::new() }
+}
+
+/// Reads lines of a user and one or more items.
+pub(crate) fn pairs(set: &str, file: &str) -> Result<Vec<Event>> {
+    let lines = rows(set, file, numbers)?.into_iter();
+    Ok(lines.flat_map(|(user, items)| items.into_iter().map(move |item| untimed(user, item))).collect())
+}
+
+/// Reads lines `user, item, ..., seconds`, and sorts them by user and time. Ties keep the file's order.
+pub(crate) fn timed(set: &str, file: &str) -> Result<Vec<Event>> {
+    let mut events = rows(set, file, |line| {
+        let mut fields = line.split([',', '\t']);
+        let event = untimed(fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some(Event { time_ms: fields.next_back()?.parse::<i64>().ok()? * 1_000, ..event })
+    })?;
+    events.sort_by_key(|event| (event.user, event.time_ms));
+    Ok(events)
+}
+
+/// The histories in events that are sorted by user.
+pub(crate) fn histories(events: &[Event]) -> impl Iterator<Item = &[Event]> {
+    events.chunk_by(|a, b| a.user == b.user)
+}
+
+pub(crate) fn items_by_user(events: &[Event]) -> Sets {
+    let mut sets = Sets::new();
+    for event in events {
+        sets.entry(event.user).or_default().insert(event.item);
+    }
+    sets
+}
+
+/// Keeps each user's first event with each item.
+pub(crate) fn without_repeats(mut events: Vec<Event>) -> Vec<Event> {
+    let mut seen = BTreeSet::new();
+    events.retain(|event| seen.insert((event.user, event.item)));
+    events
+}
+
+/// Sets a user's simultaneous events a millisecond apart, so that the cluster sees their order.
+pub(crate) fn break_ties(events: &mut [Event]) {
+    let mut latest = BTreeMap::<u32, i64>::new();
+    for event in events {
+        event.time_ms = event.time_ms.max(latest.get(&event.user).map_or(0, |time| time + 1));
+        latest.insert(event.user, event.time_ms);
+    }
+}
+
+/// Cuts each history after `kept(length)` events. For validation, the training part is cut again.
+pub(crate) fn cut(events: &[Event], kept: fn(usize) -> usize, is_validation: bool) -> Parts {
+    let (train, test): (Vec<&[Event]>, Vec<&[Event]>) =
+        histories(events).map(|all| all.split_at(kept(all.len()))).unzip();
+    if is_validation { cut(&train.concat(), kept, false) } else { (train.concat(), test.concat()) }
+}
+
+/// Holds out one in `parts` events at random.
+pub(crate) fn hold_out(events: Vec<Event>, parts: u32, seed: &str) -> Parts {
+    events.into_iter().partition(|event| !draw(seed, (event.user, event.item, event.time_ms)).is_multiple_of(parts))
+}
+
+/// Joins as many tags as fit into an attribute.
+pub(crate) fn tags<'a>(tags: impl Iterator<Item = &'a str>) -> String {
+    let mut bytes = 0;
+    let fitting = tags.filter(|tag| !tag.is_empty()).take_while(|tag| {
+        bytes += tag.len() + 1;
+        bytes <= ATTRIBUTE_BYTES_MAX + 1
+    });
+    fitting.collect::<Vec<_>>().join("|")
+}
+
+/// Sorted as in defaults.py.
+pub(crate) fn ratings() -> Result<Vec<Event>> {
+    let mut events = timed(MOVIELENS, "ratings.csv")?;
+    events.sort_by_key(|event| (event.user, event.time_ms, event.item));
+    Ok(events)
+}
+
+/// Each user's oldest 80 % of ratings, and the rest.
+pub(crate) fn movielens(is_validation: bool) -> Result<Parts> {
+    Ok(cut(&ratings()?, |length| length * 4 / 5, is_validation))
+}
+
+/// Titles and genres. Users' tags are left out, because some were written during the test part.
+pub(crate) fn movies() -> Result<Metadata> {
+    let items = rows(MOVIELENS, "movies.csv", |line| {
+        let (id, rest) = line.split_once(',')?;
+        let (title, genres) = rest.rsplit_once(',')?;
+        let genres: Vec<&str> = genres.split('|').filter(|genre| *genre != "(no genres listed)").collect();
+        Some((id.parse().ok()?, json!({ "title": title.trim_matches('"'), "categories": genres })))
+    })?;
+    Ok(Metadata { items: items.into_iter().collect(), ..Metadata::default() })
+}
+
+pub(crate) fn groceries() -> Result<Metadata> {
+    let items = rows(AMAZON, "item_meta.csv", |line| {
+        let [id, category, complements, substitutes] = line.split('\t').collect::<Vec<_>>()[..] else { return None };
+        let related = |list: &str| tags(list.split(['[', ']', ',', ' ']));
+        let attributes = json!({ "r_complement": related(complements), "r_substitute": related(substitutes) });
+        Some((id.parse().ok()?, json!({ "categories": [category], "attributes": attributes })))
+    })?;
+    let item_attributes = &[("r_complement", "tags"), ("r_substitute", "tags")];
+    Ok(Metadata { items: items.into_iter().collect(), item_attributes, ..Metadata::default() })
+}
+
+/// Check-ins as published; for validation, the training part is cut in the same proportion.
+pub(crate) fn foursquare(is_validation: bool) -> Result<Parts> {
+    let read = |part: &str| {
+        let mut events = pairs(FOURSQUARE, &format!("{part}.txt"))?;
+        let times = rows(FOURSQUARE, &format!("time_{part}.txt"), numbers)?;
+        let times: Vec<u32> = times.into_iter().flat_map(|(_, times)| times).collect();
+        ensure!(times.len() == events.len(), "{part}.txt and time_{part}.txt differ in length");
+        events.iter_mut().zip(times).for_each(|(event, time)| event.time_ms = i64::from(time) * 1_000);
+        break_ties(&mut events);
+        Ok(events)
+    };
+    let train = read("train")?;
+    Ok(if is_validation { cut(&train, |length| length * 7 / 10, false) } else { (train, read("test")?) })
+}
+
+pub(crate) fn venues() -> Result<Metadata> {
+    let categories: BTreeMap<_, _> = rows(FOURSQUARE, "cat.txt", numbers)?.into_iter().collect();
+    let items = rows(FOURSQUARE, "location.txt", |line| {
+        let (id, place) = line.split_once(' ')?;
+        let id: u32 = id.parse().ok()?;
+        let categories: Vec<String> = categories.get(&id).into_iter().flatten().map(u32::to_string).collect();
+        Some((id, json!({ "categories": categories, "attributes": { "place": place.replace(' ', ",") } })))
+    })?;
+    Ok(Metadata { items: items.into_iter().collect(), item_attributes: &[("place", "place")], ..Metadata::default() })
+}
+
+/// A random fifth of the rows is the test. `cost` and `cnt` are no context: they describe the app that was used.
+pub(crate) fn frappe(is_validation: bool) -> Result<Parts> {
+    const COLUMNS: [(&str, usize); 7] = [
+        ("daytime", 3),
+        ("weekday", 4),
+        ("isweekend", 5),
+        ("homework", 6),
+        ("weather", 8),
+        ("country", 9),
+        ("city", 10),
+    ];
+    let mut events = rows(FRAPPE, "frappe.csv", |line| {
+        let fields: [&str; 11] = line.split(',').collect::<Vec<_>>().try_into().ok()?;
+        let context = COLUMNS.map(|(key, column)| (key, fields[column].to_owned())).to_vec();
+        Some(Event { context, ..untimed(fields[0].parse().ok()?, fields[1].parse().ok()?) })
+    })?;
+    // At one time, a user's rows with the same app could be taken for duplicates.
+    break_ties(&mut events);
+    let parts = hold_out(events, 5, "test");
+    Ok(if is_validation { hold_out(parts.0, 5, "validation") } else { parts })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validation_stays_within_the_training_part() {
+        let splits: [fn(bool) -> Result<Parts>; 3] = [movielens, foursquare, frappe];
+        let named = [MOVIELENS, FOURSQUARE, FRAPPE].into_iter().zip(splits);
+        for (name, split) in named.filter(|(name, _)| data::shared(name).is_some()) {
+            let keys = |events: Vec<Event>| events.iter().map(|e| (e.user, e.item, e.time_ms)).collect::<BTreeSet<_>>();
+            let [train, test] = <[_; 2]>::from(split(false).unwrap()).map(keys);
+            let [inner, held_out] = <[_; 2]>::from(split(true).unwrap()).map(keys);
+            assert!(!test.is_empty() && !held_out.is_empty(), "{name}");
+            assert!(inner.is_disjoint(&held_out) && &inner | &held_out == train, "{name}");
+        }
+    }
+
+    #[test]
+    fn tags_are_cut_between_tags() {
+        assert_eq!(tags(std::iter::repeat_n("ab", 1_000)).len(), ATTRIBUTE_BYTES_MAX);
+        assert_eq!(tags(["", "a", "", "b"].into_iter()), "a|b");
+    }
+}

@@ -1,0 +1,272 @@
+//! A data set with its metadata, and a cluster that holds it: loaded, trained and asked through the CLI and HTTP alone.
+
+use crate::client::{self, Client};
+use crate::lab::Lab;
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufWriter, Write};
+use std::time::{Duration, Instant};
+
+/// Below the client's time-out, and far above any query's duration.
+const DEADLINE_MS: u32 = 25_000;
+/// Time limit for counts and versions to reach every node.
+const PATIENCE: Duration = Duration::from_secs(60);
+const QUERIES_PER_BATCH: usize = 25;
+/// Keeps a request with the longest attributes below 8 MiB.
+const OBJECTS_PER_PUT: usize = 1_000;
+
+/// A `like`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    pub user: u32,
+    pub item: u32,
+    pub time_ms: i64,
+    pub context: Vec<(&'static str, String)>,
+}
+
+impl Event {
+    /// The context as a JSON object.
+    pub fn context(&self) -> Value {
+        self.context.iter().cloned().collect()
+    }
+
+    /// The context of a request made at the time of the event, with its UTC `hour` and `weekday`.
+    pub fn context_with_clock(&self) -> Value {
+        const FROM_1970: [&str; 7] = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
+        let (mut context, hours) = (self.context(), self.time_ms / 3_600_000);
+        context["hour"] = json!((hours % 24).to_string());
+        context["weekday"] = json!(FROM_1970[(hours / 24).rem_euclid(7) as usize]);
+        context
+    }
+}
+
+/// Bodies of `PUT` requests by id, and the schema types of their attributes.
+#[derive(Clone, Debug, Default)]
+pub struct Metadata {
+    pub items: BTreeMap<u32, Value>,
+    pub users: BTreeMap<u32, Value>,
+    pub item_attributes: &'static [(&'static str, &'static str)],
+    pub user_attributes: &'static [(&'static str, &'static str)],
+}
+
+/// A reproducible random number for a purpose and a key.
+pub fn draw(purpose: &str, key: impl std::fmt::Debug) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(format!("{purpose} {key:?}").as_bytes()).as_bytes();
+    u32::from_le_bytes([a, b, c, d])
+}
+
+/// A lab with a data set in it.
+#[derive(Debug)]
+pub struct Cluster {
+    pub lab: Lab,
+    clients: Vec<Client>,
+    /// Every answer must come from this version.
+    version: u64,
+    /// Event counts that some items will show once popularity is counted.
+    uncounted: BTreeMap<u32, usize>,
+}
+
+/// The outcome of `docent train`.
+#[derive(Debug)]
+pub struct Trained {
+    pub family: String,
+    pub seconds: f64,
+    /// The command's progress lines and summary.
+    pub output: String,
+}
+
+impl Cluster {
+    /// Imports the events, with the metadata of their users and items only: no other item can be recommended.
+    pub fn load(lab: Lab, events: &[Event], metadata: &Metadata) -> Result<Cluster> {
+        let clients = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+        let watched = events.iter().rev().step_by(50).take(200);
+        let mut uncounted: BTreeMap<u32, usize> = watched.map(|event| (event.item, 0)).collect();
+        for event in events {
+            uncounted.entry(event.item).and_modify(|count| *count += 1);
+        }
+        let cluster = Cluster { lab, clients, version: 0, uncounted };
+        let mut schema = body(cluster.clients[0].get("/v1/schema")?)?;
+        schema["item_attributes"] = metadata.item_attributes.iter().copied().collect();
+        schema["user_attributes"] = metadata.user_attributes.iter().copied().collect();
+        body(cluster.clients[0].put("/v1/schema", &schema)?)?;
+        cluster.put("item", &metadata.items, &events.iter().map(|event| event.item).collect())?;
+        cluster.put("user", &metadata.users, &events.iter().map(|event| event.user).collect())?;
+        cluster.send(events)?;
+        Ok(cluster)
+    }
+
+    /// Puts those of `ids` that have a body. `kind` is `item` or `user`.
+    pub fn put(&self, kind: &str, bodies: &BTreeMap<u32, Value>, ids: &BTreeSet<u32>) -> Result<()> {
+        let named = |id: &u32| {
+            let mut object = bodies.get(id)?.clone();
+            object[format!("{kind}_id")] = json!(id.to_string());
+            Some(object)
+        };
+        for objects in ids.iter().filter_map(named).collect::<Vec<_>>().chunks(OBJECTS_PER_PUT) {
+            body(self.clients[0].put(&format!("/v1/{kind}s"), &json!({ format!("{kind}s"): objects }))?)?;
+        }
+        Ok(())
+    }
+
+    /// Imports events; fails unless all are kept.
+    pub fn send(&self, events: &[Event]) -> Result<()> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        let path = self.lab.dir().join("events.jsonl").display().to_string();
+        let mut file = BufWriter::new(std::fs::File::create(&path)?);
+        for event @ Event { user, item, time_ms, .. } in events {
+            write!(file, r#"{{"user_id":"{user}","item_id":"{item}","type":"like","timestamp":{time_ms},"#)?;
+            writeln!(file, r#""context":{}}}"#, event.context())?;
+        }
+        file.flush()?;
+        let said: Value = serde_json::from_str(&self.lab.docent(&["--output", "json", "import", "jsonl", &path])?)?;
+        let kept: u64 = ["accepted", "duplicate"].iter().filter_map(|key| said["sources"][0][key].as_u64()).sum();
+        ensure!(kept == events.len() as u64, "{kept} of {} events were kept: {said}", events.len());
+        Ok(())
+    }
+
+    /// Trains, then waits until popularity is counted and every node answers with the new version.
+    pub fn train(&mut self, flags: &str) -> Result<Trained> {
+        let command: Vec<&str> = ["train", "--wait", "--force"].into_iter().chain(flags.split_whitespace()).collect();
+        let start = Instant::now();
+        let ended = self.lab.docent_output(&command)?;
+        let seconds = start.elapsed().as_secs_f64();
+        let output = String::from_utf8([ended.stderr, ended.stdout].concat())?;
+        ensure!(ended.status.success(), "docent {}: {output}", command.join(" "));
+        let (version, family) = eventually(|| {
+            let listed = body(self.clients[0].get("/v1/models")?)?;
+            let live = listed["models"].as_array().into_iter().flatten().find(|model| model["state"] == "live");
+            let live = live.context("no version is live")?;
+            let version = live["version"].as_u64().filter(|version| *version > self.version);
+            let family = live["settings"]["algorithm"].as_str().context("the live version has no algorithm")?;
+            Ok((version.context("the new version is not live")?, family.to_owned()))
+        })?;
+        self.version = version;
+        for (item, events) in std::mem::take(&mut self.uncounted) {
+            eventually(|| {
+                let counted = body(self.clients[0].get(&format!("/v1/items/{item}"))?)?["events"].take();
+                ensure!(counted == events, "{counted} of item {item}'s {events} events are counted");
+                Ok(())
+            })?;
+        }
+        eventually(|| {
+            let mut lists = BTreeSet::new();
+            for client in &self.clients {
+                self.checked(&client.recommend("nobody", 1)?)?;
+                lists.insert(items(&body(client.get("/v1/popular?n=200")?)?)?);
+            }
+            ensure!(lists.len() == 1, "the nodes disagree on popularity");
+            Ok(())
+        })?;
+        Ok(Trained { family, seconds, output })
+    }
+
+    /// The first `n` items of `popular` or `onboarding`.
+    pub fn list(&self, name: &str, n: usize) -> Result<Vec<u32>> {
+        retried(|| items(&body(self.clients[0].get(&format!("/v1/{name}?n={n}&deadline_ms={DEADLINE_MS}"))?)?))
+    }
+
+    /// The top `n` of every user whom the model knows.
+    pub fn export(&self, n: usize) -> Result<BTreeMap<u32, Vec<u32>>> {
+        let path = self.lab.dir().join("top");
+        self.lab.docent(&["export", "recommendations", "-n", &n.to_string(), "--out", &path.display().to_string()])?;
+        crate::lists::read(&path)?.iter().map(|(user, list)| Ok((user.parse()?, numbers(list)?))).collect()
+    }
+
+    /// Answers `(user, request)` pairs in order, on two threads, and prints the first few distinct warnings.
+    pub fn ask(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
+        let work = |requests: &[(u32, Value)], client: &Client| {
+            let (mut lists, mut warnings) = (Vec::new(), BTreeSet::new());
+            for batch in requests.chunks(QUERIES_PER_BATCH) {
+                lists.extend(retried(|| self.batch(client, batch, &mut warnings))?);
+            }
+            anyhow::Ok((lists, warnings))
+        };
+        let (first, second) = requests.split_at(requests.len() / 2);
+        let (first, second) = std::thread::scope(|scope| {
+            let other = scope.spawn(|| work(second, &self.clients[self.clients.len() - 1]));
+            (work(first, &self.clients[0]), other.join())
+        });
+        let (first, second) = (first?, second.map_err(|_| anyhow!("a client thread panicked"))??);
+        first.1.union(&second.1).take(3).for_each(|warning| println!("  an answer warns: {warning}"));
+        Ok([first.0, second.0].concat())
+    }
+
+    fn batch(&self, client: &Client, batch: &[(u32, Value)], warnings: &mut BTreeSet<String>) -> Result<Vec<Vec<u32>>> {
+        let query = |(user, mut request): (u32, Value)| {
+            request["user_id"] = json!(user.to_string());
+            request["deadline_ms"] = json!(DEADLINE_MS);
+            request
+        };
+        let queries: Vec<Value> = batch.iter().cloned().map(query).collect();
+        let said = body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
+        let list = |result: &Value| {
+            let answer = result.get("answer").with_context(|| format!("a query failed: {result}"))?;
+            warnings.extend(answer["warnings"].as_array().into_iter().flatten().map(Value::to_string));
+            self.checked(answer)
+        };
+        (0..batch.len()).map(|at| &said["results"][at]).map(list).collect()
+    }
+
+    /// The items of an answer; fails if it is degraded or not from the version trained last.
+    pub fn checked(&self, answer: &Value) -> Result<Vec<u32>> {
+        let version = &answer["model"]["version"];
+        ensure!(*version == self.version, "version {version} answered instead of {}", self.version);
+        items(answer)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.lab.complaints().iter().for_each(|line| println!("  in a log: {line}"));
+    }
+}
+
+fn items(answer: &Value) -> Result<Vec<u32>> {
+    ensure!(answer["coverage"]["degraded"] == json!([]), "a degraded answer: {}", answer["coverage"]);
+    numbers(&client::ids(answer))
+}
+
+fn numbers(ids: &[String]) -> Result<Vec<u32>> {
+    ensure!(ids.iter().collect::<BTreeSet<_>>().len() == ids.len(), "a list repeats an item: {ids:?}");
+    ids.iter().map(|id| id.parse().with_context(|| format!("unknown item {id:?}"))).collect()
+}
+
+fn body((status, body): client::Reply) -> Result<Value> {
+    ensure!((200..300).contains(&status), "status {status}: {body}");
+    Ok(body)
+}
+
+fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    within(PATIENCE, attempt)
+}
+
+/// Outlasts an election or a stale replica on a busy machine.
+fn retried<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    within(Duration::from_secs(5), attempt)
+}
+
+fn within<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
+    loop {
+        let outcome = attempt();
+        if outcome.is_ok() || start.elapsed() > limit {
+            return outcome;
+        }
+        std::thread::sleep(Duration::from_millis(100)); // between polls of another process
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_of_an_event_is_utc() {
+        // 2023-11-14T22:13:20Z
+        let event = Event { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };
+        assert_eq!(event.context_with_clock(), json!({ "device": "tv", "hour": "22", "weekday": "tuesday" }));
+    }
+}

@@ -36,6 +36,22 @@ fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_wa
 }
 
 #[test]
+fn ids_alone_get_the_very_model_of_the_blend_and_one_title_brings_the_hybrid() {
+    let lab = lab();
+    let line = |user: usize| (0..12).fold(format!("u{user}"), |line, k| format!("{line} i{}", (user + k * k) % 151));
+    let file = lab.dir().join("likes.txt");
+    std::fs::write(&file, (0..600).map(line).collect::<Vec<_>>().join("\n")).unwrap();
+    lab.docent(&["import", "adjacency", file.to_str().unwrap()]).unwrap();
+    let train = |flags: &[&str]| lab.docent(&[&["train", "--wait", "--force", "--dim", "8"], flags].concat()).unwrap();
+    let (said, client) = (train(&[]), lab.client(0));
+    assert!(said.contains("blend of graph and ials, the default for data that has only ids"), "{said}");
+    train(&["--algorithm", "blend"]);
+    assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap());
+    assert_eq!(client.put("/v1/items/i7", &json!({ "title": "Sencha" })).unwrap().0, 200);
+    assert!(train(&[]).contains("hybrid ("));
+}
+
+#[test]
 fn sixteen_events_are_enough_with_and_without_anything_to_hold_out() {
     let lab = lab();
     let event = |n: usize| {

@@ -42,6 +42,11 @@ impl Item {
         }
     }
 
+    /// Whether it has a title, a description, a category or an attribute.
+    pub fn has_content(&self) -> bool {
+        self.title.is_some() || self.description.is_some() || !self.categories.is_empty() || !self.attributes.is_empty()
+    }
+
     /// Whether it is shown at this time, milliseconds since 1970, as far as its own times say.
     pub fn is_available(&self, now_ms: i64) -> bool {
         self.shown_from_ms().is_none_or(|from| from <= now_ms) && self.expires_ms.is_none_or(|until| now_ms < until)

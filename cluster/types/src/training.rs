@@ -64,6 +64,8 @@ pub struct Algorithm {
     pub values: BTreeMap<String, Value>,
     /// Keys that follow the data unless they are given. They lack in `values` until the job has counted its input.
     pub fitted: Vec<String>,
+    /// Whether the family itself is a default that may still change with the data ([`Families::choose`]).
+    pub is_provisional: bool,
 }
 
 /// The strategy for choosing a user's held-out positives.
@@ -107,7 +109,9 @@ impl TrainSettings {
     /// # Errors
     /// `Invalid` for a key that is no such number, and for a whole one below 0.
     pub fn set_number(&mut self, key: &str, number: f64) -> Result<()> {
-        let Algorithm { name, values, fitted, .. } = &mut self.algorithm;
+        let Algorithm { name, values, fitted, is_provisional, .. } = &mut self.algorithm;
+        // Another family might not have this setting.
+        *is_provisional = false;
         match (key, values.get_mut(key)) {
             // A cast would make them 0.
             ("min_positives" | "history_max", _) | (_, Some(Value::Whole(_))) if number < 0.0 || number.is_nan() => {
@@ -135,9 +139,9 @@ impl Algorithm {
         T::from_value(self.values.get(key)).ok_or_else(unfit)
     }
 
-    /// Whether a setting waits for the size of the data.
+    /// Whether the family or a setting waits for the data to be counted.
     pub fn is_open(&self) -> bool {
-        self.fitted.iter().any(|key| !self.values.contains_key(key))
+        self.is_provisional || self.fitted.iter().any(|key| !self.values.contains_key(key))
     }
 
     /// Whether the job asks to go on from an earlier version.

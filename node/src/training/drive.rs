@@ -182,8 +182,14 @@ impl Drive {
             drop(progress.try_send(job_step(&step)));
         };
         if job.settings.algorithm.is_open() {
-            let counts = driver.size(&plan, peers.clone(), tell.clone(), &cancel).await.map_err(train_error)?;
-            plan.settings = job_settings(&self.decide(job, counts).await?);
+            let mut counts = driver.size(&plan, peers.clone(), tell.clone(), &cancel).await.map_err(train_error)?;
+            let settings = self.declared().choose(job.settings.clone(), !counts.is_beyond_ids)?;
+            if settings.algorithm.name != job.settings.algorithm.name {
+                // Each family holds out in its own way, so the counts differ.
+                plan.settings = job_settings(&settings);
+                counts = driver.size(&plan, peers.clone(), tell.clone(), &cancel).await.map_err(train_error)?;
+            }
+            plan.settings = job_settings(&self.decide(job, settings, counts).await?);
         }
         let outcome = driver.run(plan, peers, tell, cancel).await.map_err(train_error)?;
         let hash = self.parts.put(&outcome.global)?;
@@ -204,8 +210,8 @@ impl Drive {
 
     /// Decides what a job's settings leave to the data. The catalog has it before anything is trained: a later attempt, maybe on newer data, trains
     /// the same model.
-    async fn decide(&self, job: &Job, Counts { users, items, positives, .. }: Counts) -> Result<TrainSettings> {
-        let mut settings = job.settings.clone();
+    async fn decide(&self, job: &Job, mut settings: TrainSettings, counts: Counts) -> Result<TrainSettings> {
+        let Counts { users, items, positives, .. } = counts;
         self.declared().fit(&mut settings.algorithm, Size { users, items, positives })?;
         self.report_until_heard((job.id, job.epoch), JobUpdate::Decided(settings.algorithm.clone())).await?;
         tracing::info!(job = job.id, users, items, positives, algorithm = ?settings.algorithm, "settings follow the data");

@@ -357,6 +357,7 @@ impl UserSide {
             held_out: (self.held_out.entries() + withheld) as u64,
             shortened: self.shortened[0],
             left_out: self.shortened[1],
+            is_beyond_ids: self.timelines.users.iter().any(Timeline::is_beyond_ids),
         }
     }
 

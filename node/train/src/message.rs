@@ -249,7 +249,8 @@ pub enum TrainResponse {
     Linked {
         /// Items of each of this owner's virtual workers.
         items: Vec<(u16, u32)>,
-        /// Partial sums of the first rows' packed Gramian; none for a model without rows.
+        /// Partial sums of the first rows' packed Gramian; none for a model without rows. A session that only counts
+        /// gives the numbers of items with content, if the family is provisional.
         sums: Sums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,

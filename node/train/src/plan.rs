@@ -389,6 +389,9 @@ pub struct Counts {
     pub shortened: u64,
     /// Their pairs that do not count.
     pub left_out: u64,
+    /// Whether a user has times, contexts or attributes, or an item has content. Only known where the family is
+    /// provisional and the input is counted.
+    pub is_beyond_ids: bool,
 }
 
 impl Counts {
@@ -399,6 +402,7 @@ impl Counts {
         self.held_out += host.held_out;
         self.shortened += host.shortened;
         self.left_out += host.left_out;
+        self.is_beyond_ids |= host.is_beyond_ids;
     }
 }
 

@@ -39,6 +39,12 @@ impl Timeline {
     pub fn has_order(&self) -> bool {
         self.trained.first().zip(self.trained.last()).is_some_and(|(first, last)| first.last_ts_ms < last.last_ts_ms)
     }
+
+    /// Whether it tells more than which items the user likes.
+    pub(crate) fn is_beyond_ids(&self) -> bool {
+        let mut times = self.trained.iter().chain(&self.held_out).map(|positive| positive.last_ts_ms);
+        self.circumstances.is_some() || times.next().is_some_and(|first| times.any(|time| time != first))
+    }
 }
 
 impl Timelines {

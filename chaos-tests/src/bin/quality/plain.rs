@@ -42,7 +42,7 @@ fn ids_alone(args: &Args, report: &mut Report, (train, test): Parts) -> Result<(
     let (ours, blend) = (trial.live()?, trial.baseline("blend")?);
     report.title("9. Ids alone", ours.len());
     for metric in [RECALL_20, NDCG_20] {
-        report.compare(metric, ("hybrid", &ours), ("blend", &blend), Must::NotClearlyLose);
+        report.compare(metric, ("default", &ours), ("blend", &blend), Must::NotClearlyLose);
     }
     Ok(())
 }

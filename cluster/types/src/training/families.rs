@@ -54,6 +54,11 @@ pub trait Declared: Send + Sync {
         true
     }
 
+    /// The family that replaces it as the default if the data has nothing but ids.
+    fn for_ids_alone(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Checks and fills in what depends on several settings. Each of them is within its range.
     fn complete(&self, _settings: &mut TrainSettings) -> Result<()> {
         Ok(())
@@ -80,7 +85,9 @@ impl Families {
         let default = self.0.iter().find(|family| family.suits(&given)).map(|family| family.name());
         let family = self.named(named.as_deref().or(default).unwrap_or_default())?;
         let name = family.name().to_owned();
-        let mut algorithm = Algorithm { title: name.clone(), name, ..Algorithm::default() };
+        let is_asked_for = named.is_some() || given.0.keys().any(|key| is_own(family, key));
+        let is_provisional = !is_asked_for && family.for_ids_alone().is_some();
+        let mut algorithm = Algorithm { title: name.clone(), name, is_provisional, ..Algorithm::default() };
         take(family.tables(), &mut given, &mut algorithm)?;
         take(&family.borrowed(&algorithm)?, &mut given, &mut algorithm)?;
         let mut settings = TrainSettings { algorithm, ..shared(&mut given)? };
@@ -88,6 +95,22 @@ impl Families {
             return Err(self.stray(key, family.name(), named.is_none()));
         }
         family.complete(&mut settings)?;
+        Ok(settings)
+    }
+
+    /// Settles a provisional family. `is_ids_alone` says that the data has no times, contexts, attributes or metadata.
+    ///
+    /// # Errors
+    /// `Invalid` for an unknown family.
+    pub fn choose(&self, mut settings: TrainSettings, is_ids_alone: bool) -> Result<TrainSettings> {
+        let family = self.named(&settings.algorithm.name)?;
+        let is_replaced = std::mem::take(&mut settings.algorithm.is_provisional) && is_ids_alone;
+        let Some(other) = family.for_ids_alone().filter(|_| is_replaced) else { return Ok(settings) };
+        let mut given = GivenSettings::from(&settings);
+        given.0.retain(|key, _| !is_own(family, key));
+        given.0.insert(ALGORITHM.to_owned(), Value::Text(other.to_owned()));
+        let mut settings = self.settings(given)?;
+        settings.algorithm.title += ", the default for data that has only ids";
         Ok(settings)
     }
 
@@ -178,6 +201,10 @@ impl Families {
         };
         Error::invalid(key, message)
     }
+}
+
+fn is_own(family: &dyn Declared, key: &str) -> bool {
+    family.tables().iter().copied().flatten().any(|setting| setting.key == key)
 }
 
 /// Moves the settings of `tables` from `given` into `algorithm`.

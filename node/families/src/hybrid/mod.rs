@@ -93,6 +93,11 @@ impl Declared for Hybrid {
         Blend.suits(given) && !given.0.contains_key("blend_with")
     }
 
+    /// With ids alone its further channels are idle, and the blend is cheaper (decision 0050).
+    fn for_ids_alone(&self) -> Option<&'static str> {
+        Some(Blend.name())
+    }
+
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         if settings.holdout == 0.0 {
             let why = "holdout must be above 0: a hybrid learns its ranker on what is held out";

@@ -115,7 +115,7 @@ fn what_is_given_comes_back_flat_and_from_its_bytes() {
 
 /// The unobserved weight and the regularisation, which a job must take.
 fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
-    let mut settings = settings(text);
+    let mut settings = families().choose(settings(text), false).unwrap();
     assert!(settings.algorithm.is_open());
     families().fit(&mut settings.algorithm, Size { users, items, positives }).unwrap();
     assert!(!settings.algorithm.is_open());
@@ -132,6 +132,21 @@ fn what_is_given_is_obeyed_and_the_rest_follows_data_of_any_size() {
     assert_eq!(fitted("regularization=0.5", [610, 8_200, 80_000]), [0.24, 0.5]);
     for size in [[0, 0, 0], [1, 1, 1], [4, 5, 16], [u64::MAX, u64::MAX, 1], [1, u64::MAX, u64::MAX]] {
         fitted("", size);
+    }
+}
+
+#[test]
+fn ids_alone_get_the_blend_unless_the_hybrid_was_asked_for() {
+    for (given, is_ids_alone, family) in [
+        ("dim=8 refit=false", true, "blend"),
+        ("dim=8", false, "hybrid"),
+        ("dim=8 algorithm=hybrid", true, "hybrid"),
+        ("dim=8 trees=40", true, "hybrid"),
+    ] {
+        let chosen = families().choose(settings(given), is_ids_alone).unwrap();
+        let named = settings(&format!("{given} algorithm={family}"));
+        assert_eq!(GivenSettings::from(&chosen), GivenSettings::from(&named), "{given}");
+        assert!(!chosen.algorithm.is_provisional);
     }
 }
 

@@ -41,7 +41,8 @@ impl Job<'_> {
         let key = open.key;
         let counts = self.load(open).await?;
         let mut counts = self.admit(key, counts).await?;
-        let (items, _) = self.linked(TrainRequest::Link(key)).await?;
+        let (items, with_content) = self.linked(TrainRequest::Link(key)).await?;
+        counts.is_beyond_ids |= with_content.iter().flat_map(|sum| &sum.value).any(|items| *items > 0.0);
         counts.items = items.iter().map(|count| u64::from(*count)).sum();
         Ok(counts)
     }

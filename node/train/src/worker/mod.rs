@@ -155,9 +155,9 @@ impl Worker {
         if open.base.as_ref().is_some_and(|parts| parts.len() != usize::from(VWORKERS)) {
             return Err(Error::Invalid("a version has another number of parts".into()));
         }
-        let (key, is_count) = (open.key, open.is_count);
+        let (key, stage) = (open.key, registry::Stage::of(&open));
         let make = |shelf| Session::open(self.context.clone(), open, shelf);
-        self.registry().open(key, is_count, make).map(|()| TrainResponse::Done)
+        self.registry().open(key, stage, make).map(|()| TrainResponse::Done)
     }
 
     fn session(&self, key: Key) -> Result<Arc<Session>, Error> {

@@ -1,10 +1,31 @@
 //! Tracks open sessions and finished epochs.
 use super::session::{Opened, Session, Shelf};
-use crate::{Error, message::Key};
+use crate::{
+    Error,
+    message::{Key, Open},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Jobs whose newest epoch is remembered, open or not.
 const FENCES_MAX: usize = 1024;
+
+/// The sessions that follow one another under one key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    ProvisionalCount,
+    Count,
+    Run,
+}
+
+impl Stage {
+    pub(super) fn of(open: &Open) -> Stage {
+        match (open.is_count, open.algorithm.is_provisional) {
+            (true, true) => Stage::ProvisionalCount,
+            (true, false) => Stage::Count,
+            (false, _) => Stage::Run,
+        }
+    }
+}
 
 pub(super) struct Registry {
     sessions_max: usize,
@@ -19,11 +40,11 @@ impl Registry {
         Self { sessions_max: sessions_max.max(1), sessions: Vec::new(), fences: BTreeMap::new() }
     }
 
-    /// Opens a session, or finds it open; ends the job's older ones, and one that only counted.
+    /// Opens a session, or finds it open; ends the job's older ones, and those of an earlier stage.
     pub(super) fn open(
         &mut self,
         key: Key,
-        is_count: bool,
+        stage: Stage,
         make: impl FnOnce(Arc<Shelf>) -> Result<Opened, Error>,
     ) -> Result<(), Error> {
         self.check(key)?;
@@ -33,7 +54,7 @@ impl Registry {
         }
         // A late copy of the request to count must not end the run that came after it.
         let is_open =
-            |(open, Opened { session, .. }): &(Key, Opened)| *open == key && (is_count || !session.open.is_count);
+            |(open, Opened { session, .. }): &(Key, Opened)| *open == key && Stage::of(&session.open) >= stage;
         if self.sessions.iter().any(is_open) {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use crate::{
     plan::Hosts,
 };
 use bytes::Bytes;
-use docent_model::Kernel;
+use docent_model::{Kernel, tree::Node};
 use docent_runtime::Clock;
 use futures::future::{BoxFuture, try_join_all};
 use std::{
@@ -224,7 +224,7 @@ impl Session {
         let known = self.shelf.users().clone();
         let users = self.context.compute.run(move || Users::of(known, &context, &open, &stop)).await??;
         let counts = users.side.counts();
-        *self.shelf.users() = Some((self.open.hold_out, users.clone()));
+        *self.shelf.users() = Some((self.open.clone(), users.clone()));
         *self.state() = State { users: Some(users), ..State::default() };
         Ok(TrainResponse::Loaded(counts))
     }
@@ -257,10 +257,30 @@ impl Session {
 
     async fn link(&self) -> Result<TrainResponse, Error> {
         let side = Arc::new(self.item_side().await?);
-        let sums = if self.open.is_count { Sums::new() } else { self.host()?.link(side.clone()).await? };
+        let sums = match self.open.is_count {
+            true if self.open.algorithm.is_provisional => self.with_content().await?,
+            true => Sums::new(),
+            false => self.host()?.link(side.clone()).await?,
+        };
         let items = side.vworkers.iter().map(|(vworker, rows)| (*vworker, rows.len() as u32)).collect();
         self.state().items = Some(side);
         Ok(TrainResponse::Linked { items, sums, bytes_pulled: self.bytes_pulled() })
+    }
+
+    /// Counts this owner's items that have content, up to the first virtual worker with any.
+    async fn with_content(&self) -> Result<Sums, Error> {
+        let (input, own) = (self.item_input()?, Hosts::vworkers_of(&self.open.hosts.items, self.node()));
+        let work = move || {
+            for index in own {
+                let mut items = 0.0;
+                input.visit(index, &mut |item| items += f64::from(item.has_content()))?;
+                if items > 0.0 {
+                    return Ok(vec![Node { level: 0, index, value: vec![items] }]);
+                }
+            }
+            Ok(Sums::new())
+        };
+        self.compute(work).await?
     }
 
     /// The parts of the version that the job goes on from, of the virtual workers that this host owns; none where it trains from nothing.

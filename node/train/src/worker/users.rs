@@ -4,7 +4,7 @@ use crate::{
     Error, ItemNumbers, family,
     load::{self, Loaded, Splitting, UserSide},
     message::Open,
-    plan::{HoldOut, Hosts},
+    plan::Hosts,
 };
 use crossbeam::queue::ArrayQueue;
 use docent_model::parallel;
@@ -25,14 +25,15 @@ pub struct Users {
     pub readers: BTreeMap<u64, Arc<Vec<u32>>>,
 }
 
-/// The users of an earlier run, and what was held out of them.
-pub(super) type Known = Option<(Option<HoldOut>, Arc<Users>)>;
+/// An earlier run and its users.
+pub(super) type Known = Option<(Arc<Open>, Arc<Users>)>;
 
 impl Users {
     /// The users of a run. All runs of an attempt read the same cut with the same seed, so what one read serves those that come after it.
     pub(super) fn of(known: Known, context: &Context, open: &Open, stop: &AtomicBool) -> Result<Arc<Self>, Error> {
-        let side = match known {
-            Some((hold_out, users)) if hold_out == open.hold_out => return Ok(users),
+        // A provisional family may have split them in its own way.
+        let side = match known.filter(|(earlier, _)| earlier.algorithm.name == open.algorithm.name) {
+            Some((earlier, users)) if earlier.hold_out == open.hold_out => return Ok(users),
             Some((_, users)) if open.hold_out.is_none() => users.side.whole(),
             _ => read(context, open, stop)?,
         };

@@ -4,6 +4,7 @@ use crate::endpoint::Endpoint;
 use crate::experiments::Recording;
 use crate::foreign;
 use docent_types::Kind;
+use docent_types::schema::feature::FeatureForm;
 use docent_types::schema::form::{Form, Holding, TypeForm};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -29,6 +30,9 @@ pub struct Schema {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub user_attributes: BTreeMap<String, Holding>,
+    /// Features for the ranker, by name; at most 8. They take effect with the next training.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub features: BTreeMap<String, DeclaredFeature>,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<Recording>,
@@ -37,18 +41,41 @@ pub struct Schema {
     pub dry_run: bool,
 }
 
+/// A statistic of the likes in the days before a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeclaredFeature {
+    /// Likes to look at: `item`, `user`, `user x category`, or `user x NAME` for a declared item attribute.
+    pub of: String,
+    /// Statistic: `count`, `rate` or `recency`.
+    pub measure: String,
+    /// Length of the window, 1 to 3,650.
+    pub days: u32,
+}
+
 impl From<Form> for Schema {
     fn from(form: Form) -> Schema {
-        let Form { revision, types, item_attributes, user_attributes, recommendations } = form;
+        let Form { revision, types, item_attributes, user_attributes, features, recommendations } = form;
+        let feature = |(name, FeatureForm { of, measure, days })| (name, DeclaredFeature { of, measure, days });
+        let features = features.into_iter().map(feature).collect();
         let recommendations = recommendations.map(Into::into);
-        Schema { revision, types, item_attributes, user_attributes, recommendations, dry_run: false }
+        Schema { revision, types, item_attributes, user_attributes, features, recommendations, dry_run: false }
     }
 }
 
 impl From<Schema> for Form {
     fn from(schema: Schema) -> Form {
-        let Schema { revision, types, item_attributes, user_attributes, recommendations, .. } = schema;
-        Form { revision, types, item_attributes, user_attributes, recommendations: recommendations.map(Into::into) }
+        let Schema { revision, types, item_attributes, user_attributes, features, recommendations, .. } = schema;
+        let feature = |(name, DeclaredFeature { of, measure, days })| (name, FeatureForm { of, measure, days });
+        let features = features.into_iter().map(feature).collect();
+        Form {
+            revision,
+            types,
+            item_attributes,
+            user_attributes,
+            features,
+            recommendations: recommendations.map(Into::into),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use crate::client::{Client, Cluster, Repeat};
 use crate::failure::{Failure, Result};
 use docent_proto::v1;
 use docent_types::Error;
+use docent_types::schema::feature::FeatureForm;
 use docent_types::schema::form::{Form, TypeForm};
 use docent_types::schema::recording::Recording;
 use serde_json::json;
@@ -62,18 +63,19 @@ fn refusal(file: &Path, line: Option<usize>, message: &str) -> Failure {
         .advise("`docent schema show` prints the format; nothing was changed")
 }
 
-/// The line of a field such as `types.rating.weight`, or of its type: written as a line of `[types]` or as a table of its own.
+/// The line of a field such as `types.rating.weight`, or of its entry: written as one line or as a table of its own.
 fn line_of(text: &str, field: &str) -> Option<usize> {
-    let (name, key) = field.strip_prefix("types.")?.rsplit_once('.').unwrap_or((field.strip_prefix("types.")?, ""));
+    let (section, rest) = field.split_once('.')?;
+    let (name, key) = rest.rsplit_once('.').unwrap_or((rest, ""));
     let plain = |text: &str| text.replace(['"', '\'', ' '], "");
     let (mut table, mut found) = (String::new(), None);
     for (line, text) in (1..).zip(text.lines()) {
         if let Some(header) = text.trim().strip_prefix('[') {
             table = plain(header.split(']').next().unwrap_or_default());
-            found = found.or_else(|| (table == format!("types.{}", plain(name))).then_some(line));
+            found = found.or_else(|| (table == format!("{section}.{}", plain(name))).then_some(line));
         } else if let Some((left, _)) = text.split_once('=') {
             let path = format!("{table}.{}", plain(left));
-            if path == format!("types.{}.{key}", plain(name)) || path == format!("types.{}", plain(name)) {
+            if path == format!("{section}.{}.{key}", plain(name)) || path == format!("{section}.{}", plain(name)) {
                 return Some(line);
             }
         }
@@ -107,6 +109,12 @@ pub fn text(form: &Form) -> String {
             let _ = writeln!(text, "{} = \"{}\"", key(name), holding.0);
         }
     }
+    if !form.features.is_empty() {
+        text.push_str("\n[features]\n");
+    }
+    for (name, FeatureForm { of, measure, days }) in &form.features {
+        let _ = writeln!(text, "{} = {{ of = {}, measure = \"{measure}\", days = {days} }}", key(name), quoted(of));
+    }
     if let Some(Recording { keep_days, fatigue, purchases }) = &form.recommendations {
         let purchases = toml::Value::from(purchases.clone());
         let _ = writeln!(text, "\n[recommendations]\nkeep_days = {keep_days}\nfatigue = {fatigue}");
@@ -121,8 +129,12 @@ const NAME_WIDTH_MAX: usize = 24;
 /// A key of TOML: bare where it may be.
 fn key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
+    if is_bare { name.to_owned() } else { quoted(name) }
+}
+
+fn quoted(text: &str) -> String {
     // JSON's escapes are TOML's as well; it leaves DEL as it is, and TOML does not.
-    if is_bare { name.to_owned() } else { json!(name).to_string().replace('\u{7f}', "\\u007f") }
+    json!(text).to_string().replace('\u{7f}', "\\u007f")
 }
 
 fn fields(declared: &TypeForm) -> Vec<String> {
@@ -159,18 +171,22 @@ mod tests {
         schema.types.insert("odd".into(), EventType { weight: 0.1, ..rated });
         schema.attributes.items.insert("a b".into(), AttributeType::Vector(3));
         schema.attributes.users.insert("age".into(), AttributeType::Number);
+        schema.attributes.items.insert("\"brand\"".into(), AttributeType::Text);
+        let loyalty = FeatureForm { of: "user x \"brand\"".into(), measure: "rate".into(), days: 9 };
+        schema.features.insert("a b".into(), loyalty.try_into().unwrap());
         schema.recommendations = Some(Recording::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &text(&Form::from(&schema))).unwrap();
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
         let read = read.schema().unwrap();
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
-        assert_eq!(read.recommendations, schema.recommendations);
+        assert_eq!((read.features, read.recommendations), (schema.features, schema.recommendations));
     }
 
     #[test]
     fn a_mistake_is_told_with_its_line_and_field() {
         for (text, said) in [
             ("[types]\nview = { meaning = \"positive\", colour = 1 }", "s.toml:2: unknown field `colour`"),
+            ("[types]\n[features]\nf = { of = \"item\", measure = \"sum\", days = 1 }", "s.toml:3: features.f.measure"),
             ("[types]\n\nview = { meaning = \"nice\" }", "s.toml:3: unknown variant `nice`"),
             ("[types]\nview = { hides = \"never\" }", "s.toml:2: missing field `meaning`"),
             (

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The format that this docent reads and writes. Those of 1 to 10 were given up before the first release.
-pub const VERSION: u8 = 23;
+pub const VERSION: u8 = 24;
 
 /// The bytes of `value`.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {

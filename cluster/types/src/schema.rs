@@ -6,17 +6,20 @@
 //! |---|---|
 //! | [`attribute`] | types of attributes |
 //! | [`defaults`] | the event types that a new cluster knows |
+//! | [`feature`] | the ranker's features in windows of time |
 //! | [`recording`] | the declaration of the recommendation store |
 //! | [`form`] | the schema as people write it: JSON and TOML |
 
 pub mod attribute;
 pub mod defaults;
+pub mod feature;
 pub mod form;
 pub mod recording;
 
 use crate::error::{Error, Result};
 use crate::event;
 use attribute::AttributeType;
+use feature::Features;
 use recording::Recording;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,6 +45,8 @@ pub struct Schema {
     pub types: BTreeMap<String, EventType>,
     /// Declared attribute types. An undeclared attribute accepts any text.
     pub attributes: Attributes,
+    /// Features for the ranker, beside its built-in ones.
+    pub features: Features,
     /// The recommendation store; off unless declared.
     pub recommendations: Option<Recording>,
 }
@@ -106,7 +111,13 @@ pub struct Scale {
 
 impl Default for Schema {
     fn default() -> Schema {
-        Schema { revision: 1, types: defaults::types(), attributes: Attributes::default(), recommendations: None }
+        Schema {
+            revision: 1,
+            types: defaults::types(),
+            attributes: Attributes::default(),
+            features: Features::new(),
+            recommendations: None,
+        }
     }
 }
 
@@ -134,7 +145,7 @@ impl Schema {
             }
             declared.keys().try_for_each(|name| event::name(field, name))?;
         }
-        Ok(())
+        feature::validate(&self.features, items)
     }
 
     /// An event's signed weight: positive for a like, negative for a dislike, otherwise 0.
@@ -158,18 +169,22 @@ impl Schema {
             (None, None) => None,
         };
         let events = names.into_iter().filter_map(change);
-        let of = |whose, old: &Declared, new: &Declared| attribute_changes(whose, old, new);
-        let items = of("item attribute", &self.attributes.items, &new.attributes.items);
-        let users = of("user attribute", &self.attributes.users, &new.attributes.users);
+        let items = changes("item attribute", &self.attributes.items, &new.attributes.items);
+        let users = changes("user attribute", &self.attributes.users, &new.attributes.users);
+        let features = changes("feature", &self.features, &new.features);
         let recording = recording::change(self.recommendations.as_ref(), new.recommendations.as_ref());
-        events.chain(items).chain(users).chain(recording).collect()
+        events.chain(items).chain(users).chain(features).chain(recording).collect()
     }
 }
 
 /// Types of attributes by name.
 pub type Declared = BTreeMap<String, AttributeType>;
 
-fn attribute_changes(whose: &str, old: &Declared, new: &Declared) -> Vec<String> {
+fn changes<T: PartialEq + fmt::Display>(
+    whose: &str,
+    old: &BTreeMap<String, T>,
+    new: &BTreeMap<String, T>,
+) -> Vec<String> {
     let names: std::collections::BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let line = |name: &String| match (old.get(name), new.get(name)) {
         (old, new) if old == new => None,

@@ -17,7 +17,6 @@ use docent_train::{
 use docent_types::context::Circumstances;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
-use docent_types::schema::attribute::AttributeType;
 use docent_types::{Keyspace, Kind, NodeId, ShardId, SlotRange, TenantId, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -168,8 +167,8 @@ impl ItemInput for Input {
         read.map_err(input_error)
     }
 
-    fn declared(&self) -> BTreeMap<String, AttributeType> {
-        self.schema.attributes.items.clone()
+    fn declared(&self) -> Arc<Schema> {
+        self.schema.clone()
     }
 }
 

@@ -1,8 +1,7 @@
 //! The seams between the trainer and the node that it runs on.
 use crate::{Error, ItemNumbers, PartInfo, load::ItemKey, plan::Earlier};
-use docent_types::{context::Circumstances, item::Item, schema::attribute::AttributeType};
+use docent_types::{context::Circumstances, item::Item, schema::Schema};
 use futures::future::BoxFuture;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One positive of a user: an item with everything that the user's events say about it summed up.
@@ -114,8 +113,8 @@ pub trait ItemInput: Send + Sync {
     /// As [`Self::items`].
     fn visit(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), Error>;
 
-    /// The types of items' attributes in the job's schema.
-    fn declared(&self) -> BTreeMap<String, AttributeType>;
+    /// The job's schema. A host without items has it too.
+    fn declared(&self) -> Arc<Schema>;
 }
 
 /// The destination of a worker's finished parts.

@@ -1,6 +1,7 @@
 //! The schema of events. The messages have the shape of people's form of it, [`Form`].
 
 use crate::v1;
+use docent_types::schema::feature::FeatureForm;
 use docent_types::schema::form::{Form, Hiding, Holding, TypeForm};
 use docent_types::schema::{Meaning, Schema};
 use docent_types::{Error, Result};
@@ -12,11 +13,13 @@ impl From<Form> for v1::Schema {
     fn from(form: Form) -> v1::Schema {
         let types = form.types.into_iter().map(|(name, declared)| (name, declared.into()));
         let text = |(name, holding): (String, Holding)| (name, holding.0.to_string());
+        let feature = |(name, FeatureForm { of, measure, days })| (name, v1::DeclaredFeature { of, measure, days });
         v1::Schema {
             revision: form.revision,
             types: types.collect(),
             item_attributes: form.item_attributes.into_iter().map(text).collect(),
             user_attributes: form.user_attributes.into_iter().map(text).collect(),
+            features: form.features.into_iter().map(feature).collect(),
             recommendations: form.recommendations.map(Into::into),
         }
     }
@@ -51,11 +54,13 @@ impl TryFrom<v1::Schema> for Form {
             let form = TypeForm::try_from(declared).map_err(|error| error.at(&format!("types.{name}")))?;
             Ok((name, form))
         };
+        let feature = |(name, v1::DeclaredFeature { of, measure, days })| (name, FeatureForm { of, measure, days });
         Ok(Form {
             revision: schema.revision,
             types: schema.types.into_iter().map(declared).collect::<Result<_>>()?,
             item_attributes: holding("item_attributes", schema.item_attributes)?,
             user_attributes: holding("user_attributes", schema.user_attributes)?,
+            features: schema.features.into_iter().map(feature).collect(),
             recommendations: schema.recommendations.map(Into::into),
         })
     }

@@ -16,6 +16,7 @@ use docent_types::health::Trouble;
 use docent_types::item::ItemState;
 use docent_types::placement::{Cause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
+use docent_types::schema::feature::{Measure, Scope};
 use docent_types::schema::{Hides, Meaning};
 use docent_types::study::Values;
 use docent_types::training::{Split, Value};
@@ -25,7 +26,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (22, "407a45aaefb4501d");
+const KNOWN: (u8, &str) = (24, "d5bd081174be86e4");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -55,6 +56,8 @@ fn layout<T: Deserialize<'static>>() -> String {
         Which,
         AttributeType,
         Hides,
+        Scope,
+        Measure,
         Meaning
     );
     inner!(Value, UserCommand, UserOutcome, ItemCommand, ItemOutcome, Answer);

@@ -1,6 +1,7 @@
 //! The schema as people write it, in JSON and TOML: whole, with defaults for what a type leaves out. Unknown fields are refused.
 
 use super::attribute::AttributeType;
+use super::feature::{Feature, FeatureForm};
 use super::recording::Recording;
 use super::{Attributes, Declared, EventType, HIDES_DAYS_MAX, Hides, Meaning, Scale, Schema};
 use crate::error::Result;
@@ -24,6 +25,9 @@ pub struct Form {
     /// Types of user attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub user_attributes: BTreeMap<String, Holding>,
+    /// Features for the ranker, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub features: BTreeMap<String, FeatureForm>,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<Recording>,
@@ -143,6 +147,7 @@ impl From<&Schema> for Form {
             types: types.collect(),
             item_attributes: holding(&schema.attributes.items),
             user_attributes: holding(&schema.attributes.users),
+            features: schema.features.iter().map(|(name, feature)| (name.clone(), feature.into())).collect(),
             recommendations: schema.recommendations.clone(),
         }
     }
@@ -197,8 +202,18 @@ impl Form {
     pub fn schema(self) -> Result<Schema> {
         let types = self.types.into_iter().map(|(name, form)| (name, form.into())).collect();
         let attributes = Attributes { items: held(self.item_attributes), users: held(self.user_attributes) };
-        let schema =
-            Schema { revision: self.revision.unwrap_or(0), types, attributes, recommendations: self.recommendations };
+        let feature = |(name, form): (String, FeatureForm)| {
+            let feature = Feature::try_from(form).map_err(|error| error.at(&format!("features.{name}")))?;
+            Ok((name, feature))
+        };
+        let features = self.features.into_iter().map(feature).collect::<Result<_>>()?;
+        let schema = Schema {
+            revision: self.revision.unwrap_or(0),
+            types,
+            attributes,
+            features,
+            recommendations: self.recommendations,
+        };
         schema.validate()?;
         Ok(schema)
     }

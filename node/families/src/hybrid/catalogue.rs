@@ -1,5 +1,7 @@
 //! The content and the places of a shard's items as they are now, with an inverted index of their terms.
 
+use super::windows::Group;
+use crate::part::{Activity, Description};
 use docent_model::content::Sparse;
 use docent_placement::hash::fingerprint;
 use std::cmp::Reverse;
@@ -15,6 +17,8 @@ pub(super) struct Entry {
     pub(super) positives: u32,
     pub(super) is_shown: bool,
     pub(super) terms: Sparse,
+    pub(super) groups: Vec<Group>,
+    pub(super) activity: Activity,
     /// A hash of the metadata that the terms are from.
     pub(super) digest: u64,
 }
@@ -45,7 +49,7 @@ impl Catalogue {
     pub(super) fn delete(&mut self, id: &str) {
         if let Some(positives) = self.get(id).map(|entry| entry.positives) {
             self.deleted += usize::from(positives == 0);
-            self.set(id, Sparse::new(), None, 0);
+            self.set(id, Sparse::new(), Description::default(), 0);
         }
     }
 
@@ -55,7 +59,7 @@ impl Catalogue {
     }
 
     /// Adds an item without content, hidden.
-    pub(super) fn push(&mut self, id: Arc<str>, positives: u32) -> u32 {
+    pub(super) fn push(&mut self, id: Arc<str>, positives: u32, activity: Activity) -> u32 {
         let number = self.entries.len() as u32;
         self.numbers.insert(id.clone(), number);
         self.entries.push(Entry {
@@ -64,6 +68,8 @@ impl Catalogue {
             positives,
             is_shown: false,
             terms: Sparse::new(),
+            groups: Vec::new(),
+            activity,
             digest: 0,
         });
         self.places.push(None);
@@ -74,11 +80,12 @@ impl Catalogue {
         self.number(id).into_iter().for_each(|number| self.entries[number as usize].is_shown = is_shown);
     }
 
-    /// Replaces an item's content.
-    pub(super) fn set(&mut self, id: &str, terms: Sparse, place: Option<[f32; 2]>, digest: u64) {
-        let number = self.number(id).unwrap_or_else(|| self.push(id.into(), 0));
+    /// Replaces an item's content. `terms` are those of the description in the version's vocabulary.
+    pub(super) fn set(&mut self, id: &str, terms: Sparse, Description { place, groups, .. }: Description, digest: u64) {
+        let number = self.number(id).unwrap_or_else(|| self.push(id.into(), 0, Activity::new()));
         self.places[number as usize] = place;
         self.entries[number as usize].digest = digest;
+        self.entries[number as usize].groups = groups;
         let known = &mut self.entries[number as usize].terms;
         let find = |list: &[(u32, f32)]| list.binary_search_by_key(&number, |(number, _)| *number);
         for (term, _) in known.iter().filter(|(old, _)| terms.binary_search_by_key(old, |new| new.0).is_err()) {

@@ -1,9 +1,11 @@
 //! An item's metadata as terms, by the declared types of its attributes. It needs no dictionary and knows no language.
 
+use super::windows;
 use crate::part::Description;
 use docent_placement::hash::fingerprint;
 use docent_types::item::Item;
 use docent_types::schema::attribute::{AttributeType, numbers, place};
+use docent_types::schema::feature::Features;
 use std::collections::BTreeMap;
 use unicode_segmentation::UnicodeSegmentation;
 
@@ -52,7 +54,7 @@ impl Bag {
     }
 }
 
-pub(super) fn describe(item: &Item, declared: &Declared) -> Description {
+pub(super) fn describe(item: &Item, declared: &Declared, features: &Features) -> Description {
     let (mut bag, mut located, mut prose) = (Bag::default(), None, Vec::new());
     // Its own id is a tag, which relates it to the items whose tags name it.
     bag.add("#tag", &item.item_id.as_str().to_lowercase(), 1.0);
@@ -71,6 +73,7 @@ pub(super) fn describe(item: &Item, declared: &Declared) -> Description {
     Description {
         terms: bag.0.into_iter().map(|(term, square)| (term, square.sqrt())).collect(),
         place: located.map(|degrees| degrees.map(|degree| degree as f32)),
+        groups: windows::groups(item, features, declared),
     }
 }
 
@@ -96,7 +99,12 @@ mod tests {
             let [a, b] = [("a", a), ("b", b)].map(|(id, value)| {
                 let attributes = declared.keys().map(|name| (name.clone(), value.to_owned())).collect();
                 let title = declared.is_empty().then(|| value.to_owned());
-                describe(&Item { title, attributes, ..Item::stub(ItemId::new(id).unwrap()) }, &declared).terms
+                describe(
+                    &Item { title, attributes, ..Item::stub(ItemId::new(id).unwrap()) },
+                    &declared,
+                    &Features::new(),
+                )
+                .terms
             });
             assert_eq!(a.iter().filter(|a| b.iter().any(|b| a.0 == b.0)).count(), shared, "{kind}");
             assert!(a.iter().chain(&b).all(|(_, frequency)| frequency.is_finite()));

@@ -40,6 +40,7 @@ async fn models(job: &mut Job<'_>, first: u8, saved: &mut Option<Saved>) -> Resu
         job.publish(TrainRequest::Publish(trained.linked.key)).await?;
         run += 1;
         if run == first + MODELS {
+            job.exchange(&job.plan.hosts.user_nodes(), &Request::Date.request(trained.linked.key)).await?;
             job.exchange(&job.plan.hosts.item_nodes(), &Request::Assemble.request(trained.linked.key)).await?;
             return Ok(trained);
         }

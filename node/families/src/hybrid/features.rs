@@ -2,7 +2,17 @@
 
 use docent_model::arithmetic::{dot, ln};
 use docent_model::ranker::{Example, Features, Linear, Ranker, WIDTH};
+use docent_types::schema::feature::FEATURES_MAX;
 use serde::{Deserialize, Serialize};
+
+/// Features that every version has. Those that the schema declares follow them.
+pub(super) const BUILT_IN: usize = WIDTH - FEATURES_MAX;
+
+const fn widened(built_in: [f32; BUILT_IN]) -> Features {
+    let mut all = [0.0; WIDTH];
+    all.split_at_mut(BUILT_IN).0.copy_from_slice(&built_in);
+    all
+}
 
 /// Declares each feature's place, its name, and its fixed weights.
 macro_rules! features {
@@ -10,9 +20,9 @@ macro_rules! features {
         /// A place in [`Features`].
         #[derive(Clone, Copy)]
         pub(super) enum Feature { $($place),* }
-        pub(super) const NAMES: [&str; WIDTH] = [$($name),*];
+        pub(super) const NAMES: [&str; BUILT_IN] = [$($name),*];
         /// The weights where nothing better is proven: the plain blend, and a little of everything else.
-        pub(super) const FIXED: Linear = Linear { base: [$($base),*], early: [$($early),*] };
+        pub(super) const FIXED: Linear = Linear { base: widened([$($base),*]), early: widened([$($early),*]) };
     };
 }
 

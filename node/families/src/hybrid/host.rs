@@ -6,6 +6,7 @@ use super::index::HybridIndex;
 use super::learn::learn;
 use super::replay::{self, MOMENTS, Ranked, Replayed};
 use super::version::{HybridGlobal, Lexicon, Version};
+use super::windows::{self, Days, Windows};
 use super::{MODELS, Own};
 use crate::part::{self, Description, Global, Pieces};
 use async_trait::async_trait;
@@ -32,6 +33,8 @@ const PULLS_MAX: usize = 4;
 /// A phase of the hybrid itself, in their order. The answer is `Exchanged` unless another is named.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Request {
+    /// Has a user host make [`Blob::Days`], if a declared feature needs them.
+    Date,
     /// Has an owner make [`Blob::Part`].
     Assemble,
     /// Has a user host make [`Blob::CueUsers`].
@@ -57,6 +60,8 @@ impl Message for Request {
 /// Data that hosts read of one another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Blob {
+    /// From a user host: its likes of a virtual worker's items, by item and day.
+    Days(u16),
     /// From an owner: the [`Pieces`] of a virtual worker.
     Part(u16),
     /// From a user host: the number of its users with each cue.
@@ -169,46 +174,88 @@ impl Assembling {
         Ok(())
     }
 
+    async fn date(&self) -> Result<(), Error> {
+        if !windows::has_items(&self.session.item_input()?.declared().features) {
+            return Ok(());
+        }
+        let users = self.session.users()?;
+        let work = move || {
+            let mut days = windows::days(&users.side.timelines);
+            let blob = |vworker| (Blob::Days(vworker), wire::encode(&days.remove(&vworker).unwrap_or_default()).into());
+            (0..VWORKERS).map(blob).collect::<Vec<_>>()
+        };
+        let blobs = self.session.compute(work).await?;
+        self.blobs.lock().extend(blobs);
+        Ok(())
+    }
+
+    /// The likes of this owner's items by day, summed over all user hosts.
+    async fn days(&self, side: &ItemSide) -> Result<Days, Error> {
+        let mut sum = Days::new();
+        for node in self.session.open.hosts.user_nodes() {
+            for (vworker, _) in &side.vworkers {
+                let bytes = self.session.pull(node, Blob::Days(*vworker)).await?;
+                sum =
+                    self.session.compute(move || part::whole(&bytes).map(|days| windows::merged(sum, days))).await??;
+            }
+        }
+        Ok(sum)
+    }
+
     async fn assemble(&self) -> Result<(), Error> {
         let (side, input, shelf) = (self.session.items()?, self.session.item_input()?, self.shelf.clone());
-        let (vworkers, declared, threads) = (side.vworkers.clone(), input.declared(), self.session.threads());
+        let (vworkers, schema, threads) = (side.vworkers.clone(), input.declared(), self.session.threads());
+        let days = if windows::has_items(&schema.features) { self.days(&side).await? } else { Days::new() };
         let part = move |(vworker, rows): (u16, Range<usize>)| {
+            let describe = |item: &Item| describe(item, &schema.attributes.items, &schema.features);
             let ids = side.items[rows].iter().map(|(_, id)| &**id);
             let places: BTreeMap<&str, usize> = ids.clone().zip(0..).collect();
+            let activity: Vec<_> = ids.clone().map(|id| windows::activity(&days, id)).collect();
             // The bytes must not depend on whether an item's stub had arrived at the cut.
-            let stubs = ids.map(|id| ItemId::new(id).map(|id| describe(&Item::stub(id), &declared)));
+            let stubs = ids.map(|id| ItemId::new(id).map(|id| describe(&Item::stub(id))));
             let mut descriptions: Vec<Description> = stubs.collect::<Result<_, _>>()?;
             input.visit(vworker, &mut |item| {
-                places
-                    .get(item.item_id.as_str())
-                    .into_iter()
-                    .for_each(|at| descriptions[*at] = describe(item, &declared));
+                places.get(item.item_id.as_str()).into_iter().for_each(|at| descriptions[*at] = describe(item));
             })?;
 
             let models: Option<Vec<_>> =
                 (0..MODELS).map(|model| shelf.0.lock().get(&(vworker, model)).cloned()).collect();
-            Ok((Blob::Part(vworker), Pieces::join(&models.ok_or_else(too_early)?, &descriptions).into()))
+            Ok((Blob::Part(vworker), Pieces::join(&models.ok_or_else(too_early)?, &descriptions, &activity).into()))
         };
         let parts = self.session.compute(move || parallel::map(threads, vworkers, part)).await?;
-        *self.blobs.lock() = parts.into_iter().collect::<Result<_, Error>>()?;
+        // Other owners may still be reading this host's days.
+        self.blobs.lock().extend(parts.into_iter().collect::<Result<Vec<_>, Error>>()?);
         self.shelf.0.lock().clear();
         Ok(())
     }
 
     async fn survey(&self, factors: Vec<u8>, scoring: Scoring) -> Result<(), Error> {
         let (session, has_clock, trend_days) = (&self.session, self.own.clock, self.own.trend_days);
-        let read = |bytes: &[u8]| Pieces::decode(bytes).map(|part| (part.rows, part.descriptions));
+        let read = |bytes: &[u8]| {
+            let Pieces { rows, descriptions, activity, .. } = Pieces::decode(bytes)?;
+            Ok((rows, descriptions, activity.iter().filter_map(|days| Some(days.last()?.0)).max()))
+        };
         let parts = self.gather(&session.open.hosts.items, Blob::Part, read).await?;
-        let (declared, counts) = (session.item_input()?.declared(), self.counts(Blob::Cues).await?);
+        let (schema, counts) = (session.item_input()?.declared(), self.counts(Blob::Cues).await?);
         let work = move || {
-            let described = parts.iter().flat_map(|(rows, descriptions)| {
+            let described = parts.iter().flat_map(|(rows, descriptions, _)| {
                 descriptions.iter().map(|of| &of.terms).zip(rows.vectors.chunks_exact(rows.dim.into()))
             });
             let vocabulary = Vocabulary::fit(&described.collect::<Vec<_>>());
             let positives =
-                parts.iter().flat_map(|(rows, _)| &rows.items).map(|row| (fingerprint(&row.id), row.positives));
-            let lexicon =
-                Lexicon { declared, vocabulary, priors: counts.fit(&positives.collect()), has_clock, trend_days };
+                parts.iter().flat_map(|(rows, ..)| &rows.items).map(|row| (fingerprint(&row.id), row.positives));
+            let end_day =
+                parts.iter().filter_map(|(.., last_day)| *last_day).max().map_or(0, |day| day.saturating_add(1));
+            let (declared, windows) =
+                (schema.attributes.items.clone(), Windows { features: schema.features.clone(), end_day });
+            let lexicon = Lexicon {
+                declared,
+                vocabulary,
+                priors: counts.fit(&positives.collect()),
+                has_clock,
+                trend_days,
+                windows,
+            };
             HybridGlobal { lexicon, scoring, factors }.encode()
         };
         let global = session.compute(work).await?.map_err(part::Error::diverged)?;
@@ -259,6 +306,7 @@ impl Host for Assembling {
             return self.model.phase(phase).await;
         }
         match phase.read()? {
+            Request::Date => self.date().await?,
             Request::Assemble => self.assemble().await?,
             Request::Count => self.count().await?,
             Request::Share => self.share().await?,

@@ -1,12 +1,11 @@
 //! A shard's items under a hybrid: each channel proposes candidates, and every candidate gets all features.
 
 use super::catalogue::{Catalogue, Entry, squared_km_from};
-use super::describe::describe;
-use super::features::{self, FACTORS_UNIT, Feature, GRAPH_UNIT, NAMES, NEXT_UNITS, nats};
+use super::features::{self, BUILT_IN, FACTORS_UNIT, Feature, GRAPH_UNIT, NAMES, NEXT_UNITS, nats};
 use super::query::{Asked, Content, LAST, LATELY};
 use super::version::Version;
 use crate::graph::serve::{History, joined};
-use crate::part::{Description, Pieces};
+use crate::part::{Activity, Description, Pieces};
 use crate::vectors::rows::Rows;
 use docent_index::{EngineChoice, Exclude, Excluded, NeighbourIndex, Scored, ScoredItem, Settings};
 use docent_model::arithmetic::{dot, inverse_norm, ln};
@@ -52,16 +51,17 @@ pub(super) struct Candidates {
 
 impl HybridIndex {
     /// An index whose items have no content yet.
-    pub(super) fn build(version: Arc<Version>, parts: Vec<Pieces>, items: &ShardItems<'_>) -> Result<HybridIndex> {
+    pub(super) fn build(version: Arc<Version>, mut parts: Vec<Pieces>, items: &ShardItems<'_>) -> Result<HybridIndex> {
+        let activity: Vec<Activity> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.activity)).collect();
         let (graph, transitions, rows): (Vec<_>, Vec<_>, Vec<_>) =
             parts.into_iter().map(|part| (part.graph, part.transitions, part.rows)).collect();
         let (slots, mut catalogue) = (items.slots.first..items.slots.end, Catalogue::default());
-        let mut trained: Vec<_> =
-            rows.iter().flat_map(|part| &part.items).filter(|row| slots.contains(&row.slot)).zip(0..).collect();
+        let own = rows.iter().flat_map(|part| &part.items).zip(activity).filter(|(row, _)| slots.contains(&row.slot));
+        let mut trained: Vec<_> = own.zip(0..).collect();
         // By id, so that numbers are also positions in the two indexes of neighbours.
-        trained.sort_unstable_by_key(|(row, _)| &row.id);
-        for (row, _) in &trained {
-            catalogue.push(row.id.clone(), row.positives);
+        trained.sort_unstable_by_key(|((row, _), _)| &row.id);
+        for ((row, activity), _) in &mut trained {
+            catalogue.push(row.id.clone(), row.positives, std::mem::take(activity));
         }
         // A standard deviation more, because the best are not spread evenly.
         let share = (DEPTH * slots.len()).div_ceil(usize::from(SLOTS));
@@ -92,14 +92,14 @@ impl HybridIndex {
         let index =
             HybridIndex::build(version, parts, &ShardItems { slots, engine: EngineChoice::Exact, settings, items })?;
         for (id, description) in ids.iter().zip(descriptions) {
-            index.set(id.as_str(), &description, 0);
+            index.set(id.as_str(), description, 0);
         }
         Ok(index)
     }
 
-    fn set(&self, id: &str, description: &Description, digest: u64) {
+    fn set(&self, id: &str, description: Description, digest: u64) {
         let terms = self.version.lexicon.vocabulary.vector(&description.terms);
-        self.catalogue.write().set(id, terms, description.place, digest);
+        self.catalogue.write().set(id, terms, description, digest);
     }
 
     pub(super) fn number(&self, id: &str) -> Option<u32> {
@@ -115,7 +115,7 @@ impl HybridIndex {
     fn content(&self, id: &str) -> Option<Vec<f32>> {
         let catalogue = self.catalogue.read();
         let at = catalogue.number(id)? as usize;
-        Some(Content::pack(self.rows.row(id)?, catalogue.places[at], &catalogue.entries[at].terms))
+        Some(Content::pack(self.rows.row(id)?, catalogue.places[at], &catalogue.entries[at]))
     }
 
     /// Candidates of a channel in this shard; the same for all lists of up to 64 items.
@@ -239,7 +239,7 @@ impl<'a> Channels<'a> {
                 // Falls with the logarithm of the distance between 100 metres and 100 kilometres.
                 nearest.map_or(0.0, |squared_km| nats(100.0, 0.1 + squared_km.sqrt()))
             });
-            features::of([
+            let mut all = features::of([
                 (Feature::Graph, nats(self.graph.at(at) / asked.len.max(1) as f32, GRAPH_UNIT)),
                 (Feature::NextLast, nats(self.next[LAST].at(at), NEXT_UNITS[LAST])),
                 (Feature::NextLately, nats(self.next[LATELY].at(at), NEXT_UNITS[LATELY])),
@@ -259,7 +259,10 @@ impl<'a> Channels<'a> {
                 (Feature::Session, session),
                 (Feature::Gap, gap),
                 (Feature::Trend, lift(&trend)),
-            ])
+            ]);
+            let declared = index.version.lexicon.windows.values(&asked.moment, &entry.groups, &entry.activity);
+            all[BUILT_IN..].iter_mut().zip(declared).for_each(|(place, value)| *place = value);
+            all
         };
         numbers.iter().map(of).collect()
     }
@@ -297,10 +300,14 @@ impl Retriever for HybridIndex {
         let (asked, catalogue): (Asked, _) = (query.read()?, self.catalogue.read());
         let Some(number) = self.rows.row(id).and(catalogue.number(id)) else { return Ok(Vec::new()) };
         let values = Channels::new(self, &catalogue, &asked).features(&[number])[0];
-        let named = NAMES.into_iter().zip(values).zip(self.version.scoring(&asked).contributions(asked.len, &values));
-        Ok(named
-            .map(|((name, value), contribution)| query::Feature { name: name.to_owned(), value, contribution })
-            .collect())
+        let declared = self.version.lexicon.windows.features.keys().map(|name| format!("window.{name}"));
+        let named = NAMES
+            .map(str::to_owned)
+            .into_iter()
+            .chain(declared)
+            .zip(values)
+            .zip(self.version.scoring(&asked).contributions(asked.len, &values));
+        Ok(named.map(|((name, value), contribution)| query::Feature { name, value, contribution }).collect())
     }
 
     fn len(&self) -> usize {
@@ -324,7 +331,7 @@ impl Retriever for HybridIndex {
         let (id, digest) =
             (item.item_id.as_str(), BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item)));
         if self.catalogue.read().get(id).is_none_or(|entry| entry.digest != digest) {
-            self.set(id, &describe(item, &self.version.lexicon.declared), digest);
+            self.set(id, self.version.lexicon.describe(item), digest);
             self.rows.enter(item);
         }
     }

@@ -10,6 +10,7 @@
 //! | `query` | a history and a context as a query |
 //! | `catalogue`, `index` | a shard's items: candidates and their features |
 //! | `features` | the list of features, and scores from them |
+//! | `windows` | the features that the schema declares |
 //! | `replay`, `learn`, `boost` | examples, the choice of a ranker, its trees |
 //! | `drive`, `host` | the job |
 mod boost;
@@ -23,6 +24,7 @@ mod learn;
 mod query;
 mod replay;
 mod version;
+mod windows;
 
 pub use host::{Blob, Request};
 pub use replay::Replayed;

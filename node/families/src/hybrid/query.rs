@@ -1,6 +1,8 @@
 //! A history and a context as a query.
 
+use super::catalogue::Entry;
 use super::version::Version;
+use super::windows::{Group, LIKES_MAX, Like, Moment};
 use crate::graph::History;
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
 use docent_model::content::{Sparse, profile};
@@ -33,22 +35,27 @@ const HOUR_MS: i64 = 3_600_000;
 pub(super) struct Content<'a> {
     pub(super) row: &'a [f32],
     pub(super) place: Option<[f32; 2]>,
+    pub(super) groups: Vec<Group>,
     pub(super) terms: Sparse,
 }
 
 impl<'a> Content<'a> {
-    /// The row, the place (infinite if there is none), then each term and its weight.
-    pub(super) fn pack(mut row: Vec<f32>, place: Option<[f32; 2]>, terms: &Sparse) -> Vec<f32> {
+    /// The row, the place (infinite if there is none), the number of groups, the groups, then each term and its weight.
+    pub(super) fn pack(mut row: Vec<f32>, place: Option<[f32; 2]>, Entry { groups, terms, .. }: &Entry) -> Vec<f32> {
         row.extend(place.unwrap_or([f32::INFINITY; 2]));
+        row.push(groups.len() as f32);
+        row.extend(groups.iter().map(|group| *group as f32));
         row.extend(terms.iter().flat_map(|(term, weight)| [f32::from(*term), *weight]));
         row
     }
 
     pub(super) fn unpack(packed: &'a [f32], dim: usize) -> Option<Content<'a>> {
         let (row, rest) = packed.split_at_checked(dim)?;
-        let (place, terms) = rest.as_chunks::<2>().0.split_first()?;
-        let terms = terms.iter().map(|[term, weight]| (*term as u16, *weight)).collect();
-        Some(Content { row, place: Some(*place).filter(|place| place[0].is_finite()), terms })
+        let (&[lat, lon, groups], rest) = rest.split_first_chunk()?;
+        let (groups, terms) = rest.split_at_checked(groups as usize)?;
+        let groups = groups.iter().map(|group| *group as Group).collect();
+        let terms = terms.as_chunks().0.iter().map(|[term, weight]| (*term as u16, *weight)).collect();
+        Some(Content { row, place: lat.is_finite().then_some([lat, lon]), groups, terms })
     }
 
     /// The rows alone of packed items.
@@ -112,6 +119,9 @@ pub(super) struct Asked {
     pub(super) gap: f32,
     /// The window before the last like.
     pub(super) trend: Option<Cue>,
+    /// The newest likes, if features are declared. A query is cached with them, and sent with their [`Asked::moment`].
+    pub(super) likes: Vec<Like>,
+    pub(super) moment: Moment,
     pub(super) attributes: Vec<Cue>,
     pub(super) context: Vec<Cue>,
     pub(super) place: Option<[f32; 2]>,
@@ -149,9 +159,17 @@ impl Asked {
             session: ages_ms.clone().take_while(|ms| *ms < HOUR_MS).count() as u32,
             gap: ages_ms.nth(1).unwrap_or(0) as f32 / 60_000.0,
             trend: version.trend(last_ms),
+            likes: if version.lexicon.windows.features.is_empty() { Vec::new() } else { likes(said, &liked) },
             attributes: version.known(&said.cues),
             ..Asked::default()
         })
+    }
+
+    /// Counts the declared features for a request at this time.
+    #[must_use]
+    pub(super) fn at(mut self, version: &Version, now_ms: i64) -> Asked {
+        self.moment = version.lexicon.windows.at(&std::mem::take(&mut self.likes), now_ms);
+        self
     }
 
     /// Takes as much of a situation as the version can use.
@@ -173,6 +191,15 @@ impl Asked {
     pub(super) fn encode(&self) -> Option<Query> {
         (!self.is_blank()).then(|| Query::new(self))
     }
+}
+
+/// The newest likes, also those of items that the version does not know.
+fn likes(said: &Said, known: &[Liked<'_>]) -> Vec<Like> {
+    let mut likes: Vec<Like> = said.liked.iter().map(|opinion| (opinion.last_ms, Vec::new())).collect();
+    known.iter().for_each(|one| likes[one.at].1.clone_from(&one.content.groups));
+    likes.sort_by_key(|(time_ms, _)| Reverse(*time_ms));
+    likes.truncate(LIKES_MAX);
+    likes
 }
 
 /// Adds the hour and the weekday (UTC) of a time, unless the situation states its own.

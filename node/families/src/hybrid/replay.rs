@@ -85,13 +85,14 @@ impl<'a> User<'a> {
         timed(stated.cloned().unwrap_or_default(), has_clock.then_some(positive.last_ts_ms))
     }
 
-    fn ask(self, index: &HybridIndex, past: &[Positive]) -> docent_types::Result<Asked> {
+    fn ask(self, index: &HybridIndex, past: &[Positive], now_ms: i64) -> docent_types::Result<Asked> {
         let opinion = |of: &Positive| {
             Ok(Opinion { item_id: ItemId::new(self.all.id(of))?, confidence: of.confidence, last_ms: of.last_ts_ms })
         };
         let mut liked: Vec<Opinion> = past.iter().map(opinion).collect::<docent_types::Result<_>>()?;
         liked.sort_unstable_by(|a, b| a.item_id.cmp(&b.item_id));
-        index.ask(&Said { liked, disliked: Vec::new(), cues: self.attributes().to_vec() })
+        let said = Said { liked, disliked: Vec::new(), cues: self.attributes().to_vec() };
+        Ok(index.ask(&said)?.at(&index.version, now_ms))
     }
 
     fn candidates(self, index: &HybridIndex, asked: &Asked, past: &[Positive], n: usize) -> Result<Candidates, Error> {
@@ -129,7 +130,8 @@ impl<'a> User<'a> {
             }
         };
         for (past, future) in moments.into_iter().map(|at| likes.split_at(at)) {
-            let (mut asked, next) = (self.ask(index, past)?, &future[..horizon.min(future.len())]);
+            let (mut asked, next) =
+                (self.ask(index, past, future[0].last_ts_ms)?, &future[..horizon.min(future.len())]);
             let found = self.candidates(index, &asked, past, 0)?;
             if !trained.is_empty() && past.len() == trained.len() {
                 let whole = example(&asked, &found, future);
@@ -208,7 +210,8 @@ impl Ranking for Ranked {
         let side = &measure.users.side;
         let list = |row: usize| {
             let user = User::new(side, row);
-            let asked = user.ask(&self.index, &user.own.trained)?;
+            let now_ms = user.own.held_out.first().map_or(i64::MAX, |next| next.last_ts_ms);
+            let asked = user.ask(&self.index, &user.own.trained, now_ms)?;
             let Candidates { numbers, features } = user.candidates(&self.index, &asked, &user.own.trained, n)?;
             let scores = self.rankers[usize::from(half_of(side.lots[row]))].scores(asked.len, &features);
             Ok(merge(numbers.into_iter().zip(scores).collect(), n)

@@ -4,9 +4,10 @@ use super::describe::{Declared, describe};
 use super::features::{FACTORS_UNIT, GRAPH_UNIT, NEXT_UNITS, Scoring, nats};
 use super::index::HybridIndex;
 use super::query::{self, Asked, Content, LATELY, Liked};
+use super::windows::Windows;
 use crate::graph::serve::weights_of;
 use crate::ials::Ials;
-use crate::part::{self, Global, Pieces};
+use crate::part::{self, Description, Global, Pieces};
 use crate::vectors::{VectorFamily, Vectors, rows::FirstRows};
 use docent_model::content::{Vocabulary, similarity};
 use docent_model::priors::Prior;
@@ -30,6 +31,13 @@ pub(super) struct Lexicon {
     pub(super) priors: BTreeMap<Cue, Prior>,
     pub(super) has_clock: bool,
     pub(super) trend_days: u16,
+    pub(super) windows: Windows,
+}
+
+impl Lexicon {
+    pub(super) fn describe(&self, item: &Item) -> Description {
+        describe(item, &self.declared, &self.windows.features)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -88,7 +96,7 @@ impl Version {
 
 impl FirstRows for Version {
     fn first_row(&self, item: &Item) -> Option<Vec<f32>> {
-        let (vocabulary, described) = (&self.lexicon.vocabulary, describe(item, &self.lexicon.declared));
+        let (vocabulary, described) = (&self.lexicon.vocabulary, self.lexicon.describe(item));
         let terms = vocabulary.vector(&described.terms);
         // Rare terms and a place give no direction, but the item can be found by them.
         let nowhere = || (!terms.is_empty() || described.place.is_some()).then(|| vec![0.0; self.vectors.fold.dim()]);
@@ -113,10 +121,11 @@ impl Model for HybridModel {
     }
 
     fn situate(&self, query: &mut Option<Query>, context: &Context, now_ms: i64) -> Result<Vec<String>> {
-        if context.is_empty() && !self.0.lexicon.has_clock {
+        if context.is_empty() && !self.0.lexicon.has_clock && self.0.lexicon.windows.features.is_empty() {
             return Ok(Vec::new());
         }
-        let mut asked: Asked = query.as_ref().map(Query::read).transpose()?.unwrap_or_default();
+        let asked: Asked = query.as_ref().map(Query::read).transpose()?.unwrap_or_default();
+        let mut asked = asked.at(&self.0, now_ms);
         let pairs = context.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         asked.situate(
             &self.0,

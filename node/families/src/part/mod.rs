@@ -23,7 +23,7 @@ pub use global::Global;
 pub(crate) use global::{code_of, whole};
 pub use items::Items;
 pub use neighbours::{Neighbour, Neighbours};
-pub use pieces::{Description, Pieces};
+pub use pieces::{Activity, Description, Pieces};
 pub use table::Row;
 
 use docent_serving::family::Part;

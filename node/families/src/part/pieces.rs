@@ -10,9 +10,14 @@ pub struct Description {
     pub terms: Terms,
     /// Latitude and longitude in degrees.
     pub place: Option<[f32; 2]>,
+    /// Hashes of the categories and values by which declared features group items, ascending.
+    pub groups: Vec<u32>,
 }
 
-/// Items of a contiguous slot range. All four fields have the same items in the same order.
+/// The days since 1970 on which an item was liked, ascending, each with all its likes up to that day's end.
+pub type Activity = Vec<(u32, u32)>;
+
+/// Items of a contiguous slot range. All fields have the same items in the same order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pieces {
     pub graph: Neighbours,
@@ -20,17 +25,19 @@ pub struct Pieces {
     pub rows: Items,
     /// As at the cut, for jobs that measure this version. Serving reads the items as they are now.
     pub descriptions: Vec<Description>,
+    /// Each one is empty unless a declared feature counts items' likes.
+    pub activity: Vec<Activity>,
 }
 
 impl Pieces {
     /// The part's bytes, from the encoded parts of its models in the order of the fields.
-    pub(crate) fn join(models: &[Vec<u8>], descriptions: &[Description]) -> Vec<u8> {
+    pub(crate) fn join(models: &[Vec<u8>], descriptions: &[Description], activity: &[Activity]) -> Vec<u8> {
         let mut bytes = header(KIND_ITEMS, LAYOUT_PIECES).to_vec();
         for model in models {
             bytes.extend((model.len() as u64).to_le_bytes());
             bytes.extend(model);
         }
-        bytes.extend(wire::encode(&descriptions));
+        bytes.extend(wire::encode(&(descriptions, activity)));
         bytes
     }
 
@@ -43,10 +50,17 @@ impl Pieces {
         let mut next =
             || reader.u64().and_then(|len| reader.take(len.try_into().ok()?)).ok_or(Error::Damaged("cut off"));
         let (graph, transitions) = (Neighbours::decode(next()?)?, Neighbours::decode(next()?)?);
-        let (rows, descriptions) = (Items::decode(next()?)?, whole::<Vec<Description>>(reader.0)?);
-        if graph.items != rows.items || transitions.items != rows.items || descriptions.len() != rows.items.len() {
+        let rows = Items::decode(next()?)?;
+        let (descriptions, activity): (Vec<Description>, Vec<Activity>) = whole(reader.0)?;
+        if graph.items != rows.items
+            || transitions.items != rows.items
+            || [descriptions.len(), activity.len()] != [rows.items.len(); 2]
+        {
             return Err(Error::Damaged("the models of a hybrid have different items"));
         }
-        Ok(Self { graph, transitions, rows, descriptions })
+        if !activity.iter().all(|days| days.is_sorted()) {
+            return Err(Error::Damaged("an item's days are out of order"));
+        }
+        Ok(Self { graph, transitions, rows, descriptions, activity })
     }
 }

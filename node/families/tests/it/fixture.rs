@@ -25,7 +25,7 @@ use docent_types::{
     ItemId,
     context::{Circumstances, Cue, Situation},
     item::Item,
-    schema::attribute::AttributeType,
+    schema::{Schema, attribute::AttributeType, feature::FeatureForm},
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use std::{
@@ -247,8 +247,16 @@ impl ItemInput for View {
         Ok(())
     }
 
-    fn declared(&self) -> BTreeMap<String, AttributeType> {
-        [("at".to_owned(), AttributeType::Place)].into()
+    fn declared(&self) -> Arc<Schema> {
+        let mut schema = Schema::default();
+        schema.attributes.items.insert("at".to_owned(), AttributeType::Place);
+        let measures = ["count", "rate", "recency"].into_iter().cycle();
+        let scopes = ["item", "item", "item", "user", "user", "user x category", "user x at", "user x category"];
+        for (of, measure) in scopes.into_iter().zip(measures) {
+            let feature = FeatureForm { of: of.into(), measure: measure.into(), days: 3 };
+            schema.features.insert(format!("{measure} of {of}"), feature.try_into().unwrap());
+        }
+        Arc::new(schema)
     }
 }
 

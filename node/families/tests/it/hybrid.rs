@@ -111,8 +111,9 @@ fn features(
         |id: ItemId| shard(id.as_str()).kept(&[id.as_str()], &model.row()).unwrap().remove(0).map(|row| (id, row));
     let mut query = model.query(&said, &model.reads(&said).into_iter().filter_map(row).collect()).unwrap();
     let (next, _, now_ms) = &user.positives[moment];
-    if has_context {
-        model.situate(&mut query, &Context::from([("device".into(), device(next).into())]), *now_ms).unwrap();
-    }
+    // An empty value switches the clock's off.
+    let context = if has_context { vec![("device", device(next))] } else { vec![("hour", ""), ("weekday", "")] };
+    let context: Context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+    model.situate(&mut query, &context, *now_ms).unwrap();
     shard(next).features(&query.unwrap(), next).unwrap().iter().map(|feature| feature.value.to_bits()).collect()
 }

@@ -13,7 +13,7 @@ use crate::metrics::Metrics;
 use serde::{Deserialize, Serialize};
 
 /// Features of a candidate.
-pub const WIDTH: usize = 19;
+pub const WIDTH: usize = 27;
 /// Splits on the way from a tree's root to each leaf.
 pub const DEPTH: usize = 4;
 /// Inner nodes of a tree.

@@ -1,0 +1,251 @@
+//! The features that the schema declares: counts, rates and recency of likes in the days before a moment.
+//!
+//! A user's windows end at the moment itself, and are counted from the history. An item's end with the day before, and
+//! are counted from the likes by day that the version holds. So a replay never sees the like that it predicts.
+
+use super::describe::Declared;
+use super::features::nats;
+use crate::part::Activity;
+use docent_placement::hash::fingerprint;
+use docent_train::SLOTS_OF_VWORKER;
+use docent_train::timeline::Timelines;
+use docent_types::item::Item;
+use docent_types::schema::feature::{Feature, Features, Measure, Scope};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
+/// The newest likes of a user that count. Every request reads them.
+pub(super) const LIKES_MAX: usize = 1_024;
+/// Categories or tags of an item that count in one feature.
+const GROUPS_MAX: usize = 16;
+
+/// Bits of a [`Group`] below its [`key`].
+const KEY_SHIFT: u32 = 21;
+
+/// A category or an attribute's value: a hash of 24 bits, which an `f32` holds exactly.
+pub(super) type Group = u32;
+/// A like's time, and the groups of its item.
+pub(super) type Like = (i64, Vec<Group>);
+/// Likes by the item's fingerprint and the day.
+pub(super) type Days = BTreeMap<(u64, u32), u32>;
+
+/// The declared features of a version.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Windows {
+    pub(super) features: Features,
+    /// The day after the newest like. Later requests get the windows that end here, and not empty ones.
+    pub(super) end_day: u32,
+}
+
+/// The windows of one request.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Moment {
+    /// The first day that items' windows leave out.
+    end_day: u32,
+    /// For each feature: its value by group, and under `None` for any other. Empty for an item's feature.
+    values: Vec<BTreeMap<Option<Group>, f32>>,
+}
+
+/// The likes in a window.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    likes: u32,
+    /// The age of the newest.
+    age_ms: Option<i64>,
+}
+
+impl Tally {
+    fn add(&mut self, age_ms: i64) {
+        *self = Tally { likes: self.likes + 1, age_ms: Some(self.age_ms.map_or(age_ms, |newest| newest.min(age_ms))) };
+    }
+
+    /// `all` is the denominator of a rate.
+    fn value(self, feature: &Feature, all: u32) -> f32 {
+        match feature.measure {
+            Measure::Count => nats(self.likes as f32, 1.0),
+            Measure::Rate => self.likes as f32 / all.max(1) as f32,
+            Measure::Recency => nats(self.age_ms.unwrap_or(length_ms(feature)) as f32, HOUR_MS as f32),
+        }
+    }
+}
+
+fn length_ms(feature: &Feature) -> i64 {
+    i64::from(feature.days) * DAY_MS
+}
+
+fn day(time_ms: i64) -> u32 {
+    u32::try_from(time_ms.max(0) / DAY_MS).unwrap_or(u32::MAX)
+}
+
+/// The upper three bits name the first feature that groups in this way, so that a brand cannot pass for a category.
+fn key(features: &Features, scope: &Scope) -> Group {
+    features.values().position(|feature| feature.of == *scope).unwrap_or(0) as Group
+}
+
+/// The groups of an item under all features, ascending.
+pub(super) fn groups(item: &Item, features: &Features, declared: &Declared) -> Vec<Group> {
+    let of_feature = |Feature { of, .. }: &Feature| {
+        let labels = match of {
+            Scope::Item | Scope::User => Vec::new(),
+            Scope::UserByCategory => item.categories.clone(),
+            Scope::UserByAttribute(name) => {
+                declared.get(name).zip(item.attributes.get(name)).map_or(Vec::new(), |(kind, value)| kind.labels(value))
+            }
+        };
+        let key = key(features, of) << KEY_SHIFT;
+        labels.into_iter().take(GROUPS_MAX).map(move |label| key | (fingerprint(&label) % (1 << KEY_SHIFT)) as Group)
+    };
+    let mut groups: Vec<Group> = features.values().flat_map(of_feature).collect();
+    groups.sort_unstable();
+    groups.dedup();
+    groups
+}
+
+/// Whether any feature needs items' likes by day.
+pub(super) fn has_items(features: &Features) -> bool {
+    features.values().any(|feature| feature.of == Scope::Item)
+}
+
+/// Counts the likes of a host's users, by the item's virtual worker. Held-out likes count too: a window ends before them.
+pub(super) fn days(timelines: &Timelines) -> BTreeMap<u16, Days> {
+    let mut days = BTreeMap::<u16, Days>::new();
+    for positive in timelines.users.iter().flat_map(|user| user.trained.iter().chain(&user.held_out)) {
+        let (slot, id) = &timelines.items[positive.item as usize];
+        *days
+            .entry(slot / SLOTS_OF_VWORKER)
+            .or_default()
+            .entry((fingerprint(id), day(positive.last_ts_ms)))
+            .or_default() += 1;
+    }
+    days
+}
+
+/// Adds another host's counts.
+pub(super) fn merged(mut sum: Days, other: Days) -> Days {
+    for (key, likes) in other {
+        sum.entry(key).and_modify(|sum| *sum = sum.saturating_add(likes)).or_insert(likes);
+    }
+    sum
+}
+
+/// An item's activity from all hosts' counts.
+pub(super) fn activity(days: &Days, id: &str) -> Activity {
+    let (print, mut sum) = (fingerprint(id), 0u32);
+    let cumulated = |((_, day), likes): (&(u64, u32), &u32)| {
+        sum = sum.saturating_add(*likes);
+        (*day, sum)
+    };
+    days.range((print, 0)..=(print, u32::MAX)).map(cumulated).collect()
+}
+
+impl Windows {
+    /// Counts a user's likes at a moment. A like from a clock that is ahead counts as just made.
+    pub(super) fn at(&self, likes: &[Like], now_ms: i64) -> Moment {
+        let values = |feature: &Feature| {
+            let (mut all, mut by_group, key) =
+                (Tally::default(), BTreeMap::<Group, Tally>::new(), key(&self.features, &feature.of));
+            let ages = likes.iter().map(|(time_ms, groups)| (now_ms.saturating_sub(*time_ms).max(0), groups));
+            for (age_ms, groups) in ages.filter(|(age_ms, _)| *age_ms < length_ms(feature)) {
+                all.add(age_ms);
+                let own = groups.iter().filter(|group| *group >> KEY_SHIFT == key);
+                own.for_each(|group| by_group.entry(*group).or_default().add(age_ms));
+            }
+            match feature.of {
+                Scope::Item => BTreeMap::new(),
+                Scope::User => [(None, all.value(feature, likes.len() as u32))].into(),
+                Scope::UserByCategory | Scope::UserByAttribute(_) => {
+                    let tallies = by_group.into_iter().map(|(group, tally)| (Some(group), tally));
+                    tallies
+                        .chain([(None, Tally::default())])
+                        .map(|(group, tally)| (group, tally.value(feature, all.likes)))
+                        .collect()
+                }
+            }
+        };
+        Moment { end_day: day(now_ms).min(self.end_day), values: self.features.values().map(values).collect() }
+    }
+
+    /// The features of a candidate, by name. Of several groups, the one that the user likes most or last counts.
+    pub(super) fn values(
+        &self,
+        moment: &Moment,
+        groups: &[Group],
+        activity: &[(u32, u32)],
+    ) -> impl Iterator<Item = f32> {
+        self.features.values().zip(&moment.values).map(move |(feature, values)| {
+            let Some(other) = values.get(&None) else { return of_item(feature, activity, moment.end_day) };
+            let best = if feature.measure == Measure::Recency { f32::min } else { f32::max };
+            groups.iter().filter_map(|group| values.get(&Some(*group))).copied().fold(*other, best)
+        })
+    }
+}
+
+fn of_item(feature: &Feature, activity: &[(u32, u32)], end_day: u32) -> f32 {
+    let before = |end: u32| activity[..activity.partition_point(|(day, _)| *day < end)].last().copied();
+    let (last_day, all) = before(end_day).unwrap_or_default();
+    let likes = all.saturating_sub(before(end_day.saturating_sub(feature.days)).unwrap_or_default().1);
+    let age_ms = (likes > 0).then(|| i64::from(end_day - 1 - last_day) * DAY_MS);
+    Tally { likes, age_ms }.value(feature, all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::ItemId;
+    use docent_types::schema::attribute::AttributeType;
+
+    /// Count, rate and hours since the newest like, in seven days. The user liked a tea of Acme 2 hours and 10 days
+    /// before, and a coffee whose brand is `tea` 3 days before.
+    fn measures(of: &Scope, (categories, brand): (&[&str], &str), activity: &[(u32, u32)], today: i64) -> [f32; 3] {
+        let feature = |measure| Feature { of: of.clone(), measure, days: 7 };
+        let others = [Scope::UserByCategory, Scope::UserByAttribute("brand".into())];
+        let features = [Measure::Count, Measure::Rate, Measure::Recency].map(feature).into_iter();
+        let features = features.chain(others.map(|of| Feature { of, ..feature(Measure::Count) }));
+        let windows = Windows { features: ('a'..).map(String::from).zip(features).collect(), end_day: 101 };
+        let groups = |categories: &[&str], brand: &str| {
+            let (categories, attributes) =
+                (categories.iter().map(ToString::to_string).collect(), [("brand".into(), brand.into())].into());
+            let item = Item { categories, attributes, ..Item::stub(ItemId::new("i").unwrap()) };
+            groups(&item, &windows.features, &[("brand".into(), AttributeType::Text)].into())
+        };
+        let now_ms = today * DAY_MS + 12 * HOUR_MS;
+        let likes = [(2, "tea", "Acme"), (72, "coffee", "tea"), (240, "tea", "Acme")];
+        let likes = likes.map(|(hours, category, brand)| (now_ms - hours * HOUR_MS, groups(&[category], brand)));
+        let values: Vec<f32> =
+            windows.values(&windows.at(&likes, now_ms), &groups(categories, brand), activity).collect();
+        [values[0].exp_m1(), values[1], values[2].exp_m1()].map(|value| (value * 100.0).round() / 100.0)
+    }
+
+    #[test]
+    fn a_users_windows_count_what_the_candidate_shares_with_the_likes_in_them() {
+        let brand = Scope::UserByAttribute("brand".into());
+        for (of, candidate, expected) in [
+            (&Scope::User, (&[][..], ""), [2.0, 0.67, 2.0]),
+            (&Scope::UserByCategory, (&["tea"], ""), [1.0, 0.5, 2.0]),
+            (&Scope::UserByCategory, (&["cocoa", "coffee"], "Acme"), [1.0, 0.5, 72.0]),
+            (&Scope::UserByCategory, (&["cocoa"], "Acme"), [0.0, 0.0, 168.0]),
+            (&brand, (&["coffee"], "ACME"), [1.0, 0.5, 2.0]),
+            (&brand, (&["tea"], "coffee"), [0.0, 0.0, 168.0]),
+        ] {
+            assert_eq!(measures(of, candidate, &[], 100), expected, "{of:?} {candidate:?}");
+        }
+    }
+
+    #[test]
+    fn an_items_windows_end_before_the_day_of_the_request_and_at_the_latest_with_the_data() {
+        let days: Days =
+            [(92, 1), (93, 2), (98, 1), (100, 4)].map(|(day, likes)| ((fingerprint("i"), day), likes)).into();
+        for (today, expected) in [
+            (92, [0.0, 0.0, 168.0]),
+            (93, [1.0, 1.0, 0.0]),
+            (100, [3.0, 0.75, 24.0]),
+            (101, [5.0, 0.63, 0.0]),
+            (500, [5.0, 0.63, 0.0]),
+        ] {
+            assert_eq!(measures(&Scope::Item, (&[], ""), &activity(&days, "i"), today), expected, "day {today}");
+        }
+        assert_eq!(activity(&days, "other"), []);
+    }
+}

@@ -89,6 +89,31 @@ fn react(client: &Client, user: &str, kind: &str, answer: &Value, index: usize) 
     assert_eq!(client.ingest(&[event]).unwrap(), ["accepted"]);
 }
 
+/// Lists are drawn at random, and users click by position alone: on position p in proportion to 1 / p.
+#[test]
+fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
+    let lab = shop();
+    let client = lab.client(0);
+    let like = |user: usize, k: usize| json!({ "user_id": format!("v{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
+    client.ingest(&(0..600).flat_map(|user| (0..8).map(move |k| like(user, k))).collect::<Vec<_>>()).unwrap();
+    declare(&lab, json!({ "keep_days": 1 }));
+    let mut indexes = (0..6).flat_map(|index| std::iter::repeat_n(index, 60 / (index + 1))).cycle();
+    for user in (0..600).map(|user| format!("v{user}")) {
+        let answer = client.recommend_with(json!({ "user_id": user, "n": 6, "exploration": 1 })).unwrap();
+        react(&client, &user, "like", &answer, indexes.next().unwrap());
+    }
+    (0..600).for_each(|user| drop(history(&client, &format!("v{user}"), 1)));
+    let refusal = json!({ "collect": true, "recommend": true, "train": false });
+    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &refusal))));
+
+    let said = lab.docent(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    assert!(said.contains("it read 588 stored answers, position bias"), "{said}");
+    let models = must(client.get("/v1/models"));
+    let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
+    let bias = trained["metrics"]["ranker.position_bias"].as_f64().unwrap();
+    assert!((bias - 1.0).abs() < 0.2, "{bias}");
+}
+
 #[test]
 fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     let lab = shop();

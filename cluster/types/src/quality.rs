@@ -22,6 +22,8 @@ pub const ALONE: &str = ".alone.ndcg@20";
 /// Names of a learned ranker's figures: 1 if it is on, its trees, and its gain in [`COMPARED_BY`] over fixed weights with the
 /// standard error of that.
 pub const RANKER: [&str; 4] = ["ranker.on", "ranker.trees", "ranker.gain", "ranker.gain.error"];
+/// Names of two more: the stored answers among its examples, and the position bias by which it weighed likes.
+pub const LOGGED: [&str; 2] = ["ranker.answers", "ranker.position_bias"];
 
 /// Least users that prove anything.
 const USERS_MIN: f64 = 30.0;
@@ -104,9 +106,15 @@ impl Model {
     fn ranker(&self) -> Option<String> {
         let [is_on, trees, gain, error] = RANKER.map(|name| self.metrics.get(name).copied());
         let gain = format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, PROOF * error?);
+        let logged = match LOGGED.map(|name| self.metrics.get(name).copied()) {
+            [Some(answers @ 1.0..), Some(bias)] => {
+                format!("; it read {answers} stored answers, position bias {bias:.2}")
+            }
+            _ => String::new(),
+        };
         Some(match is_on? > 0.0 {
-            true => format!("; the learned ranker is on, with {} trees: {gain}", trees?),
-            false => format!("; the learned ranker is off, because {gain} proves no gain"),
+            true => format!("; the learned ranker is on, with {} trees: {gain}{logged}", trees?),
+            false => format!("; the learned ranker is off, because {gain} proves no gain{logged}"),
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::id::{EventId, ItemId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// An answer that a user got.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,6 +24,14 @@ pub struct Impression {
     pub position: u32,
     /// The probability that the answer gave for the item, if any.
     pub probability: Option<f32>,
+}
+
+/// A stored answer as training reads it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Clicked {
+    pub answer: Served,
+    /// Indexes of the items that a positive event names together with the answer; not empty.
+    pub items: BTreeSet<usize>,
 }
 
 /// An event that names a stored answer and one of its items.

@@ -8,10 +8,11 @@ use crate::record::{self, EventRecord, decode, encode, stored};
 use crate::user::UserShard;
 use crate::view::{Tx, View};
 use docent_types::limits::STORED_ANSWERS_MAX;
-use docent_types::served::{Followed, Reaction, Served};
+use docent_types::schema::Schema;
+use docent_types::served::{Clicked, Followed, Reaction, Served};
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// Events that a history lists for one item of one answer.
@@ -137,6 +138,18 @@ impl Answers<'_> {
             }
             Ok(ControlFlow::Continue(()))
         })
+    }
+
+    /// The answers that led to a positive event, newest first. Scans all events of a user who has answers.
+    pub fn clicked(&self, view: &dyn View, schema: &Schema) -> Result<Vec<Clicked>> {
+        let answers = self.since(view, i64::MIN)?;
+        let mut clicks = vec![BTreeSet::new(); answers.len()];
+        self.join(view, &answers, |(answer, item), _, event| {
+            clicks[answer].extend((schema.word(event.event_type, event.value) > 0.0).then_some(item));
+            Ok(())
+        })?;
+        let all = answers.into_iter().zip(clicks).map(|(answer, items)| Clicked { answer, items });
+        Ok(all.filter(|clicked| !clicked.items.is_empty()).collect())
     }
 
     /// The newest `n` answers from `since_ms` on, with the first events of each item. Scans all of the user's events.

@@ -17,6 +17,7 @@ use docent_train::{
 use docent_types::context::Circumstances;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
+use docent_types::served::Clicked;
 use docent_types::{Keyspace, Kind, NodeId, ShardId, SlotRange, TenantId, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -114,6 +115,15 @@ impl UserInput for Input {
         let shard = UserShard::new(self.hasher);
         let found = shard.training_user(&*pin.view, &TenantId::default(), &user_id, &self.schema, number);
         Ok(found.map_err(input_error)?.map(history))
+    }
+
+    fn clicked(&self, vworker: u16, id: &str) -> Result<Vec<Clicked>, Error> {
+        if self.schema.recommendations.is_none() {
+            return Ok(Vec::new());
+        }
+        let ((pin, _), user_id) = (self.of(Keyspace::Users, vworker)?, UserId::new(id).map_err(input_error)?);
+        let shard = UserShard::new(self.hasher);
+        shard.answers(&TenantId::default(), &user_id).clicked(&*pin.view, &self.schema).map_err(input_error)
     }
 
     fn schema(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! The seams between the trainer and the node that it runs on.
 use crate::{Error, ItemNumbers, PartInfo, load::ItemKey, plan::Earlier};
-use docent_types::{context::Circumstances, item::Item, schema::Schema};
+use docent_types::{context::Circumstances, item::Item, schema::Schema, served::Clicked};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -81,6 +81,13 @@ pub trait UserInput: Send + Sync {
     /// # Errors
     /// As [`Self::users`].
     fn user(&self, vworker: u16, id: &str, items: &mut ItemNumbers) -> Result<Option<UserHistory>, Error>;
+
+    /// The stored answers of that user which led to a like, newest first. They are read anew by each job, because
+    /// storing one does not [change](Self::changed) its user.
+    ///
+    /// # Errors
+    /// As [`Self::users`].
+    fn clicked(&self, vworker: u16, id: &str) -> Result<Vec<Clicked>, Error>;
 
     /// Names what events mean in this input: histories that were read under another number say nothing about it.
     fn schema(&self) -> u64;

@@ -137,7 +137,7 @@ impl Split {
             self.shortened[1] += (positives.len() - newest.len()) as u64;
         }
         let positives = newest.as_ref().unwrap_or(&*positives);
-        let timeline = |parts| Timeline::new(parts, user.circumstances.clone(), items.keys);
+        let timeline = |parts| Timeline::new(user.id.clone(), parts, user.circumstances.clone(), items.keys);
         if is_ordered && is_newcomer {
             self.timelines.push(timeline([Vec::new(), positives.clone()]));
             [&mut self.train, &mut self.held_out, &mut self.newer].into_iter().for_each(|rows| rows.push_row([]));

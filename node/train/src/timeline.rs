@@ -7,6 +7,8 @@ use std::{cmp::Reverse, sync::Arc};
 /// not count.
 #[derive(Debug, Default)]
 pub struct Timeline {
+    /// The user's id.
+    pub id: Arc<str>,
     /// Empty for a [newcomer](crate::family::Trainable::has_newcomers).
     pub trained: Vec<Positive>,
     pub held_out: Vec<Positive>,
@@ -24,6 +26,7 @@ pub struct Timelines {
 
 impl Timeline {
     pub(crate) fn new(
+        id: Arc<str>,
         mut parts: [Vec<Positive>; 2],
         circumstances: Option<Arc<Circumstances>>,
         items: &[ItemKey],
@@ -32,7 +35,7 @@ impl Timeline {
             part.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&items[positive.item as usize].1)));
         }
         let [trained, held_out] = parts;
-        Self { trained, held_out, circumstances }
+        Self { id, trained, held_out, circumstances }
     }
 
     /// Whether the trained positives differ in time. Those of a file without times do not.
@@ -55,8 +58,13 @@ impl Timelines {
 
     /// The same with nothing held out.
     pub(crate) fn whole(&self) -> Self {
-        let whole = |Timeline { trained, held_out, circumstances }: &Timeline| {
-            Timeline::new([[&trained[..], held_out].concat(), Vec::new()], circumstances.clone(), &self.items)
+        let whole = |Timeline { id, trained, held_out, circumstances }: &Timeline| {
+            Timeline::new(
+                id.clone(),
+                [[&trained[..], held_out].concat(), Vec::new()],
+                circumstances.clone(),
+                &self.items,
+            )
         };
         Self { users: self.users.iter().map(whole).collect(), items: self.items.clone() }
     }

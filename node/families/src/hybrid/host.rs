@@ -264,14 +264,14 @@ impl Assembling {
     }
 
     async fn replay(&self, order: &Order) -> Result<(), Error> {
-        let (session, own) = (&self.session, self.own.clone());
+        let (session, own, input) = (&self.session, self.own.clone(), self.session.user_input()?);
         let measure = session.measure(order, MOMENTS as u32 * u32::from(VWORKERS)).await?;
         let global = session.pull(lead(&session.open.hosts), Blob::Global).await?;
         let parts = self.gather(&session.open.hosts.items, Blob::Part, Pieces::decode).await?;
         let work = move || {
             let index = HybridIndex::at_cut(Version::new(HybridGlobal::decode(&global)?)?, parts)?;
             let examples = measure.users.side.vworkers.iter().map(|(vworker, rows)| {
-                let replayed = replay::vworker(&index, &measure, rows.clone(), &own)?;
+                let replayed = replay::vworker(&index, (&measure, &*input), (*vworker, rows.clone()), &own)?;
                 Ok((Blob::Examples(*vworker), Bytes::from(wire::encode(&replayed))))
             });
             examples.collect::<Result<Vec<_>, Error>>().map(|examples| (examples, index))
@@ -283,11 +283,11 @@ impl Assembling {
     }
 
     async fn learn(&self) -> Result<TrainResponse, Error> {
-        let (session, trees) = (&self.session, self.own.trees);
+        let (session, own) = (&self.session, self.own.clone());
         let users = self.gather(&session.open.hosts.users, Blob::Examples, part::whole::<Vec<Replayed>>).await?;
         let (users, threads, stop) =
             (Vec::from_iter(users.into_iter().flatten()), session.threads(), session.stop.clone());
-        Ok(TrainResponse::Family(session.compute(move || learn(&users, trees, threads, &stop)).await??.opaque()))
+        Ok(TrainResponse::Family(session.compute(move || learn(users, &own, threads, &stop)).await??.opaque()))
     }
 
     async fn store(&self) -> Result<TrainResponse, Error> {

@@ -141,6 +141,11 @@ impl HybridIndex {
         Ok(Candidates { features: channels.features(&numbers), numbers })
     }
 
+    /// The features of the items with these numbers.
+    pub(super) fn features_of(&self, asked: &Asked, numbers: &[u32]) -> Vec<Features> {
+        Channels::new(self, &self.catalogue.read(), asked).features(numbers)
+    }
+
     fn best(&self, query: &Query, exclude: Exclude<'_>, n: usize) -> Result<Vec<ScoredItem>> {
         let asked: Asked = query.read()?;
         let Candidates { numbers, features } = self.candidates(&asked, exclude, n)?;
@@ -297,9 +302,9 @@ impl Retriever for HybridIndex {
     }
 
     fn features(&self, query: &Query, id: &str) -> Result<Vec<query::Feature>> {
-        let (asked, catalogue): (Asked, _) = (query.read()?, self.catalogue.read());
-        let Some(number) = self.rows.row(id).and(catalogue.number(id)) else { return Ok(Vec::new()) };
-        let values = Channels::new(self, &catalogue, &asked).features(&[number])[0];
+        let asked: Asked = query.read()?;
+        let Some(number) = self.rows.row(id).and(self.number(id)) else { return Ok(Vec::new()) };
+        let values = self.features_of(&asked, &[number])[0];
         let declared = self.version.lexicon.windows.features.keys().map(|name| format!("window.{name}"));
         let named = NAMES
             .map(str::to_owned)

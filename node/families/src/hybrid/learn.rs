@@ -4,13 +4,14 @@
 use super::boost::boost;
 use super::features::{FIXED, Scoring, rivals};
 use super::replay::{CHANNELS, Replayed};
+use super::{Own, position};
 use docent_model::blend::search::Gain;
 use docent_model::parallel;
 use docent_model::ranker::{Example, Ranker};
 use docent_model::tree::Sum;
 use docent_train::Error;
 use docent_train::message::Message;
-use docent_types::quality::{ALONE, RANKER};
+use docent_types::quality::{ALONE, LOGGED, RANKER};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -31,7 +32,16 @@ impl Message for Learned {
     const KIND: &'static str = "hybrid ranker";
 }
 
-pub(super) fn learn(users: &[Replayed], trees: u16, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
+pub(super) fn learn(mut users: Vec<Replayed>, own: &Own, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
+    let answers = users.iter().map(|user| user.logged.len()).sum::<usize>() as f64;
+    let bias = own.position_bias.unwrap_or_else(|| position::estimate(&users));
+    users.iter_mut().for_each(|user| position::correct(user, bias));
+    let mut learned = choose(&users, own.trees, threads, stop)?;
+    learned.figures.extend(LOGGED.map(str::to_owned).into_iter().zip([answers, bias]));
+    Ok(learned)
+}
+
+fn choose(users: &[Replayed], trees: u16, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
     let without = |half: Option<u8>| -> Vec<&Example> {
         users.iter().filter(|user| Some(user.half) != half).flat_map(|user| &user.examples).collect()
     };

@@ -12,6 +12,7 @@
 //! | `features` | the list of features, and scores from them |
 //! | `windows` | the features that the schema declares |
 //! | `replay`, `learn`, `boost` | examples, the choice of a ranker, its trees |
+//! | `position` | the bias of positions in a list |
 //! | `drive`, `host` | the job |
 mod boost;
 mod catalogue;
@@ -21,12 +22,14 @@ mod features;
 mod host;
 mod index;
 mod learn;
+mod position;
 mod query;
 mod replay;
 mod version;
 mod windows;
 
 pub use host::{Blob, Request};
+pub use position::Logged;
 pub use replay::Replayed;
 
 use crate::part::{Global, Pieces, Row};
@@ -39,28 +42,28 @@ use docent_train::family::{Fit, Host, Ranking, Trainable};
 use docent_train::message::{Open, Side};
 use docent_train::worker::{Measure, Session, Stored};
 use docent_train::{Error, Outcome};
-use docent_types::training::Unset::Is;
+use docent_types::training::Unset::{Absent, Is};
 use docent_types::training::{Algorithm, Declared, GivenSettings, Table, TrainSettings, Value, flag, number, whole};
 use index::HybridIndex;
 use std::sync::Arc;
 use version::{HybridGlobal, HybridModel, Version};
 
 docent_types::settings! {
-/// The settings of graph and iALS apply too.
-struct Own {
-/// Number of a user's next likes that the ranker aims at; 1 for the very next item
-horizon: u16 = whole(1, 1_000), Is("20");
-/// Trees of the ranker, kept only if they beat its linear weights
-trees: u16 = whole(0, 500), Is("40");
-/// Days of the windows in which items' trends are counted
+    /// The settings of graph and iALS apply too.
+    struct Own {
+        /// Number of a user's next likes that the ranker aims at; 1 for the very next item
+        horizon: u16 = whole(1, 1_000), Is("20");
+        /// Trees of the ranker, kept only if they beat its linear weights
+        trees: u16 = whole(0, 500), Is("40");
+        /// Days of the windows in which items' trends are counted
         trend_days: u16 = whole(1, 366), Is("28");
-        /// Position bias: a like of an item shown at position p (from 0) teaches the ranker (1 + p) to this power times as much, at most 10
-        position_bias: f64 = number(0.0, 2.0), Is("0.5");
+        /// Position bias: a like of the item at position p (from 1) teaches the ranker p to this power times as much, at most 10
+        position_bias: Option<f64> = number(0.0, position::BIAS_MAX), Absent("estimated from stored answers, or else 0.5");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
-clock: bool = flag(), Is("false");
-/// Hold out up to 256 users entirely, to learn what suits new users; always false without refit
-newcomers: bool = flag(), Is("true");
-}
+        clock: bool = flag(), Is("false");
+        /// Hold out up to 256 users entirely, to learn what suits new users; always false without refit
+        newcomers: bool = flag(), Is("true");
+    }
 }
 
 /// Runs that make a version: graph, transitions, iALS.

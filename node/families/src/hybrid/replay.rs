@@ -1,14 +1,15 @@
 //! Replays users' timelines through the index that serving uses.
 //!
 //! A moment lies before a held-out like. Its query is made of the likes before it, and its truth is the likes from it on.
-//! The models have seen none of that truth. Examples name neither users nor items, so they may leave their host.
+//! A stored answer is a moment too, and its truth is the clicks on it. The models have seen none of either truth.
+//! Examples name neither users nor items, so they may leave their host.
 
 use super::Own;
 use super::features::Feature;
 use super::index::{Candidates, HybridIndex};
+use super::position::Logged;
 use super::query::{Asked, timed, window};
 use docent_index::Exclude;
-use docent_model::arithmetic::power;
 use docent_model::blend::{merge, search::half_of};
 use docent_model::parallel;
 use docent_model::priors::Counts;
@@ -20,10 +21,12 @@ use docent_train::family::Ranking;
 use docent_train::load::UserSide;
 use docent_train::timeline::{Timeline, Timelines};
 use docent_train::worker::Measure;
-use docent_train::{Error, Positive};
+use docent_train::{Error, Positive, UserInput};
 use docent_types::ItemId;
 use docent_types::context::{Cue, Situation};
+use docent_types::served::Clicked;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -37,8 +40,8 @@ const FIRST_MOMENTS: [usize; 5] = [1, 2, 3, 5, 10];
 const CUED_LIKES_MAX: usize = 1 << 15;
 /// The newest of one user's, so that a few users cannot use up the room.
 const USER_CUED_LIKES_MAX: usize = 1 << 10;
-/// Bounds the variance that a like from far down a list adds.
-const WEIGHT_MAX: f64 = 10.0;
+/// Users of a virtual worker whose stored answers are read, at most: 131,072 in all.
+const LOGGED_USERS_MAX: usize = 2_048;
 /// The channels that a version is compared with.
 pub(super) const CHANNELS: [(&str, Feature); 4] = [
     ("graph", Feature::Graph),
@@ -48,12 +51,13 @@ pub(super) const CHANNELS: [(&str, Feature); 4] = [
 ];
 
 /// The outcome of one user's replay.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Replayed {
     /// The half of the users that this one belongs to.
     pub half: u8,
-    /// Those with a hit; the others teach nothing.
+    /// Those with a hit; the others teach nothing. A hit has its position (from 1) until the lead makes that a weight.
     pub examples: Vec<Example>,
+    pub logged: Vec<Logged>,
     /// Examples, with a hit or without.
     pub moments: u32,
     /// NDCG of each channel alone on all that is held out; `None` for a newcomer.
@@ -101,10 +105,36 @@ impl<'a> User<'a> {
         Ok(index.candidates(asked, Exclude { prints: &prints, ..Exclude::default() }, n)?)
     }
 
-    /// The weight of a like: one that was far down a list stands for others that nobody scrolled to.
-    fn weight(self, positive: &Positive, position_bias: f64) -> f32 {
-        let position = self.situation(positive, false).position;
-        position.map_or(1.0, |position| power(1.0 + f64::from(position), position_bias).min(WEIGHT_MAX) as f32)
+    /// The position that a like's event states, from 1.
+    fn position(self, positive: &Positive) -> f32 {
+        1.0 + self.situation(positive, false).position.unwrap_or(0) as f32
+    }
+
+    /// A stored answer as an example. `None` if the models have seen a click on it or a later like, or know too few of its
+    /// items.
+    fn logged(self, index: &HybridIndex, Clicked { answer, items }: &Clicked) -> Result<Option<Logged>, Error> {
+        let Timeline { trained, held_out, .. } = self.own;
+        // By id and not by time: the event's is the client's, and may lie a little before the answer's.
+        let is_click = |like: &Positive| items.iter().any(|at| answer.items[*at].item_id.as_str() == self.all.id(like));
+        let is_past = |like: &&Positive| like.last_ts_ms <= answer.timestamp_ms && !is_click(like);
+        let past: Vec<Positive> = trained.iter().chain(held_out).filter(is_past).copied().collect();
+        // The ranker serves no query without a history.
+        if past.is_empty() || !trained.iter().all(|like| is_past(&like)) {
+            return Ok(None);
+        }
+        let (mut numbers, mut positions, mut hits) = (Vec::new(), Vec::new(), Vec::new());
+        for (at, shown) in answer.items.iter().enumerate() {
+            let Some(number) = index.number(shown.item_id.as_str()) else { continue };
+            hits.extend(items.contains(&at).then_some((numbers.len() as u32, shown.position as f32)));
+            numbers.push(number);
+            positions.push(shown.position);
+        }
+        if hits.is_empty() || hits.len() == numbers.len() {
+            return Ok(None);
+        }
+        let asked = self.ask(index, &past, answer.timestamp_ms)?;
+        let (candidates, truths) = (index.features_of(&asked, &numbers), hits.len() as u32);
+        Ok(Some(Logged { example: Example { history: asked.len, candidates, hits, truths }, positions }))
     }
 
     fn replay(self, index: &HybridIndex, moments: usize, own: &Own) -> Result<Replayed, Error> {
@@ -121,7 +151,7 @@ impl<'a> User<'a> {
         let horizon = usize::from(own.horizon).pow(if trained.is_empty() { 2 } else { 1 });
         let example = |asked: &Asked, found: &Candidates, truth: &[Positive]| {
             let place = |of: &Positive| found.numbers.binary_search(&index.number(self.all.id(of))?).ok();
-            let hits = truth.iter().filter_map(|of| Some((place(of)? as u32, self.weight(of, own.position_bias))));
+            let hits = truth.iter().filter_map(|of| Some((place(of)? as u32, self.position(of))));
             Example {
                 history: asked.len,
                 candidates: found.features.clone(),
@@ -163,18 +193,45 @@ fn alone(example: &Example, channel: Feature) -> f64 {
     Example { hits, truths: example.truths, ..Example::default() }.ndcg(&scores)
 }
 
-/// Replays the measured users and the newcomers of a virtual worker.
+/// Up to about [`MOMENTS`] stored answers of a virtual worker's users, by row.
+fn logged(
+    index: &HybridIndex,
+    (side, input): (&UserSide, &dyn UserInput),
+    (vworker, rows): (u16, Range<usize>),
+) -> Result<BTreeMap<usize, Vec<Logged>>, Error> {
+    let mut rows: Vec<usize> = rows.filter(|row| !side.timelines.users[*row].held_out.is_empty()).collect();
+    rows.sort_by_key(|row| side.lots[*row]);
+    let (mut found, mut count) = (BTreeMap::new(), 0);
+    for row in rows.into_iter().take(LOGGED_USERS_MAX) {
+        let user = User::new(side, row);
+        let answers = input.clicked(vworker, &user.own.id)?;
+        let usable = answers.iter().filter_map(|clicked| user.logged(index, clicked).transpose());
+        let usable: Vec<Logged> = usable.take(USER_MOMENTS_MAX).collect::<Result<_, _>>()?;
+        count += usable.len();
+        found.extend((!usable.is_empty()).then_some((row, usable)));
+        if count >= MOMENTS {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+/// Replays the measured users, the newcomers and the stored answers of a virtual worker.
 pub(super) fn vworker(
     index: &HybridIndex,
-    measure: &Measure,
-    rows: Range<usize>,
+    (measure, input): (&Measure, &dyn UserInput),
+    (vworker, rows): (u16, Range<usize>),
     own: &Own,
 ) -> Result<Vec<Replayed>, Error> {
     let (side, (mut users, _)) = (&measure.users.side, measure.measured(rows.clone())?);
     let moments = (MOMENTS / users.len().max(1)).clamp(1, USER_MOMENTS_MAX);
-    users.extend(rows.filter(|row| side.timelines.users[*row].trained.is_empty()));
-    let replay = |row: usize| {
-        Ok(Replayed { half: half_of(side.lots[row]), ..User::new(side, row).replay(index, moments, own)? })
+    users.extend(rows.clone().filter(|row| side.timelines.users[*row].trained.is_empty()));
+    let mut logged = logged(index, (side, input), (vworker, rows))?;
+    let mut users: Vec<_> =
+        users.into_iter().map(|row| (row, moments, logged.remove(&row).unwrap_or_default())).collect();
+    users.extend(logged.into_iter().map(|(row, logged)| (row, 0, logged)));
+    let replay = |(row, moments, logged): (usize, usize, Vec<Logged>)| {
+        Ok(Replayed { half: half_of(side.lots[row]), logged, ..User::new(side, row).replay(index, moments, own)? })
     };
     parallel::map(measure.threads, users, replay).into_iter().collect()
 }

@@ -26,6 +26,7 @@ use docent_types::{
     context::{Circumstances, Cue, Situation},
     item::Item,
     schema::{Schema, attribute::AttributeType, feature::FeatureForm},
+    served::{Clicked, Impression, Served},
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use std::{
@@ -216,6 +217,21 @@ impl UserInput for View {
     fn user(&self, _: u16, id: &str, items: &mut ItemNumbers) -> Result<Option<UserHistory>, Error> {
         let user = self.data().users.iter().find(|user| *user.id == *id).cloned();
         user.map(|user| self.history(user, items)).transpose()
+    }
+
+    /// Each like was a click in an answer of five items, made at the same moment.
+    fn clicked(&self, _: u16, id: &str) -> Result<Vec<Clicked>, Error> {
+        let user = self.data().users.iter().find(|user| *user.id == *id).unwrap();
+        let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
+            let others = self.data().items.iter().map(|item| &item.id).filter(|other| *other != liked);
+            let (mut ids, at) = (Vec::from_iter(others.take(4)), usize::from((user.slot ^ slot(liked)) % 5));
+            ids.insert(at, liked);
+            let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
+            let (items, timestamp_ms) = ((1..).zip(ids).map(shown).collect(), *timestamp_ms);
+            let answer = Served { recommendation_id: String::new(), timestamp_ms, version: 1, scenario: None, items };
+            Clicked { answer, items: [at].into() }
+        };
+        Ok(user.positives.iter().rev().map(clicked).collect())
     }
 
     fn schema(&self) -> u64 {

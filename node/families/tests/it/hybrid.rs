@@ -17,6 +17,7 @@ async fn ranker_and_trees_have_the_same_bytes_on_one_to_four_hosts() {
     let data = Data::planted(1_500, 240).cyclic();
     let one = Cluster::healthy(1, &data).run(hybrid_plan(Hosts::single(1))).await.unwrap();
     assert_eq!([one.figures["ranker.on"], one.figures["ranker.trees"]], [1.0, 40.0], "{:?}", one.figures);
+    assert!(one.figures["ranker.answers"] > 1_000.0 && one.figures["ranker.position_bias"] < 0.2, "{:?}", one.figures);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
     for nodes in 2..=4 {
@@ -45,7 +46,10 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
         served.extend([false, true].map(|has_context| features(&*model, &shards, user, moment, has_context)));
     }
     let examples = replayed.iter().flat_map(|user| &user.examples);
-    assert!(examples.clone().all(|example| example.hits[0].1 == 2.0), "every like was in the fourth position");
+    assert!(examples.clone().all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
+    let logged = replayed.iter().flat_map(|user| &user.logged).map(|logged| &logged.example);
+    assert!(logged.clone().count() > 500, "{} stored answers", logged.count());
+    let examples = examples.chain(logged);
     let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
     assert!(seen.len() > 1_000, "{} examples", seen.len());
     let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();

@@ -5,7 +5,7 @@ use super::{
     users::{Known, Users},
 };
 use crate::{
-    Error, ItemInput, TrainRequest, TrainResponse, VWORKERS,
+    Error, ItemInput, TrainRequest, TrainResponse, UserInput, VWORKERS,
     blob::{self, Content},
     family::{self, Host, Trainable},
     link::{self, ItemSide},
@@ -136,6 +136,11 @@ impl Session {
     /// Runs `work` on the compute thread, after what is queued there.
     pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         self.context.compute.run(work).await
+    }
+
+    /// This host's users at the cut.
+    pub fn user_input(&self) -> Result<Arc<dyn UserInput>, Error> {
+        self.context.parts.inputs.users(self.open.key.job, self.open.key.epoch)
     }
 
     /// Metadata of this owner's items at the cut.

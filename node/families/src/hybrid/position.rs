@@ -1,0 +1,98 @@
+//! Position bias: people look at position p (from 1) with a chance proportional to `p^-bias`.
+//!
+//! Stored answers tell the bias: it is the weight of `-ln p` in a linear ranker that predicts their clicks, beside all
+//! other features. A like then counts `p^bias` times, for those that nobody scrolled to (Joachims, Swaminathan and
+//! Schnabel, *Unbiased learning-to-rank with biased feedback*, 2017).
+
+use super::features::{FIXED, Feature};
+use super::replay::Replayed;
+use docent_model::arithmetic::{ln, power};
+use docent_model::ranker::Example;
+use serde::{Deserialize, Serialize};
+
+/// The bias where too few answers are stored.
+const ASSUMED: f64 = 0.5;
+/// With so many answers of ten items the standard error is about 0.12.
+const ANSWERS_MIN: usize = 100;
+/// The range of the setting.
+pub(super) const BIAS_MAX: f64 = 2.0;
+/// Bounds the variance that a like from far down a list adds.
+const WEIGHT_MAX: f64 = 10.0;
+/// The column that holds `-ln p` for the estimate. Its own value is the same throughout a list, and so has no effect.
+const COLUMN: usize = Feature::History as usize;
+
+/// A stored answer with a click. Its candidates are the items that were shown.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Logged {
+    pub example: Example,
+    /// The position of each candidate, from 1.
+    pub positions: Vec<u32>,
+}
+
+/// The bias that explains the clicks of the stored answers best.
+pub(super) fn estimate(users: &[Replayed]) -> f64 {
+    let with_position = |Logged { example, positions }: &Logged| {
+        let mut example = example.clone();
+        for (features, position) in example.candidates.iter_mut().zip(positions) {
+            features[COLUMN] = -ln(f64::from(*position).max(1.0)) as f32;
+        }
+        example.hits.iter_mut().for_each(|(_, weight)| *weight = 1.0);
+        example
+    };
+    let examples: Vec<Example> = users.iter().flat_map(|user| &user.logged).map(with_position).collect();
+    if examples.len() < ANSWERS_MIN {
+        return ASSUMED;
+    }
+    let mut first = FIXED;
+    first.base[COLUMN] = ASSUMED as f32;
+    let fitted = first.fit(&examples.iter().collect::<Vec<_>>());
+    let sum: f64 = examples.iter().map(|example| f64::from(fitted.at(example.history)[COLUMN])).sum();
+    (sum / examples.len() as f64).clamp(0.0, BIAS_MAX)
+}
+
+/// Makes examples of a user's stored answers, and turns the position of every hit into its weight.
+pub(super) fn correct(user: &mut Replayed, bias: f64) {
+    user.moments += user.logged.len() as u32;
+    user.examples.extend(user.logged.drain(..).map(|logged| logged.example));
+    for (_, position) in user.examples.iter_mut().flat_map(|example| &mut example.hits) {
+        *position = power(f64::from(*position).max(1.0), bias).min(WEIGHT_MAX) as f32;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::features::of;
+    use super::*;
+
+    /// Items with content are liked half as often as the others, but are mostly shown first. `p^-1` of the users look.
+    fn answers(count: usize) -> Vec<Replayed> {
+        let answer = |has_content: [bool; 4], clicked: usize| {
+            let candidates = has_content.map(|has| of([(Feature::Content, f32::from(has))])).into();
+            let example =
+                Example { history: 9, candidates, hits: vec![(clicked as u32, clicked as f32 + 1.0)], truths: 1 };
+            Replayed { logged: vec![Logged { example, positions: vec![1, 2, 3, 4] }], ..Replayed::default() }
+        };
+        let (usual, explored) = ([true, true, false, false], [false, true, false, true]);
+        let clicks = |list: [bool; 4]| {
+            (0..4).flat_map(move |at| std::iter::repeat_n(answer(list, at), if list[at] { 12 } else { 24 } / (at + 1)))
+        };
+        [usual, usual, usual, explored].into_iter().flat_map(clicks).cycle().take(count).collect()
+    }
+
+    #[test]
+    fn the_bias_is_told_from_the_items_own_appeal_and_its_correction_uncovers_that() {
+        let mut users = answers(3_000);
+        let weight_of_content = |users: &[Replayed], bias: f64| {
+            let mut users = users.to_vec();
+            users.iter_mut().for_each(|user| correct(user, bias));
+            FIXED.fit(&users.iter().flat_map(|user| &user.examples).collect::<Vec<_>>()).at(9)
+                [Feature::Content as usize]
+        };
+        let bias = estimate(&users);
+        assert!((bias - 1.0).abs() < 0.05, "{bias}");
+        assert!((weight_of_content(&users, bias) + 2f32.ln()).abs() < 0.05);
+        assert!(weight_of_content(&users, 0.0) > -0.3, "uncorrected, the position passes for appeal");
+        users.truncate(ANSWERS_MIN - 1);
+        assert_eq!(estimate(&users), ASSUMED);
+    }
+}

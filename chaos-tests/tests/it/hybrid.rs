@@ -2,6 +2,7 @@
 
 use crate::guide;
 use docent_chaos::client::ids;
+use docent_chaos::corpus::draw;
 use docent_chaos::jobs;
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
@@ -25,6 +26,41 @@ fn a_shop_learns_to_recommend_by_the_guide() {
             ("dials", &["3 ┆"], &["warning"]),
         ],
     );
+}
+
+/// Nothing but its vector tells a new item's kind, and all vectors point nearly the same way, as an encoder's do.
+#[test]
+fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let client = lab.client(0);
+    let mut schema = client.get("/v1/schema").unwrap().1;
+    schema["item_attributes"] = json!({ "image": "vector 768" });
+    assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
+    let random = |purpose, key: [u32; 2]| f64::from(draw(purpose, key)) / f64::from(u32::MAX);
+    let image = |item: u32| -> Vec<f64> {
+        (0..768).map(|at| 5.0 + random("kind", [item % 6, at]) + 0.5 * random("item", [item, at])).collect()
+    };
+    let line = |item| format!("{}\n", json!({ "item_id": format!("i{item}"), "image": image(item) }));
+    let file = lab.dir().join("items.jsonl");
+    std::fs::write(&file, (0..120).map(line).collect::<String>()).unwrap();
+    assert!(!lab.docent(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
+    let like = |(user, k): (u32, u32)| {
+        let item = draw("like", [user, k]) % 20 * 6 + user % 6;
+        json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" })
+    };
+    client.ingest(&(0..300).flat_map(|user| (0..8).map(move |k| (user, k))).map(like).collect::<Vec<_>>()).unwrap();
+    lab.docent(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    let new: Vec<String> = (120..126).map(|item| format!("i{item}")).collect();
+    for (item, id) in (120..).zip(&new) {
+        let (status, body) =
+            client.put(&format!("/v1/items/{id}"), &json!({ "attributes": { "image": image(item) } })).unwrap();
+        assert_eq!(status, 200, "{body}");
+    }
+    jobs::settle(&lab).unwrap();
+    for user in 0..12 {
+        let answer = client.recommend_with(json!({ "user_id": format!("u{user}"), "candidates": new })).unwrap();
+        assert_eq!((&ids(&answer)[0], &answer["items"][0]["source"]), (&new[user % 6], &json!("model")), "{answer}");
+    }
 }
 
 #[test]

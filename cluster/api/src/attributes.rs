@@ -1,6 +1,6 @@
 //! Values of attributes and of events' contexts as JSON has them. Docent keeps text: `9.5`, `true`, `red|blue`, `52.5,13.4`.
 
-use docent_types::limits::TEXT_BYTES_MAX;
+use docent_types::limits::{TEXT_BYTES_MAX, VECTOR_BYTES_MAX};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn values() -> AnyOfBuilder {
 impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
         let description = "A string of at most 2,048 bytes, a number, true or false, or a list of strings or of \
-                           numbers. It is stored and returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
+                           numbers (38,400 bytes for an item's). It is stored and returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
         values().description(Some(description)).into()
     }
 }
@@ -119,8 +119,9 @@ impl<'de> Visitor<'de> for TextVisitor {
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
-            if joined.len() > TEXT_BYTES_MAX {
-                return Err(A::Error::custom(format!("the list is longer than {TEXT_BYTES_MAX} bytes as text")));
+            let bytes_max = if is_text { TEXT_BYTES_MAX } else { VECTOR_BYTES_MAX };
+            if joined.len() > bytes_max {
+                return Err(A::Error::custom(format!("the list is longer than {bytes_max} bytes as text")));
             }
         }
         Ok(Text(joined))
@@ -157,6 +158,7 @@ mod tests {
         for wrong in ["null", "{\"a\": 1}", "[1, \"a\"]", "[[1]]", "[\"a|b\"]"] {
             assert!(text(wrong).is_err(), "{wrong}");
         }
-        assert!(text(&format!("[{}1]", "1,".repeat(2_000))).unwrap_err().contains("2048 bytes"));
+        assert!(text(&format!("[{}\"a\"]", "\"a\",".repeat(2_000))).unwrap_err().contains("2048 bytes"));
+        assert!(text(&format!("[{}1]", "1,".repeat(20_000))).unwrap_err().contains("38400 bytes"));
     }
 }

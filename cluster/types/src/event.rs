@@ -100,6 +100,15 @@ pub fn timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
 
 /// Checks a map of short keys to text values.
 pub fn attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
+    attributes_within(field, map, |_| limits::TEXT_BYTES_MAX)
+}
+
+/// Checks a map of short keys to values, each against its own limit in bytes.
+pub(crate) fn attributes_within(
+    field: &str,
+    map: &BTreeMap<String, String>,
+    bytes_max: fn(&str) -> usize,
+) -> Result<()> {
     if map.len() > limits::ATTRIBUTES_MAX {
         return Err(Error::invalid(
             field,
@@ -113,10 +122,10 @@ pub fn attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
                 format!("a key of {field} must have 1 to {} bytes", limits::NAME_BYTES_MAX),
             ));
         }
-        if value.len() > limits::TEXT_BYTES_MAX {
+        if value.len() > bytes_max(value) {
             return Err(Error::invalid(
                 format!("{field}.{key}"),
-                format!("the value has {} bytes; at most {}", value.len(), limits::TEXT_BYTES_MAX),
+                format!("the value has {} bytes; at most {}", value.len(), bytes_max(value)),
             ));
         }
     }

@@ -1,7 +1,7 @@
 //! Items: metadata, take-down, counters.
 
 use crate::error::{Error, Result};
-use crate::event::{attributes, name};
+use crate::event::{attributes_within, name};
 use crate::id::ItemId;
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -81,8 +81,24 @@ impl Item {
             return Err(Error::invalid("expires_at", "expires_at must be after available_from"));
         }
         self.categories.iter().try_for_each(|category| name("categories", category))?;
-        attributes("attributes", &self.attributes)
+        attributes_within("attributes", &self.attributes, value_bytes_max)?;
+        match self.attributes.values().map(String::len).sum::<usize>() {
+            ..=ATTRIBUTES_BYTES_MAX => Ok(()),
+            bytes => Err(Error::invalid(
+                "attributes",
+                format!("the values have {bytes} bytes together; at most {ATTRIBUTES_BYTES_MAX}"),
+            )),
+        }
     }
+}
+
+/// Vectors take the room of other attributes, so that they do not make the largest item larger.
+const ATTRIBUTES_BYTES_MAX: usize = limits::ATTRIBUTES_MAX * limits::TEXT_BYTES_MAX;
+
+/// A list of numbers may be longer than a text. This goes by the characters, because `apply` knows no schema.
+fn value_bytes_max(value: &str) -> usize {
+    let is_numbers = value.contains(',') && value.bytes().all(|byte| b"0123456789,.-+eE ".contains(&byte));
+    if is_numbers { limits::VECTOR_BYTES_MAX } else { limits::TEXT_BYTES_MAX }
 }
 
 /// A partial update of an [`Item`]. An outer `None` keeps the current value; an inner `None` clears it.
@@ -130,4 +146,23 @@ pub struct ItemState {
     pub is_taken_down: bool,
     /// Kept events of all users with this item, as last counted. Filled in by the replica that answers a client; 0 in what shards keep and change.
     pub events: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numbers_may_be_longer_than_a_text_and_all_attributes_together_stay_bounded() {
+        let refused = |values: &[&str]| {
+            let attributes = ('a'..).zip(values).map(|(name, value)| (name.into(), (*value).to_owned())).collect();
+            Item { attributes, ..Item::stub(ItemId::new("i").unwrap()) }.validate().err().and_then(|error| error.field)
+        };
+        let longest = vec!["-1.2345678901234567e-100"; 1_536].join(",");
+        assert_eq!(refused(&[&*longest; 3]), None);
+        assert_eq!(refused(&[&*longest; 4]).as_deref(), Some("attributes"));
+        for wrong in [longest.repeat(2), "a,".repeat(1_025), "1".repeat(2_049)] {
+            assert_eq!(refused(&[&wrong]).as_deref(), Some("attributes.a"));
+        }
+    }
 }

@@ -10,6 +10,8 @@ pub const TENANT_BYTES_MAX: usize = 63;
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a free text field: title, attribute or context value.
 pub const TEXT_BYTES_MAX: usize = 2_048;
+/// Bytes of an item's attribute that is a list of numbers: the longest vector, with every digit of a 64-bit float.
+pub const VECTOR_BYTES_MAX: usize = 25 * crate::schema::attribute::VECTOR_MAX as usize;
 /// Bytes of an item's description.
 pub const DESCRIPTION_BYTES_MAX: usize = 16_384;
 /// Categories of an item.

@@ -18,7 +18,7 @@ const ITEM_TERMS_MAX: usize = 128;
 /// Values of all centroids: 16,384 terms at 64 dimensions.
 const CENTROID_VALUES_MAX: usize = 1 << 20;
 
-/// Hashes of an item's terms, each once, with their frequencies.
+/// Hashes of an item's terms, each once, with their frequencies. Those of an [embedding](crate::embedding) may be negative.
 pub type Terms = Vec<(u64, f32)>;
 /// Numbers of terms in a [`Vocabulary`], ascending, with their weights.
 pub type Sparse = Vec<(u16, f32)>;
@@ -40,7 +40,9 @@ impl Vocabulary {
     /// Learns from the terms and the trained row of each item.
     pub fn fit(items: &[(&Terms, &[f32])]) -> Vocabulary {
         let mut counts = BTreeMap::<u64, u32>::new();
-        items.iter().flat_map(|(terms, _)| *terms).for_each(|(hash, _)| *counts.entry(*hash).or_default() += 1);
+        // Every item has every axis of an embedding. Counting one side keeps its weight above 0.
+        let present = items.iter().flat_map(|(terms, _)| *terms).filter(|(_, frequency)| *frequency > 0.0);
+        present.for_each(|(hash, _)| *counts.entry(*hash).or_default() += 1);
         let mut counts: Vec<(u64, u32)> = counts.into_iter().filter(|(_, count)| *count > 1).collect();
         counts.sort_by_key(|(_, count)| Reverse(*count));
         counts.truncate(TERMS_MAX);
@@ -62,9 +64,9 @@ impl Vocabulary {
         for (terms, row) in items {
             let mut direction = with_norm(row.to_vec(), 1.0);
             add_scaled(&mut direction, -1.0, &centre);
-            for (term, _) in self.weighted(terms) {
+            for (term, weight) in self.weighted(terms) {
                 let Some((sum, count)) = sums.get_mut(usize::from(term)) else { break };
-                add_scaled(sum, 1.0, &direction);
+                add_scaled(sum, weight.signum(), &direction);
                 *count += 1.0;
             }
         }
@@ -124,9 +126,9 @@ pub fn similarity(a: &Sparse, b: &Sparse) -> f32 {
 
 fn heaviest(mut vector: Sparse, n: usize) -> Sparse {
     // The square of a smaller weight could vanish, and with it a length that is divided by.
-    vector.retain(|(_, weight)| *weight > 1e-9);
+    vector.retain(|(_, weight)| weight.abs() > 1e-9);
     if vector.len() > n {
-        vector.select_nth_unstable_by(n, |a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+        vector.select_nth_unstable_by(n, |a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
         vector.truncate(n);
     }
     vector.sort_unstable_by_key(|(term, _)| *term);
@@ -152,6 +154,17 @@ fn mean(lengths: impl Iterator<Item = f32>) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_term_with_a_sign_sets_items_apart_and_leads_to_the_rows_of_its_side() {
+        let terms: Vec<Terms> = [3.0, -3.0].repeat(10).into_iter().map(|value| vec![(0, value)]).collect();
+        let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
+        let vocabulary = Vocabulary::fit(&terms.iter().zip(rows.into_iter().cycle()).collect::<Vec<_>>());
+        let [left, right] = [0, 1].map(|item| vocabulary.vector(&terms[item]));
+        assert!((similarity(&left, &profile(&[(&right, 1.0)], 9)) + 1.0).abs() < 1e-5);
+        let row = vocabulary.row(&right).unwrap();
+        assert!(row[0] < 0.0 && row[1] > 1.0, "{row:?}");
+    }
 
     #[test]
     fn a_new_item_lands_among_the_items_that_share_its_rare_terms() {

@@ -15,6 +15,7 @@
 //! | [`tower`] | two towers over the same: hidden layers for items, their features and users |
 //! | [`blend`] | one ranking from the scores of several models, and its weights |
 //! | [`content`] | TF-IDF vectors, and their projection into the space of a model's rows |
+//! | [`embedding`] | a team's own vectors as terms |
 //! | [`priors`] | the lift of items under a user's attributes or a request's context |
 //! | [`ranker`] | learning to rank: the listwise loss, linear weights, trees |
 //! | [`init`] | first rows from (seed, id) |
@@ -27,6 +28,7 @@ pub mod adjacency;
 pub mod arithmetic;
 pub mod blend;
 pub mod content;
+pub mod embedding;
 pub mod evaluation;
 pub mod fold_in;
 pub mod gramian;

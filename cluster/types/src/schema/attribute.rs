@@ -9,8 +9,8 @@ use std::str::FromStr;
 pub const BETWEEN_TAGS: char = '|';
 /// Between the numbers of a place or a vector.
 const BETWEEN_NUMBERS: char = ',';
-/// The longest vector: its numbers, of up to 15 letters each, have to fit into [`crate::limits::TEXT_BYTES_MAX`].
-pub const VECTOR_MAX: u16 = 128;
+/// The longest vector. Sentence and image encoders give 384 to 1,536 numbers.
+pub const VECTOR_MAX: u16 = 1_536;
 
 /// The type of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ mod tests {
             assert_eq!((of.to_string().as_str(), of.check(right)), (declared, Ok(())));
             assert!(of.check(wrong).is_err(), "{declared}: {wrong}");
         }
-        assert!(["vector 0", "vector 129", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
+        assert!(["vector 0", "vector 1537", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
     }
 
     #[test]

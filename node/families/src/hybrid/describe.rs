@@ -2,6 +2,7 @@
 
 use super::windows;
 use crate::part::Description;
+use docent_model::embedding::embedding;
 use docent_placement::hash::fingerprint;
 use docent_types::item::Item;
 use docent_types::schema::attribute::{AttributeType, numbers, place};
@@ -13,8 +14,6 @@ use unicode_segmentation::UnicodeSegmentation;
 const TERMS_MAX: usize = 384;
 /// A longer text attribute is prose, and is split into words.
 const LABEL_BYTES_MAX: usize = 64;
-/// The length of a team's own vector among the terms: about that of a few rare words.
-const VECTOR_NORM: f64 = 40.0;
 
 /// Types of item attributes by name; an undeclared one is a text.
 pub(super) type Declared = BTreeMap<String, AttributeType>;
@@ -24,9 +23,9 @@ pub(super) type Declared = BTreeMap<String, AttributeType>;
 struct Bag(BTreeMap<u64, f32>);
 
 impl Bag {
-    fn add(&mut self, kind: &str, text: &str, amount: f32) {
+    fn add(&mut self, kind: &str, text: &str) {
         if self.0.len() < TERMS_MAX {
-            *self.0.entry(fingerprint(kind).rotate_left(1) ^ fingerprint(text)).or_default() += amount;
+            *self.0.entry(fingerprint(kind).rotate_left(1) ^ fingerprint(text)).or_default() += 1.0;
         }
     }
 
@@ -34,22 +33,10 @@ impl Bag {
     fn add_words(&mut self, text: &str) {
         let (text, mut before) = (text.to_lowercase(), None);
         for (at, word) in text.unicode_word_indices() {
-            self.add("#word", word, 1.0);
+            self.add("#word", word);
             if let Some((start, _)) = before.replace((at, at + word.len())).filter(|(_, end)| *end == at) {
-                self.add("#word", &text[start..at + word.len()], 1.0);
+                self.add("#word", &text[start..at + word.len()]);
             }
-        }
-    }
-
-    /// Each component is a term with its sign. Signs that most items share then count little, as if the mean were subtracted.
-    fn add_vector(&mut self, name: &str, vector: &[f64]) {
-        let squares: f64 = vector.iter().map(|value| value * value).sum();
-        for (at, value) in vector.iter().enumerate().filter(|(_, value)| squares.is_normal() && **value != 0.0) {
-            self.add(
-                name,
-                &format!("{at} {}", *value > 0.0),
-                (value * value / squares * VECTOR_NORM * VECTOR_NORM) as f32,
-            );
         }
     }
 }
@@ -57,20 +44,24 @@ impl Bag {
 pub(super) fn describe(item: &Item, declared: &Declared, features: &Features) -> Description {
     let (mut bag, mut located, mut prose) = (Bag::default(), None, Vec::new());
     // Its own id is a tag, which relates it to the items whose tags name it.
-    bag.add("#tag", &item.item_id.as_str().to_lowercase(), 1.0);
-    item.categories.iter().for_each(|category| bag.add("#category", category, 1.0));
+    bag.add("#tag", &item.item_id.as_str().to_lowercase());
+    item.categories.iter().for_each(|category| bag.add("#category", category));
     item.title.iter().for_each(|title| bag.add_words(title));
     for (name, value) in &item.attributes {
         match declared.get(name).copied().unwrap_or(AttributeType::Text) {
             AttributeType::Place => located = located.or(place(value)),
-            AttributeType::Vector(_) => bag.add_vector(name, &numbers(value).unwrap_or_default()),
             AttributeType::Text if value.len() > LABEL_BYTES_MAX => prose.push(value),
-            tags @ AttributeType::Tags => tags.labels(value).iter().for_each(|tag| bag.add("#tag", tag, 1.0)),
-            other => other.labels(value).iter().for_each(|label| bag.add(name, label, 1.0)),
+            tags @ AttributeType::Tags => tags.labels(value).iter().for_each(|tag| bag.add("#tag", tag)),
+            other => other.labels(value).iter().for_each(|label| bag.add(name, label)),
         }
     }
     prose.into_iter().chain(&item.description).for_each(|text| bag.add_words(text));
+    let vector = |(name, kind): (&String, &AttributeType)| {
+        let AttributeType::Vector(length) = kind else { return None };
+        Some((usize::from(*length), item.attributes.get(name).and_then(|value| numbers(value)).unwrap_or_default()))
+    };
     Description {
+        embedding: embedding(&declared.iter().filter_map(vector).collect::<Vec<_>>()),
         terms: bag.0.into_iter().map(|(term, square)| (term, square.sqrt())).collect(),
         place: located.map(|degrees| degrees.map(|degree| degree as f32)),
         groups: windows::groups(item, features, declared),
@@ -92,8 +83,6 @@ mod tests {
             ("tags", "red|b", "Red|blue", 2),
             ("number", "9.5", "11", 1),
             ("number", "9.5", "19", 0),
-            ("vector 3", "1,-2,3", "2,-1,-1", 2),
-            ("vector 3", "0,0,0", "1e300,1,1", 0),
         ] {
             let declared: Declared = kind.parse().into_iter().map(|kind| ("x".to_owned(), kind)).collect();
             let [a, b] = [("a", a), ("b", b)].map(|(id, value)| {

@@ -11,7 +11,7 @@ use super::{MODELS, Own};
 use crate::part::{self, Description, Global, Pieces};
 use async_trait::async_trait;
 use bytes::Bytes;
-use docent_model::{content::Vocabulary, parallel, priors::Counts, ranker::Ranker};
+use docent_model::{content::Vocabulary, embedding::Projection, parallel, priors::Counts, ranker::Ranker};
 use docent_placement::hash::fingerprint;
 use docent_train::blob::Content;
 use docent_train::family::{Host, Ranking};
@@ -235,13 +235,19 @@ impl Assembling {
             let Pieces { rows, descriptions, activity, .. } = Pieces::decode(bytes)?;
             Ok((rows, descriptions, activity.iter().filter_map(|days| Some(days.last()?.0)).max()))
         };
-        let parts = self.gather(&session.open.hosts.items, Blob::Part, read).await?;
+        let mut parts = self.gather(&session.open.hosts.items, Blob::Part, read).await?;
         let (schema, counts) = (session.item_input()?.declared(), self.counts(Blob::Cues).await?);
         let work = move || {
-            let described = parts.iter().flat_map(|(rows, descriptions, _)| {
-                descriptions.iter().map(|of| &of.terms).zip(rows.vectors.chunks_exact(rows.dim.into()))
-            });
-            let vocabulary = Vocabulary::fit(&described.collect::<Vec<_>>());
+            let embeddings = parts.iter().flat_map(|(_, descriptions, _)| descriptions).map(|of| &of.embedding);
+            let projection = Projection::fit(embeddings);
+            let with_embedding = |description: Description| description.all_terms(&projection);
+            let terms: Vec<_> = parts
+                .iter_mut()
+                .flat_map(|(_, descriptions, _)| std::mem::take(descriptions))
+                .map(with_embedding)
+                .collect();
+            let rows = parts.iter().flat_map(|(rows, ..)| rows.vectors.chunks_exact(rows.dim.into()));
+            let vocabulary = Vocabulary::fit(&terms.iter().zip(rows).collect::<Vec<_>>());
             let positives =
                 parts.iter().flat_map(|(rows, ..)| &rows.items).map(|row| (fingerprint(&row.id), row.positives));
             let end_day =
@@ -250,6 +256,7 @@ impl Assembling {
                 (schema.attributes.items.clone(), Windows { features: schema.features.clone(), end_day });
             let lexicon = Lexicon {
                 declared,
+                projection,
                 vocabulary,
                 priors: counts.fit(&positives.collect()),
                 has_clock,

@@ -98,7 +98,7 @@ impl HybridIndex {
     }
 
     fn set(&self, id: &str, description: Description, digest: u64) {
-        let terms = self.version.lexicon.vocabulary.vector(&description.terms);
+        let terms = self.version.lexicon.vector(&description);
         self.catalogue.write().set(id, terms, description, digest);
     }
 

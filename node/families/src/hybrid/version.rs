@@ -9,7 +9,8 @@ use crate::graph::serve::weights_of;
 use crate::ials::Ials;
 use crate::part::{self, Description, Global, Pieces};
 use crate::vectors::{VectorFamily, Vectors, rows::FirstRows};
-use docent_model::content::{Vocabulary, similarity};
+use docent_model::content::{Sparse, Vocabulary, similarity};
+use docent_model::embedding::Projection;
 use docent_model::priors::Prior;
 use docent_proto::internal::query::Query;
 use docent_serving::family::{Kept, Model, Part, Retriever, Rows, Said, ShardItems, Shares};
@@ -27,6 +28,7 @@ use std::sync::Arc;
 pub(super) struct Lexicon {
     /// As in the job's schema; a later one takes effect with the next version.
     pub(super) declared: Declared,
+    pub(super) projection: Projection,
     pub(super) vocabulary: Vocabulary,
     pub(super) priors: BTreeMap<Cue, Prior>,
     pub(super) has_clock: bool,
@@ -37,6 +39,11 @@ pub(super) struct Lexicon {
 impl Lexicon {
     pub(super) fn describe(&self, item: &Item) -> Description {
         describe(item, &self.declared, &self.windows.features)
+    }
+
+    /// An item's TF-IDF vector.
+    pub(super) fn vector(&self, description: &Description) -> Sparse {
+        self.vocabulary.vector(&description.all_terms(&self.projection))
     }
 }
 
@@ -52,8 +59,12 @@ impl Global for HybridGlobal {
     const CODE: u8 = 7;
 
     fn check(&self) -> Result<(), part::Error> {
-        let (Lexicon { vocabulary, priors, .. }, dim) = (&self.lexicon, Ials.vectors(&self.factors)?.fold.dim());
-        let is_valid = vocabulary.is_valid(dim) && priors.values().all(Prior::is_valid) && self.scoring.is_valid();
+        let (Lexicon { projection, vocabulary, priors, .. }, dim) =
+            (&self.lexicon, Ials.vectors(&self.factors)?.fold.dim());
+        let is_valid = projection.is_valid()
+            && vocabulary.is_valid(dim)
+            && priors.values().all(Prior::is_valid)
+            && self.scoring.is_valid();
         is_valid.then_some(()).ok_or(part::Error::Damaged("a number of the lexicon or the ranker is out of range"))
     }
 }
@@ -97,7 +108,7 @@ impl Version {
 impl FirstRows for Version {
     fn first_row(&self, item: &Item) -> Option<Vec<f32>> {
         let (vocabulary, described) = (&self.lexicon.vocabulary, self.lexicon.describe(item));
-        let terms = vocabulary.vector(&described.terms);
+        let terms = self.lexicon.vector(&described);
         // Rare terms and a place give no direction, but the item can be found by them.
         let nowhere = || (!terms.is_empty() || described.place.is_some()).then(|| vec![0.0; self.vectors.fold.dim()]);
         vocabulary.row(&terms).or_else(|| self.vectors.first_row(item)).or_else(nowhere)

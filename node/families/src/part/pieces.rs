@@ -1,6 +1,7 @@
 //! A part of a hybrid: those of its three models, and the content of their items.
 use super::{Error, Items, KIND_ITEMS, LAYOUT_PIECES, Neighbours, header, open_as, whole};
 use docent_model::content::Terms;
+use docent_model::embedding::{Embedding, Projection};
 use docent_train::wire::{self, Reader};
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +9,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Description {
     pub terms: Terms,
+    /// Its attributes of the type `vector`.
+    pub embedding: Embedding,
     /// Latitude and longitude in degrees.
     pub place: Option<[f32; 2]>,
     /// Hashes of the categories and values by which declared features group items, ascending.
     pub groups: Vec<u32>,
+}
+
+impl Description {
+    /// Its terms, and those of its embedding.
+    pub fn all_terms(&self, projection: &Projection) -> Terms {
+        [&self.terms[..], &projection.terms(&self.embedding)].concat()
+    }
 }
 
 /// The days since 1970 on which an item was liked, ascending, each with all its likes up to that day's end.

@@ -72,7 +72,11 @@ pub(crate) fn device(item: &str) -> &'static str {
 fn metadata(info: &ItemInfo) -> Item {
     Item {
         categories: info.categories.iter().map(ToString::to_string).collect(),
-        attributes: [("at".to_owned(), format!("50,{}", f32::from(info.slot) / 4e3))].into(),
+        attributes: [
+            ("at".to_owned(), format!("50,{}", f32::from(info.slot) / 4e3)),
+            ("look".to_owned(), format!("{},{},9", info.slot % 7, info.slot % 5)),
+        ]
+        .into(),
         ..Item::stub(ItemId::new(&info.id).unwrap())
     }
 }
@@ -266,6 +270,7 @@ impl ItemInput for View {
     fn declared(&self) -> Arc<Schema> {
         let mut schema = Schema::default();
         schema.attributes.items.insert("at".to_owned(), AttributeType::Place);
+        schema.attributes.items.insert("look".to_owned(), AttributeType::Vector(3));
         let measures = ["count", "rate", "recency"].into_iter().cycle();
         let scopes = ["item", "item", "item", "user", "user", "user x category", "user x at", "user x category"];
         for (of, measure) in scopes.into_iter().zip(measures) {

@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 
 /// Items of the answers that are queued or being written: about 30 MB with the longest ids.
 const HELD_ITEMS_MAX: usize = 100_000;
+/// The part of that which one shard may take, so that a shard without a leader leaves room for the others.
+const SHARD_ITEMS_MAX: usize = HELD_ITEMS_MAX / 4;
 /// Time for a batch to fill. It limits a node to ten batches a second for each shard.
 const LINGER: Duration = Duration::from_millis(100);
 /// Answers of a history, unless the request gives a number.
@@ -39,7 +41,7 @@ pub(crate) struct Outbox {
 struct Held {
     queued: BTreeMap<Destination, Batch>,
     /// Includes the items of batches that are being written.
-    items: usize,
+    items: BTreeMap<Destination, usize>,
 }
 
 impl Outbox {
@@ -50,10 +52,12 @@ impl Outbox {
     /// Queues an answer that has items; `false` if there is no room.
     pub(crate) fn push(&self, to: Destination, user_id: UserId, answer: Served) -> bool {
         let mut held = self.held();
-        if held.items + answer.items.len() > HELD_ITEMS_MAX {
+        let room = HELD_ITEMS_MAX - held.items.values().sum::<usize>();
+        let items = held.items.entry(to.clone()).or_default();
+        if answer.items.len() > room.min(SHARD_ITEMS_MAX - *items) {
             return false;
         }
-        held.items += answer.items.len();
+        *items += answer.items.len();
         held.queued.entry(to).or_default().push((user_id, answer));
         self.filled.notify_one();
         true
@@ -86,14 +90,14 @@ impl Gateway {
     async fn deliver(&self, to: Destination, answers: Batch) {
         let count = answers.len() as u64;
         let items: usize = answers.iter().map(|(_, answer)| answer.items.len()).sum();
-        match self.store_answers(to, answers).await {
+        match self.store_answers(to.clone(), answers).await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
             Err(error) => {
                 tracing::debug!(%error, "answers were not stored");
                 count_dropped("write_failed", count);
             }
         }
-        self.shared.outbox.held().items -= items;
+        self.shared.outbox.held().items.entry(to).and_modify(|held| *held -= items);
     }
 
     async fn store_answers(&self, (tenant, shard): Destination, answers: Batch) -> Result<()> {
@@ -159,13 +163,14 @@ mod tests {
     use docent_types::{ItemId, Keyspace};
 
     #[tokio::test]
-    async fn answers_hold_their_room_in_the_outbox_until_they_are_written() {
+    async fn answers_hold_their_room_in_the_outbox_until_they_are_written_and_no_shard_takes_it_all() {
         let items = vec![Impression { item_id: ItemId::new("i").unwrap(), position: 1, probability: None }; 100];
         let answer = Served { recommendation_id: "r".into(), timestamp_ms: 0, version: 1, scenario: None, items };
-        let (outbox, to) = (Outbox::default(), (TenantId::default(), ShardId { keyspace: Keyspace::Users, index: 0 }));
-        let push = || outbox.push(to.clone(), UserId::new("u").unwrap(), answer.clone());
-        assert_eq!((0..1_001).filter(|_| push()).count(), 1_000);
-        assert_eq!(outbox.take().await[&to].len(), 1_000);
-        assert!(!push());
+        let (outbox, to) =
+            (Outbox::default(), |index| (TenantId::default(), ShardId { keyspace: Keyspace::Users, index }));
+        let push = |shard| outbox.push(to(shard), UserId::new("u").unwrap(), answer.clone());
+        assert_eq!([0, 1, 2, 3, 4].map(|shard| (0..1_000).filter(|_| push(shard)).count()), [250, 250, 250, 250, 0]);
+        assert_eq!(outbox.take().await[&to(0)].len(), 250);
+        assert!(!push(0));
     }
 }

@@ -6,6 +6,7 @@ use docent_chaos::corpus::draw;
 use docent_chaos::jobs;
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[test]
@@ -23,9 +24,55 @@ fn a_shop_learns_to_recommend_by_the_guide() {
             ("context", &["1 ┆ cocoa-", "context.mood had no effect"], &["context.weather"]),
             ("place", &["1 ┆ tea-12"], &[]),
             ("features", &["lift.context", "next.last"], &[]),
+            ("windows", &["feature brand_loyalty: new", "version 2 is live"], &[]),
+            ("counts", &["window.bestseller", "window.category_today ┆ 0.693"], &[]),
             ("dials", &["3 ┆"], &["warning"]),
         ],
     );
+}
+
+/// People buy an item in the days after others did, and the built-in windows of 28 days cannot tell.
+#[test]
+fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
+    const DAY_MS: i64 = 86_400_000;
+    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let client = lab.client(0);
+    // Each day has four fashionable items out of 240, and each stays so for four days. Each user comes on six days.
+    let like = |(user, visit): (u32, u32)| {
+        let day = draw("day", [user, visit]) % 240;
+        (user, (day + draw("item", [user, visit]) % 4) % 240, i64::from(day))
+    };
+    let likes: Vec<_> = (0..1_000).flat_map(|user| (0..6).map(move |visit| (user, visit))).map(like).collect();
+    let event = |(user, item, day): &(u32, u32, i64)| json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like", "timestamp": (19_000 + day) * DAY_MS });
+    client.ingest(&likes.iter().map(event).collect::<Vec<_>>()).unwrap();
+    let ndcg = |version: u64| {
+        lab.docent(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
+        let models = client.get("/v1/models").unwrap().1["models"].take();
+        let model = models.as_array().unwrap().iter().find(|model| model["version"] == version).unwrap();
+        model["metrics"]["ndcg@20"].as_f64().unwrap()
+    };
+    let without = ndcg(1);
+    let mut schema = client.get("/v1/schema").unwrap().1;
+    schema["features"] = json!({
+        "fashion": { "of": "item", "measure": "count", "days": 2 },
+        "today": { "of": "user", "measure": "count", "days": 1 },
+    });
+    assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
+    let with = ndcg(2);
+    assert!(with > without + 0.1, "{with} with the feature, {without} without");
+
+    let value = |name: &str| {
+        let features = client.get("/v1/explain/u0/i239").unwrap().1["features"].take();
+        let feature = features.as_array().unwrap().iter().find(|feature| feature["name"] == name).unwrap();
+        feature["value"].as_f64().unwrap().exp_m1().round() as usize
+    };
+    // The last day of the data may not be over, and does not count.
+    let buyers: BTreeSet<u32> =
+        likes.iter().filter(|(_, item, day)| *item == 239 && (237..239).contains(day)).map(|like| like.0).collect();
+    assert!(buyers.len() > 3);
+    assert_eq!([value("window.fashion"), value("window.today")], [buyers.len(), 0]);
+    client.ingest(&[json!({ "user_id": "u0", "item_id": "i100", "type": "like" })]).unwrap();
+    assert_eq!(value("window.today"), 1);
 }
 
 /// Nothing but its vector tells a new item's kind, and all vectors point nearly the same way, as an encoder's do.

@@ -126,7 +126,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/jobs", "get_jobs", "List the training jobs").answers::<Jobs>("The jobs"),
         Endpoint::post("/v1/jobs", "start_training", "Queue a training job")
-            .about("`{}` trains a hybrid with settings derived from the data.")
+            .about("`{}` trains a hybrid with settings derived from the data, or a blend if the data has only ids.")
             .body::<foreign::Settings>()
             .answers::<Job>("The queued job")
             .refuses(Kind::Conflict, "The current state of the cluster does not allow it"),

@@ -205,12 +205,14 @@ impl Assembling {
     async fn assemble(&self) -> Result<(), Error> {
         let (side, input, shelf) = (self.session.items()?, self.session.item_input()?, self.shelf.clone());
         let (vworkers, schema, threads) = (side.vworkers.clone(), input.declared(), self.session.threads());
+        let is_replayed = self.session.open.hold_out.is_some();
         let days = if windows::has_items(&schema.features) { self.days(&side).await? } else { Days::new() };
         let part = move |(vworker, rows): (u16, Range<usize>)| {
             let describe = |item: &Item| describe(item, &schema.attributes.items, &schema.features);
             let ids = side.items[rows].iter().map(|(_, id)| &**id);
             let places: BTreeMap<&str, usize> = ids.clone().zip(0..).collect();
-            let activity: Vec<_> = ids.clone().map(|id| windows::activity(&days, id)).collect();
+            let activity: Vec<_> =
+                ids.clone().map(|id| windows::activity(&days, id, &schema.features, is_replayed)).collect();
             // The bytes must not depend on whether an item's stub had arrived at the cut.
             let stubs = ids.map(|id| ItemId::new(id).map(|id| describe(&Item::stub(id))));
             let mut descriptions: Vec<Description> = stubs.collect::<Result<_, _>>()?;
@@ -250,8 +252,7 @@ impl Assembling {
             let vocabulary = Vocabulary::fit(&terms.iter().zip(rows).collect::<Vec<_>>());
             let positives =
                 parts.iter().flat_map(|(rows, ..)| &rows.items).map(|row| (fingerprint(&row.id), row.positives));
-            let end_day =
-                parts.iter().filter_map(|(.., last_day)| *last_day).max().map_or(0, |day| day.saturating_add(1));
+            let end_day = parts.iter().filter_map(|(.., last_day)| *last_day).max().unwrap_or(0);
             let (declared, windows) =
                 (schema.attributes.items.clone(), Windows { features: schema.features.clone(), end_day });
             let lexicon = Lexicon {

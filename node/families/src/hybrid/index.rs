@@ -255,7 +255,7 @@ impl<'a> Channels<'a> {
                 (Feature::TasteLately, dot(&asked.tastes[LATELY], &row) * per_row),
                 (Feature::Content, content[0]),
                 (Feature::ContentLast, content[1]),
-                (Feature::Popularity, nats(entry.positives as f32, 1.0)),
+                (Feature::Popularity, nats(asked.moment.positives(entry.positives, &entry.activity) as f32, 1.0)),
                 (Feature::Attributes, lift(&attributes)),
                 (Feature::Context, lift(&context)),
                 (Feature::NearPlace, near[0]),

@@ -34,16 +34,18 @@ impl Message for Learned {
 
 pub(super) fn learn(mut users: Vec<Replayed>, own: &Own, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
     let answers = users.iter().map(|user| user.logged.len()).sum::<usize>() as f64;
-    let bias = own.position_bias.unwrap_or_else(|| position::estimate(&users));
+    let bias = if own.estimate_bias { position::estimate(&users, own.position_bias) } else { own.position_bias };
     users.iter_mut().for_each(|user| position::correct(user, bias));
     let mut learned = choose(&users, own.trees, threads, stop)?;
     learned.figures.extend(LOGGED.map(str::to_owned).into_iter().zip([answers, bias]));
     Ok(learned)
 }
 
-fn choose(users: &[Replayed], trees: u16, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
+/// Stored answers teach, but do not judge: they hold only what an earlier version liked best.
+fn choose(teaching: &[Replayed], trees: u16, threads: usize, stop: &AtomicBool) -> Result<Learned, Error> {
+    let users: &Vec<&Replayed> = &teaching.iter().filter(|user| !user.is_logged_only).collect();
     let without = |half: Option<u8>| -> Vec<&Example> {
-        users.iter().filter(|user| Some(user.half) != half).flat_map(|user| &user.examples).collect()
+        teaching.iter().filter(|user| Some(user.half) != half).flat_map(Replayed::all_examples).collect()
     };
     let fit = |examples: &[&Example], trees| boost(FIXED.fit(examples), examples, trees, stop);
     let halves = parallel::map(threads, vec![0, 1], |half| fit(&without(Some(half)), trees));
@@ -51,17 +53,17 @@ fn choose(users: &[Replayed], trees: u16, threads: usize, stop: &AtomicBool) -> 
     let (boosted, linear) = ([0, 1].map(|half| boosted[half].clone()), [0, 1].map(|half| boosted[half].linear.into()));
     let of_trees = gain(users, &boosted, &linear);
     let (learned, trees) = if of_trees.mean() > of_trees.error() { (boosted, trees) } else { (linear, 0) };
-    let (fixed, all) = (best_fixed(users), without(None));
+    let (fixed, replayed) = (best_fixed(users), Vec::from_iter(users.iter().flat_map(|user| &user.examples)));
     let ahead = gain(users, &learned, &fixed);
     let is_on = users.len() >= USERS_MIN && ahead.is_proven();
-    let (ranker, crosswise) = if is_on { (fit(&all, trees)?, learned) } else { (fixed[0].clone(), fixed) };
+    let (ranker, crosswise) = if is_on { (fit(&without(None), trees)?, learned) } else { (fixed[0].clone(), fixed) };
     let told = [f64::from(is_on), ranker.trees.len() as f64, ahead.mean(), ahead.error()];
     let figures = RANKER.map(str::to_owned).into_iter().zip(told).chain(alone(users)).collect();
-    Ok(Learned { scoring: Scoring::new(ranker, &all), crosswise, figures })
+    Ok(Learned { scoring: Scoring::new(ranker, &replayed), crosswise, figures })
 }
 
 /// The best of the rankers that need no learning, once for each half of the users.
-fn best_fixed(users: &[Replayed]) -> [Ranker; 2] {
+fn best_fixed(users: &[&Replayed]) -> [Ranker; 2] {
     let both = |linear| [linear; 2].map(Ranker::from);
     let gains =
         rivals().filter(|_| users.len() >= USERS_MIN).map(|rival| (gain(users, &both(rival), &both(FIXED)).sum, rival));
@@ -69,7 +71,7 @@ fn best_fixed(users: &[Replayed]) -> [Ranker; 2] {
 }
 
 /// The difference in NDCG by user, since one user's moments are not independent.
-fn gain(users: &[Replayed], ours: &[Ranker; 2], theirs: &[Ranker; 2]) -> Gain {
+fn gain(users: &[&Replayed], ours: &[Ranker; 2], theirs: &[Ranker; 2]) -> Gain {
     let mut gain = Gain::default();
     for Replayed { half, examples, moments, .. } in users {
         let ndcg = |rankers: &[Ranker; 2]| -> f64 {
@@ -83,7 +85,7 @@ fn gain(users: &[Replayed], ours: &[Ranker; 2], theirs: &[Ranker; 2]) -> Gain {
 }
 
 /// The figures of the channels that found anything.
-fn alone(users: &[Replayed]) -> impl Iterator<Item = (String, f64)> {
+fn alone(users: &[&Replayed]) -> impl Iterator<Item = (String, f64)> + use<> {
     let measured: Vec<_> = users.iter().filter_map(|user| user.alone).collect();
     let mean = move |at: usize| measured.iter().map(|alone| alone[at]).sum::<f64>() / measured.len().max(1) as f64;
     let figures = CHANNELS.iter().enumerate().map(move |(at, (name, _))| (format!("{name}{ALONE}"), mean(at)));

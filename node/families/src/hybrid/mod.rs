@@ -42,7 +42,7 @@ use docent_train::family::{Fit, Host, Ranking, Trainable};
 use docent_train::message::{Open, Side};
 use docent_train::worker::{Measure, Session, Stored};
 use docent_train::{Error, Outcome};
-use docent_types::training::Unset::{Absent, Is};
+use docent_types::training::Unset::Is;
 use docent_types::training::{Algorithm, Declared, GivenSettings, Table, TrainSettings, Value, flag, number, whole};
 use index::HybridIndex;
 use std::sync::Arc;
@@ -58,7 +58,9 @@ docent_types::settings! {
         /// Days of the windows in which items' trends are counted
         trend_days: u16 = whole(1, 366), Is("28");
         /// Position bias: a like of the item at position p (from 1) teaches the ranker p to this power times as much, at most 10
-        position_bias: Option<f64> = number(0.0, position::BIAS_MAX), Absent("estimated from stored answers, or else 0.5");
+        position_bias: f64 = number(0.0, position::BIAS_MAX), Is("0.5");
+        /// Estimate the position bias instead, if 100 or more stored answers with a click can be used
+        estimate_bias: bool = flag(), Is("true");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
         clock: bool = flag(), Is("false");
         /// Hold out up to 256 users entirely, to learn what suits new users; always false without refit

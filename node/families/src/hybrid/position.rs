@@ -10,8 +10,6 @@ use docent_model::arithmetic::{ln, power};
 use docent_model::ranker::Example;
 use serde::{Deserialize, Serialize};
 
-/// The bias where too few answers are stored.
-const ASSUMED: f64 = 0.5;
 /// With so many answers of ten items the standard error is about 0.12.
 const ANSWERS_MIN: usize = 100;
 /// The range of the setting.
@@ -29,8 +27,8 @@ pub struct Logged {
     pub positions: Vec<u32>,
 }
 
-/// The bias that explains the clicks of the stored answers best.
-pub(super) fn estimate(users: &[Replayed]) -> f64 {
+/// The bias that explains the clicks of the stored answers best; the assumed one if they are too few.
+pub(super) fn estimate(users: &[Replayed], assumed: f64) -> f64 {
     let with_position = |Logged { example, positions }: &Logged| {
         let mut example = example.clone();
         for (features, position) in example.candidates.iter_mut().zip(positions) {
@@ -41,20 +39,19 @@ pub(super) fn estimate(users: &[Replayed]) -> f64 {
     };
     let examples: Vec<Example> = users.iter().flat_map(|user| &user.logged).map(with_position).collect();
     if examples.len() < ANSWERS_MIN {
-        return ASSUMED;
+        return assumed;
     }
     let mut first = FIXED;
-    first.base[COLUMN] = ASSUMED as f32;
+    first.base[COLUMN] = assumed as f32;
     let fitted = first.fit(&examples.iter().collect::<Vec<_>>());
     let sum: f64 = examples.iter().map(|example| f64::from(fitted.at(example.history)[COLUMN])).sum();
     (sum / examples.len() as f64).clamp(0.0, BIAS_MAX)
 }
 
-/// Makes examples of a user's stored answers, and turns the position of every hit into its weight.
+/// Turns the position of each of a user's hits into its weight.
 pub(super) fn correct(user: &mut Replayed, bias: f64) {
-    user.moments += user.logged.len() as u32;
-    user.examples.extend(user.logged.drain(..).map(|logged| logged.example));
-    for (_, position) in user.examples.iter_mut().flat_map(|example| &mut example.hits) {
+    let examples = user.examples.iter_mut().chain(user.logged.iter_mut().map(|logged| &mut logged.example));
+    for (_, position) in examples.flat_map(|example| &mut example.hits) {
         *position = power(f64::from(*position).max(1.0), bias).min(WEIGHT_MAX) as f32;
     }
 }
@@ -85,14 +82,14 @@ mod tests {
         let weight_of_content = |users: &[Replayed], bias: f64| {
             let mut users = users.to_vec();
             users.iter_mut().for_each(|user| correct(user, bias));
-            FIXED.fit(&users.iter().flat_map(|user| &user.examples).collect::<Vec<_>>()).at(9)
+            FIXED.fit(&users.iter().flat_map(Replayed::all_examples).collect::<Vec<_>>()).at(9)
                 [Feature::Content as usize]
         };
-        let bias = estimate(&users);
+        let bias = estimate(&users, 0.5);
         assert!((bias - 1.0).abs() < 0.05, "{bias}");
         assert!((weight_of_content(&users, bias) + 2f32.ln()).abs() < 0.05);
         assert!(weight_of_content(&users, 0.0) > -0.3, "uncorrected, the position passes for appeal");
         users.truncate(ANSWERS_MIN - 1);
-        assert_eq!(estimate(&users), ASSUMED);
+        assert_eq!(estimate(&users, 0.5), 0.5);
     }
 }

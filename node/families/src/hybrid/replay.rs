@@ -58,10 +58,19 @@ pub struct Replayed {
     /// Those with a hit; the others teach nothing. A hit has its position (from 1) until the lead makes that a weight.
     pub examples: Vec<Example>,
     pub logged: Vec<Logged>,
+    /// Whether the user is here for stored answers alone, and no held-out like was replayed.
+    pub is_logged_only: bool,
     /// Examples, with a hit or without.
     pub moments: u32,
     /// NDCG of each channel alone on all that is held out; `None` for a newcomer.
     pub alone: Option<[f64; CHANNELS.len()]>,
+}
+
+impl Replayed {
+    /// Those of held-out likes, and those of stored answers.
+    pub fn all_examples(&self) -> impl Iterator<Item = &Example> {
+        self.examples.iter().chain(self.logged.iter().map(|logged| &logged.example))
+    }
 }
 
 /// A timeline with the ids of its items.
@@ -96,7 +105,10 @@ impl<'a> User<'a> {
         let mut liked: Vec<Opinion> = past.iter().map(opinion).collect::<docent_types::Result<_>>()?;
         liked.sort_unstable_by(|a, b| a.item_id.cmp(&b.item_id));
         let said = Said { liked, disliked: Vec::new(), cues: self.attributes().to_vec() };
-        Ok(index.ask(&said)?.at(&index.version, now_ms))
+        let mut asked = index.ask(&said)?;
+        // A random split leaves later likes in the history.
+        asked.likes.retain(|(time_ms, _)| *time_ms <= now_ms);
+        Ok(asked.at(&index.version, now_ms))
     }
 
     fn candidates(self, index: &HybridIndex, asked: &Asked, past: &[Positive], n: usize) -> Result<Candidates, Error> {
@@ -125,7 +137,9 @@ impl<'a> User<'a> {
         let (mut numbers, mut positions, mut hits) = (Vec::new(), Vec::new(), Vec::new());
         for (at, shown) in answer.items.iter().enumerate() {
             let Some(number) = index.number(shown.item_id.as_str()) else { continue };
-            hits.extend(items.contains(&at).then_some((numbers.len() as u32, shown.position as f32)));
+            // A click that was taken back is no like any more.
+            let is_hit = items.contains(&at) && held_out.iter().any(|like| self.all.id(like) == shown.item_id.as_str());
+            hits.extend(is_hit.then_some((numbers.len() as u32, shown.position as f32)));
             numbers.push(number);
             positions.push(shown.position);
         }
@@ -231,7 +245,8 @@ pub(super) fn vworker(
         users.into_iter().map(|row| (row, moments, logged.remove(&row).unwrap_or_default())).collect();
     users.extend(logged.into_iter().map(|(row, logged)| (row, 0, logged)));
     let replay = |(row, moments, logged): (usize, usize, Vec<Logged>)| {
-        Ok(Replayed { half: half_of(side.lots[row]), logged, ..User::new(side, row).replay(index, moments, own)? })
+        let (half, is_logged_only) = (half_of(side.lots[row]), moments == 0);
+        Ok(Replayed { half, logged, is_logged_only, ..User::new(side, row).replay(index, moments, own)? })
     };
     parallel::map(measure.threads, users, replay).into_iter().collect()
 }

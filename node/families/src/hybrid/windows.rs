@@ -35,15 +35,15 @@ pub(super) type Days = BTreeMap<(u64, u32), u32>;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Windows {
     pub(super) features: Features,
-    /// The day after the newest like. Later requests get the windows that end here, and not empty ones.
+    /// The day of the newest like, which may not have been over. Later requests get the windows that end here, and not empty ones.
     pub(super) end_day: u32,
 }
 
 /// The windows of one request.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Moment {
-    /// The first day that items' windows leave out.
-    end_day: u32,
+    /// Days since 1970.
+    today: u32,
     /// For each feature: its value by group, and under `None` for any other. Empty for an item's feature.
     values: Vec<BTreeMap<Option<Group>, f32>>,
 }
@@ -108,10 +108,10 @@ pub(super) fn has_items(features: &Features) -> bool {
     features.values().any(|feature| feature.of == Scope::Item)
 }
 
-/// Counts the likes of a host's users, by the item's virtual worker. Held-out likes count too: a window ends before them.
+/// Counts the trained likes of a host's users, by the item's virtual worker.
 pub(super) fn days(timelines: &Timelines) -> BTreeMap<u16, Days> {
     let mut days = BTreeMap::<u16, Days>::new();
-    for positive in timelines.users.iter().flat_map(|user| user.trained.iter().chain(&user.held_out)) {
+    for positive in timelines.users.iter().flat_map(|user| &user.trained) {
         let (slot, id) = &timelines.items[positive.item as usize];
         *days
             .entry(slot / SLOTS_OF_VWORKER)
@@ -130,14 +130,38 @@ pub(super) fn merged(mut sum: Days, other: Days) -> Days {
     sum
 }
 
-/// An item's activity from all hosts' counts.
-pub(super) fn activity(days: &Days, id: &str) -> Activity {
+/// An item's activity from all hosts' counts. Unless it is for a replay, days that no window can reach are one entry.
+pub(super) fn activity(days: &Days, id: &str, features: &Features, is_replayed: bool) -> Activity {
     let (print, mut sum) = (fingerprint(id), 0u32);
     let cumulated = |((_, day), likes): (&(u64, u32), &u32)| {
         sum = sum.saturating_add(*likes);
         (*day, sum)
     };
-    days.range((print, 0)..=(print, u32::MAX)).map(cumulated).collect()
+    let mut activity: Activity = days.range((print, 0)..=(print, u32::MAX)).map(cumulated).collect();
+    if let Some((last_day, _)) = activity.last().filter(|_| !is_replayed) {
+        let longest = features.values().filter(|feature| feature.of == Scope::Item).map(|feature| feature.days).max();
+        // A day more, for a last like from a clock that is ahead.
+        let first_day = last_day.saturating_sub(longest.unwrap_or(0) + 1);
+        activity.drain(..activity.partition_point(|(day, _)| *day < first_day).saturating_sub(1));
+    }
+    activity
+}
+
+impl Moment {
+    /// An item's positives less those of later days, which only a replay has. Beside a window, they would tell the ranker
+    /// how much the item is going to be liked.
+    pub(super) fn positives(&self, all: u32, activity: &[(u32, u32)]) -> u32 {
+        if self.values.is_empty() || activity.is_empty() {
+            return all;
+        }
+        // 0 would mean a new item.
+        before(activity, self.today.saturating_add(1)).1.max(1)
+    }
+}
+
+/// The last day with a like before `end_day`, and all likes until then.
+fn before(activity: &[(u32, u32)], end_day: u32) -> (u32, u32) {
+    activity[..activity.partition_point(|(day, _)| *day < end_day)].last().copied().unwrap_or_default()
 }
 
 impl Windows {
@@ -164,7 +188,7 @@ impl Windows {
                 }
             }
         };
-        Moment { end_day: day(now_ms).min(self.end_day), values: self.features.values().map(values).collect() }
+        Moment { today: day(now_ms), values: self.features.values().map(values).collect() }
     }
 
     /// The features of a candidate, by name. Of several groups, the one that the user likes most or last counts.
@@ -175,7 +199,9 @@ impl Windows {
         activity: &[(u32, u32)],
     ) -> impl Iterator<Item = f32> {
         self.features.values().zip(&moment.values).map(move |(feature, values)| {
-            let Some(other) = values.get(&None) else { return of_item(feature, activity, moment.end_day) };
+            let Some(other) = values.get(&None) else {
+                return of_item(feature, activity, moment.today.min(self.end_day));
+            };
             let best = if feature.measure == Measure::Recency { f32::min } else { f32::max };
             groups.iter().filter_map(|group| values.get(&Some(*group))).copied().fold(*other, best)
         })
@@ -183,9 +209,8 @@ impl Windows {
 }
 
 fn of_item(feature: &Feature, activity: &[(u32, u32)], end_day: u32) -> f32 {
-    let before = |end: u32| activity[..activity.partition_point(|(day, _)| *day < end)].last().copied();
-    let (last_day, all) = before(end_day).unwrap_or_default();
-    let likes = all.saturating_sub(before(end_day.saturating_sub(feature.days)).unwrap_or_default().1);
+    let (last_day, all) = before(activity, end_day);
+    let likes = all.saturating_sub(before(activity, end_day.saturating_sub(feature.days)).1);
     let age_ms = (likes > 0).then(|| i64::from(end_day - 1 - last_day) * DAY_MS);
     Tally { likes, age_ms }.value(feature, all)
 }
@@ -244,8 +269,18 @@ mod tests {
             (101, [5.0, 0.63, 0.0]),
             (500, [5.0, 0.63, 0.0]),
         ] {
-            assert_eq!(measures(&Scope::Item, (&[], ""), &activity(&days, "i"), today), expected, "day {today}");
+            assert_eq!(
+                measures(&Scope::Item, (&[], ""), &activity(&days, "i", &Features::new(), true), today),
+                expected,
+                "day {today}"
+            );
         }
-        assert_eq!(activity(&days, "other"), []);
+        let features = [("f".into(), Feature { of: Scope::Item, measure: Measure::Count, days: 3 })].into();
+        assert_eq!(activity(&days, "i", &features, false), [(93, 3), (98, 4), (100, 8)]);
+        assert_eq!(activity(&days, "other", &features, false), []);
+        let windows = Windows { features, end_day: 100 };
+        let positives =
+            |today| windows.at(&[], today * DAY_MS).positives(8, &activity(&days, "i", &windows.features, true));
+        assert_eq!([50, 93, 99, 100, 500].map(positives), [1, 3, 4, 8, 8]);
     }
 }

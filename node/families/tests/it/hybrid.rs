@@ -45,11 +45,10 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     for (user, moment) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
         served.extend([false, true].map(|has_context| features(&*model, &shards, user, moment, has_context)));
     }
-    let examples = replayed.iter().flat_map(|user| &user.examples);
-    assert!(examples.clone().all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
-    let logged = replayed.iter().flat_map(|user| &user.logged).map(|logged| &logged.example);
-    assert!(logged.clone().count() > 500, "{} stored answers", logged.count());
-    let examples = examples.chain(logged);
+    let mut examples = replayed.iter().flat_map(|user| &user.examples);
+    assert!(examples.all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
+    assert!(replayed.iter().flat_map(|user| &user.logged).count() > 500);
+    let examples = replayed.iter().flat_map(Replayed::all_examples);
     let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
     assert!(seen.len() > 1_000, "{} examples", seen.len());
     let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();

@@ -229,9 +229,11 @@ impl ShardService {
             Wanted::Popular(among) => self.pool.run(priority, move || service.popular(&among, &search)).await,
             // Batched with others, a long history would keep them waiting; a short search costs less than waiting for company.
             Wanted::Model { .. } if priority != Priority::Usual => {
-                self.pool.run(priority, move || service.scan(&[search]).swap_remove(0)).await
+                self.pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await
             }
-            Wanted::Model { .. } => self.scans.ask(search, &self.pool, move |searches| service.scan(searches)).await,
+            Wanted::Model { .. } => {
+                self.scans.ask(search, &self.pool, move |searches| service.scan(searches, priority)).await
+            }
         };
         hits.map(Response::Hits)
     }
@@ -320,7 +322,7 @@ impl ShardService {
 
     /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
     /// pass over its rows.
-    fn scan(&self, searches: &[Search]) -> Vec<PerShard<ShardHits>> {
+    fn scan(&self, searches: &[Search], priority: Priority) -> Vec<PerShard<ShardHits>> {
         let mut parts: Vec<(usize, Asked<'_>)> = Vec::new();
         let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
         for (at, search) in searches.iter().enumerate() {
@@ -338,6 +340,10 @@ impl ShardService {
         let alike = |(_, asked): &(usize, Asked<'_>)| (asked.shard, asked.version, asked.n);
         parts.sort_by_key(alike);
         for together in parts.chunk_by(|left, right| alike(left) == alike(right)) {
+            if priority == Priority::Low {
+                // A thread that waits for this processor would otherwise wait for the rest of a time slice.
+                std::thread::yield_now();
+            }
             let (shard, version, n) = alike(&together[0]);
             let searches: Vec<_> =
                 together.iter().map(|(_, asked)| (asked.search, asked.selected.as_deref())).collect();

@@ -17,6 +17,9 @@ use crate::ids::Ids;
 use crate::segment::ROWS_MAX;
 use crate::top::{Hit, TopK};
 
+/// So many sources reach most items. One pass over all scores then costs less than noting each item as it is reached.
+const DENSE_SOURCES_MIN: usize = 512;
+
 /// A weight that a source has for an item: `at` counts the ids as they are given to [`NeighbourIndex::build`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Neighbour {
@@ -74,12 +77,17 @@ impl NeighbourIndex {
     #[must_use]
     pub fn scored(&self, sources: Sources<'_>) -> Scored<'_> {
         let (mut scores, mut reached) = (vec![0.0f32; self.ids.len()], Vec::new());
-        for entry in self.entries(sources.liked) {
-            let score = &mut scores[entry.at as usize];
-            if *score == 0.0 {
-                reached.push(entry.at);
+        if sources.liked.len() >= DENSE_SOURCES_MIN.max(scores.len() / 64) {
+            self.entries(sources.liked).for_each(|entry| scores[entry.at as usize] += entry.weight);
+            reached.extend(0..scores.len() as u32);
+        } else {
+            for entry in self.entries(sources.liked) {
+                let score = &mut scores[entry.at as usize];
+                if *score == 0.0 {
+                    reached.push(entry.at);
+                }
+                *score += entry.weight;
             }
-            *score += entry.weight;
         }
         for entry in self.entries(sources.disliked) {
             let score = &mut scores[entry.at as usize];
@@ -286,6 +294,8 @@ mod tests {
             let exclude: Vec<String> = excluded.iter().map(|at| id(*at)).collect();
             let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
             let found = index.scored(of(&sources)).top(k, &exclude[..]);
+            let long: Vec<u64> = sources.iter().copied().chain((100..).take(DENSE_SOURCES_MIN)).collect();
+            prop_assert_eq!(&index.scored(of(&long)).top(k, &exclude[..]), &found);
             prop_assert_eq!(found.iter().map(|item| (item.id.to_string(), item.score)).collect::<Vec<_>>(), brute);
             prop_assert_eq!(index.len(), ITEMS as usize - hidden.len());
             for at in 0..ITEMS {

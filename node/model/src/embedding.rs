@@ -142,6 +142,14 @@ mod tests {
     }
 
     #[test]
+    fn an_axis_is_zero_at_the_mean_of_the_items() {
+        let [usual, near, far] = [[1.0, 0.0], [1.0, 0.4], [0.0, 1.0]].map(|values| embedding(&[(2, values.into())]));
+        let projection = Projection::fit([&usual; 8].into_iter().chain([&near, &far]));
+        let [usual, near, far] = [usual, near, far].map(|embedding| projection.terms(&embedding)[0].1 > 0.0);
+        assert!(near == far && near != usual);
+    }
+
+    #[test]
     fn vectors_that_say_nothing_give_no_terms() {
         for values in [vec![], vec![0.0; 3], vec![1e300, 1.0, 1.0], vec![1.0, 2.0]] {
             assert_eq!(embedding(&[(3, values)]), Embedding::new());

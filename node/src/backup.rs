@@ -8,6 +8,7 @@ use docent_runtime::Deadline;
 use docent_shard::digest::Digester;
 use docent_shard::restore;
 use docent_shard::view::View;
+use docent_store::ShardView;
 use docent_types::{Error, Result, ShardId, codec};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -65,10 +66,8 @@ enum At {
     End,
 }
 
-/// The whole state of a shard as it is now, which the caller made sure is the newest.
-pub fn state_pages(hosted: &Hosted) -> Result<Chunks> {
-    check_whole(hosted)?;
-    let view = Arc::new(hosted.store.view().map_err(Error::from)?.keep());
+/// The whole state of a shard, as `view` shows it.
+pub fn state_pages(hosted: &Hosted, view: Arc<ShardView>) -> Result<Chunks> {
     let position = applied_index(view.applied().map_err(Error::from)?)?;
     let stamp = stamp_base(&*view, hosted.id)?.saturating_add(position);
     let pages = futures::stream::try_unfold(At::After(None, Digester::default()), move |at| {

@@ -2,16 +2,19 @@
 
 use crate::personal::Personal;
 use crate::shards::{Hosted, Shards, Users};
+use crate::snapshots;
 use bytes::Bytes;
 use docent_proto::internal::shard::{Export, ExportPage, ExportWhat};
 use docent_rpc::Handler;
 use docent_rpc::caller::Chunks;
 use docent_runtime::Deadline;
+use docent_shard::erasure::imported_marks;
 use docent_shard::history::{Cursor, events, users};
 use docent_shard::item::items;
 use docent_shard::view::View;
 use docent_types::item::ItemState;
-use docent_types::{Error, Result, SlotRange, TenantId, UserId, codec};
+use docent_types::merge::ErasureMark;
+use docent_types::{Error, Result, Slot, SlotRange, TenantId, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::ops::ControlFlow;
@@ -39,13 +42,17 @@ impl ExportService {
 
     async fn open(self, export: Export, deadline: Deadline) -> Result<Chunks> {
         let hosted = self.shards.get(export.shard)?;
-        // The barrier makes the view linearizable; the whole export is of that one view.
-        let _fresh = hosted.read_leader(deadline, |_| Ok(())).await?;
-        crate::backup::check_whole(&hosted)?;
-        let view = hosted.view()?;
+        let view = match export.snapshot {
+            Some(snapshot) => {
+                let (_, users) = self.shards.users(export.shard)?;
+                snapshots::snapshot_view(&hosted, &users, snapshot, deadline).await?
+            }
+            None => snapshots::current_view(&hosted, deadline).await?,
+        };
         let tenant = export.tenant;
         match export.what {
-            ExportWhat::State => crate::backup::state_pages(&hosted),
+            ExportWhat::State => crate::backup::state_pages(&hosted, view),
+            ExportWhat::Erasures => Ok(erasure_pages(view, tenant, hosted.slots, self.shards.users(export.shard)?.1)),
             ExportWhat::Events { import } => Ok(event_pages(view, tenant, hosted.slots, import)),
             ExportWhat::Items => Ok(item_pages(view, tenant, hosted.slots)),
             ExportWhat::UserIds => Ok(user_id_pages(view, tenant, hosted.slots)),
@@ -178,6 +185,30 @@ fn user_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, users: Ar
         }
         Ok(pages)
     })
+}
+
+/// Erasure marks of one page. A mark has at most 4 KiB.
+const PAGE_MARKS: usize = 200;
+
+fn erasure_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, users: Arc<Users>) -> Chunks {
+    let imported = imported_mark_pages(view.clone(), tenant.clone());
+    let own = slot_pages(slots, move |slot| {
+        let marks = users.machine.own_erasure_marks(&*view, &tenant, Slot(slot.first))?;
+        Ok(marks.chunks(PAGE_MARKS).map(|page| ExportPage::Erasures(page.to_vec())).collect())
+    });
+    // Every user shard has all imported marks, so only one of them sends them.
+    if slots.first == 0 { own.chain(imported).boxed() } else { own }
+}
+
+fn imported_mark_pages(view: Arc<dyn View>, tenant: TenantId) -> Chunks {
+    let pages = futures::stream::try_unfold(None, move |last_sent: Option<ErasureMark>| {
+        let page = imported_marks(&*view, &tenant, last_sent.as_ref(), PAGE_MARKS).map(|marks| {
+            let last = marks.last().cloned()?;
+            Some((codec::encode(&ExportPage::Erasures(marks)), Some(last)))
+        });
+        std::future::ready(page)
+    });
+    pages.boxed()
 }
 
 fn item_vector_pages(shards: &Shards, shard: docent_types::ShardId, version: u64) -> Result<Chunks> {

@@ -16,6 +16,8 @@
 //! | [`rows`] | item rows from anywhere |
 //! | [`export`] | exports of a shard |
 //! | [`backup`] | a shard's state out, and what it is while one goes in |
+//! | [`snapshots`] | a user shard's pinned state for backups and exports |
+//! | `merge_recovery` | finishes merges and erasures that were left half done |
 //! | `copies` | whether the directory is an old copy |
 //! | `disk` | what a node does about a disk that is full or damaged |
 //! | [`digest`] | digests of replicas, compared once in a while |
@@ -37,6 +39,7 @@ pub mod histories;
 pub mod identity;
 pub mod machine;
 pub mod membership;
+mod merge_recovery;
 mod outcomes;
 pub mod parts;
 pub mod personal;
@@ -49,6 +52,7 @@ mod served;
 pub mod service;
 pub mod settings;
 pub mod shards;
+pub mod snapshots;
 pub mod staging;
 pub mod start;
 mod steward;

@@ -371,6 +371,7 @@ impl Replicas {
                     counted: Arc::default(),
                     outcomes: Arc::default(),
                     histories,
+                    snapshots: Default::default(),
                     consents: Default::default(),
                 }))
             }

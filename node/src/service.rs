@@ -7,6 +7,7 @@ use crate::personal::Personal;
 use crate::sabotage;
 use crate::served;
 use crate::shards::{Hosted, ItemsRole, Shards};
+use crate::snapshots;
 use crate::stubs;
 use crate::tallies::Tallies;
 use crate::training::cut::Cuts;
@@ -95,7 +96,8 @@ impl ShardService {
     async fn answer(&self, request: Request, body: &[u8], deadline: Deadline) -> Result<Response> {
         match request {
             Request::WriteUsers { shard, command } => {
-                let hosted = self.shards.get(shard)?;
+                let (hosted, users) = self.shards.users(shard)?;
+                users.snapshots.admit(&command).await;
                 if let Some(early) = sabotage::ack_early(&hosted, &command) {
                     return Ok(early);
                 }
@@ -107,6 +109,17 @@ impl ShardService {
             }
             Request::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
             Request::GetUser { shard, tenant, user_id } => self.user(shard, tenant, user_id, deadline).await,
+            Request::MergeState { shard, tenant, user_id } => {
+                let (hosted, users) = self.shards.users(shard)?;
+                check_whole(&hosted)?;
+                let read = |view: &dyn View| users.machine.merge_state(view, &tenant, &user_id);
+                let (state, _) = hosted.read_leader(deadline, read).await?;
+                Ok(Response::MergeState(state))
+            }
+            Request::Snapshot { shard, snapshot_id, step } => {
+                let (hosted, users) = self.shards.users(shard)?;
+                Ok(Response::MergeActivity(snapshots::apply_step(&hosted, &users, snapshot_id, step, deadline).await?))
+            }
             Request::UserEvents { shard, tenant, user_id, after, n } => {
                 let (hosted, users) = self.shards.users(shard)?;
                 check_whole(&hosted)?;

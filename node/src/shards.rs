@@ -92,6 +92,8 @@ pub struct Users {
     pub(crate) outcomes: crate::outcomes::Latest,
     /// Histories that were asked for.
     pub histories: Cache<Arc<Summary>>,
+    /// The snapshots for backups and exports that this replica takes part in.
+    pub snapshots: crate::snapshots::ReplicaSnapshots,
     /// For [`docent_types::sabotage::Bug::OptOutOnlyInCache`]; nothing in an ordinary build.
     pub consents: Memory<UserId, Consent>,
 }

@@ -271,7 +271,8 @@ impl Ground {
         };
         let buried = replicas.buried.subscribe();
         self.spawn_replicas(replicas, catalog.clone());
-        let staged = self.spawn_model_tasks(id, &shards, models, &disk.parts, &caller, cuts, worker, &catalog, buried);
+        let staged =
+            self.spawn_model_tasks(id, &gateway, &shards, models, &disk.parts, &caller, cuts, worker, &catalog, buried);
         let ready = Readiness {
             node: id,
             catalog: catalog.clone(),
@@ -360,6 +361,7 @@ impl Ground {
     fn spawn_model_tasks(
         &self,
         id: NodeId,
+        gateway: &Gateway,
         shards: &Arc<Shards>,
         models: Arc<Models>,
         parts: &Arc<Parts>,
@@ -392,6 +394,7 @@ impl Ground {
         let drive = Drive {
             families: trainables(),
             node: id,
+            gateway: gateway.clone(),
             caller: caller.clone(),
             coordinators: self.coordinators.clone(),
             parts: parts.clone(),
@@ -431,6 +434,8 @@ impl Ground {
         let (clock, threads) = (self.platform.clock.clone(), self.platform.threads);
         let expiry = crate::served::Expiry { shards: shards.clone(), catalog: catalog.clone(), clock, threads };
         supervisor.spawn_cancellable("answer expiry", OnExit::Fatal, expiry.run());
+        let merge_recovery = crate::merge_recovery::run(shards.clone(), gateway.clone());
+        supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
         supervisor.spawn_cancellable("answer writer", OnExit::Fatal, gateway.clone().write_answers());
         supervisor.spawn_cancellable("outcomes", OnExit::Fatal, gateway.clone().publish_outcomes());
         supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());

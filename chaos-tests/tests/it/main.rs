@@ -30,6 +30,7 @@ mod lab_network;
 mod lab_power;
 mod meaning;
 mod membership;
+mod merges;
 mod metrics;
 mod moves;
 mod operations;

@@ -262,10 +262,9 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     for (from, into, status) in [("anna", "anna", 400), ("visitor", "berta", 409), ("berta", "visitor", 409)] {
         assert_eq!(merge(from, into).0, status, "{from} into {into}");
     }
-    let (status, refused) = client
-        .put("/v1/users/visitor/consent", &json!({ "collect": false, "recommend": true, "train": true }))
-        .unwrap();
-    assert!(status == 409 && refused["error"]["message"].as_str().unwrap().contains("merged_into"), "{refused}");
+    let opt_out = json!({ "collect": true, "recommend": true, "train": false });
+    assert_eq!(client.put("/v1/users/visitor/consent", &opt_out).unwrap().0, 200);
+    assert_eq!(user("anna")["consent"], opt_out);
     // Everything of a person is erased under every name, and the old tab's queue, which knows no times, brings nothing of it back.
     lab.docent(&["users", "delete", "anna"]).unwrap();
     let queue = [like("2", "visitor", "desk"), like("4", "visitor", "rug")];

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A user. `GET` answers with all fields. `PUT` replaces the attributes, and consent and blocks where they are given; what it
-/// says of `events`, `merged_into` and `merged` is passed over.
+/// says of `events`, `merged_into`, `merged` and `last_erased_ms` is passed over.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct User {
@@ -37,6 +37,9 @@ pub struct User {
     /// Ids of visitors who turned out to be this user.
     #[serde(default, deserialize_with = "told::texts")]
     pub merged: Vec<String>,
+    /// For a user who came back after an erasure, the time of that erasure in milliseconds since 1970.
+    #[serde(default, deserialize_with = "told::number", skip_serializing_if = "Option::is_none")]
+    pub last_erased_ms: Option<u64>,
 }
 
 impl User {
@@ -59,6 +62,7 @@ impl From<docent_types::user::User> for User {
             events: Some(user.events),
             merged_into: user.merged_into.map(Into::into),
             merged: user.merged.into_iter().map(Into::into).collect(),
+            last_erased_ms: user.last_erased_ms.and_then(|erased_ms| u64::try_from(erased_ms).ok()),
         }
     }
 }
@@ -171,6 +175,16 @@ pub struct Merged {
     pub events: u64,
     /// Number of events that were dropped, because the user does not allow to keep them.
     pub not_collected: u64,
+    /// Number of the visitor's attributes that were dropped because the user would have had more than 64. Absent if 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes_dropped: Option<u64>,
+}
+
+impl From<docent_types::merge::MergeCounts> for Merged {
+    fn from(counts: docent_types::merge::MergeCounts) -> Merged {
+        let attributes_dropped = Some(counts.attributes_dropped).filter(|count| *count > 0);
+        Merged { events: counts.events, not_collected: counts.not_collected, attributes_dropped }
+    }
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -192,7 +206,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .answers::<Nothing>("The change is stored")
             .guarded(),
         Endpoint::delete("/v1/users/{id}", "delete_user", "Erase a user")
-            .about("Removes attributes, blocks and events, including those of merged visitors. Events dated before the erasure are rejected.")
+            .about("Removes the attributes, blocks and events of the person under all of their ids, given any one of them. Events dated before the erasure are rejected.")
             .answers::<Nothing>("The user is erased")
             .guarded()
             .refuses(Kind::NotFound, UNKNOWN),
@@ -204,7 +218,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .body::<Merge>()
             .answers::<Merged>("Events that were moved")
-            .refuses(Kind::Conflict, "One of them was already merged, or the user has 1,000 visitors"),
+            .refuses(Kind::Conflict, "Nothing was changed: one of the two is an alias, the visitor has aliases, or the user would exceed a limit"),
         Endpoint::get("/v1/users/{id}/consent", "get_consent", "Read a user's consent")
             .answers::<Consent>("The consent")
             .refuses(Kind::NotFound, UNKNOWN),

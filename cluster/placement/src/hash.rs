@@ -24,6 +24,11 @@ impl SlotHasher {
         SlotHasher { key: SipHasher24::new_with_key(placement_key) }
     }
 
+    /// Returns the placement key, for deriving other keys from it.
+    pub fn key(&self) -> [u8; 16] {
+        self.key.key()
+    }
+
     /// The slot of `id` in either keyspace, 0 to 4,095.
     pub fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
         let mut hasher = self.key;

@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::id::{EventId, ItemId, TenantId, UserId};
 use crate::item::{Item, ItemChange, ItemState};
+use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::served::Served;
 use crate::user::{Consent, Profile, User, UserChange};
 use serde::{Deserialize, Serialize};
@@ -48,23 +49,11 @@ pub enum UserCommand {
         /// The proposer's clock, milliseconds since 1970.
         erased_ms: i64,
     },
-    /// A visitor turned out to be a user: events of the visitor are refused from here on and belong there.
-    MergeInto {
-        tenant: TenantId,
-        /// The visitor being merged.
-        user_id: UserId,
-        /// The user who absorbs the visitor.
-        into: UserId,
-        /// The user that it was merged into before, where that one was merged into `into`.
-        instead_of: Option<UserId>,
-    },
-    /// A user takes in what a visitor blocked and refused, and attributes that are lacking. Events follow as others do.
-    TakeIn {
-        tenant: TenantId,
-        /// The user who absorbs the visitor.
-        user_id: UserId,
-        visitor: User,
-    },
+    /// One step of a merge, or of the erasure of an alias.
+    Merge { tenant: TenantId, link: MergeLink, step: MergeStep },
+    /// A write that was made under aliases and now addresses their accounts. It is applied only if all links still
+    /// exist, and it can add opt-outs and blocks but not lift them.
+    Forwarded { tenant: TenantId, links: Vec<MergeLink>, command: Box<UserCommand> },
     /// Changes nothing: every replica takes a digest of its state as of this entry, for the replicas to be compared.
     Digest,
     /// A part of a backup, into an empty shard.
@@ -116,6 +105,20 @@ pub enum UserCommand {
     },
     /// Remove these users' stored answers from before a time.
     ExpireAnswers { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
+    /// Stores the erasure marks of an export. Every user shard receives all of them.
+    ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
+}
+
+impl UserCommand {
+    /// Returns the command inside any [`UserCommand::Once`], [`UserCommand::If`] and [`UserCommand::Forwarded`].
+    pub fn innermost(&self) -> &UserCommand {
+        match self {
+            UserCommand::Once { command, .. }
+            | UserCommand::If { command, .. }
+            | UserCommand::Forwarded { command, .. } => command.innermost(),
+            other => other,
+        }
+    }
 }
 
 /// Some events of one user.
@@ -141,10 +144,24 @@ pub enum UserOutcome {
     Restore(RestoreOutcome),
     /// The shard is being restored from a backup and takes no other writes; nothing was done.
     Restoring,
-    /// Refused, nothing was done: the user would have more of something than one may, or was merged into another.
+    /// Refused, nothing was done: the user would have more of something than one may, or a merge is not possible.
     Rejected(Error),
-    /// To `ImportUsers` and `PutProfiles`: done, but for the users at these places, who were erased, or merged into others.
-    LeftOut(Vec<u32>),
+    /// To `ImportUsers` and `PutProfiles`: done, except for the users at these indexes of the command.
+    Partial {
+        /// Users who were erased and stay so.
+        erased: Vec<u32>,
+        /// Users to whom [`UserOutcome::Redirected`] applies.
+        redirected: Vec<u32>,
+    },
+    /// Nothing was done, because the id is being merged or is an alias. The outcome does not name the account,
+    /// because shards remember outcomes even after an erasure.
+    Redirected,
+    /// To `Forwarded`: nothing was done, because the links at these indexes of the command no longer exist.
+    LinksEnded(Vec<u32>),
+    /// To [`MergeStep::CopyEvents`]: what the account has received so far.
+    Copied(CopyProgress),
+    /// To `DeleteUser`: the account is erased, and its aliases have yet to be.
+    AliasesRemain,
 }
 
 /// A command of an item shard's log.

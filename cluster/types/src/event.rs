@@ -3,6 +3,7 @@
 use crate::error::{Error, Result};
 use crate::id::{EventId, ItemId, UserId};
 use crate::limits;
+use crate::merge::MergeLink;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,8 +73,10 @@ pub enum EventOutcome {
     Rejected(Error),
     /// From before the erasure of its user: not kept.
     Erased,
-    /// Its user turned out to be this one: not kept, and to be sent there.
-    Merged(UserId),
+    /// Not stored, because its user id is an alias. It must be forwarded to the account.
+    Alias(MergeLink),
+    /// Not stored, because its user is being merged. It must be sent again when the merge has ended.
+    MergePending,
 }
 
 /// Checks a name: 1 to 64 bytes.

@@ -25,6 +25,7 @@
 //! | [`error`] | the one error that crosses process boundaries |
 //! | [`codec`] | version byte + postcard, for records and messages |
 //! | [`limits`] | every size limit a client can meet |
+//! | [`merge`] | the steps of merges and of erasures that span shards |
 //! | [`served`] | stored answers, and the events that followed them |
 //! | [`outcomes`] | clicks and purchases per shown item, with intervals |
 //! | [`sabotage`] | known bugs for the proof of the checkers; absent from every ordinary build |
@@ -40,6 +41,7 @@ pub mod id;
 pub mod import;
 pub mod item;
 pub mod limits;
+pub mod merge;
 pub mod outcomes;
 pub mod placement;
 pub mod quality;

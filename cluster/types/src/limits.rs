@@ -34,6 +34,12 @@ pub const FUTURE_MS_MAX: i64 = 86_400_000;
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Visitors that were merged into one user: more share a device, or are a fault.
 pub const MERGED_MAX: usize = 1_000;
+/// Unfinished merges of one user shard. They accumulate only while the shards of their accounts are unavailable.
+pub const PENDING_MERGES_MAX: usize = 1_000;
+/// Erased events of one user whose ids are remembered, in 4 bytes each. Part of the replicated behaviour.
+pub const ERASED_EVENT_IDS_MAX: usize = 1_000;
+/// Other clusters whose erasures one cluster can import. Each costs one more read for every new user.
+pub const IMPORTED_ERASURE_KEYS_MAX: usize = 32;
 /// Stored answers of one user. Part of the replicated behaviour.
 pub const STORED_ANSWERS_MAX: u32 = 100;
 /// Stored items of one answer.

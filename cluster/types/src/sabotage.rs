@@ -65,6 +65,8 @@ bugs! {
     AppendsCutShort "appends-cut-short" "whatever a follower lacks goes in one message, which is given up after 1.5 s"
     DeadTargetBlocksMoves "dead-target-blocks-moves" "a move that is given up stands, and counts, until its dead target has buried the replica"
     SoleReplicaNeverMoves "sole-replica-never-moves" "the only replica of a shard waits for another voter to hand over to before it goes"
+    MergeWithoutFreeze "merge-without-freeze" "a visitor accepts writes while it is being merged, and the merge discards them"
+    SnapshotIgnoresMerges "snapshot-ignores-merges" "backups and exports read each shard at another time while merges go on"
     ShardReturnsTooFew "shard-returns-too-few" "each item shard is asked for a quarter of what the answer is to have"
 }
 

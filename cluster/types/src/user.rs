@@ -52,6 +52,9 @@ pub struct User {
     pub merged_into: Option<UserId>,
     /// Visitors who turned out to be this user.
     pub merged: Vec<UserId>,
+    /// For a user who came back after an erasure, the time of that erasure in milliseconds since the Unix epoch. An
+    /// import uses it to tell data that is newer than the erasure from data that was erased.
+    pub last_erased_ms: Option<i64>,
 }
 
 impl User {

@@ -2,9 +2,9 @@
 
 use crate::gateway::Gateway;
 use crate::route::Repeat;
+use crate::snapshot::UserSnapshot;
 use crate::verify::unfitting;
-use docent_proto::internal::Service;
-use docent_proto::internal::shard::{Export, ExportPage, ExportWhat, Request, Response, Standing, StateEnd};
+use docent_proto::internal::shard::{ExportPage, ExportWhat, Request, Response, Standing, StateEnd};
 use docent_runtime::Deadline;
 use docent_types::catalog::Catalog;
 use docent_types::command::{
@@ -50,17 +50,27 @@ impl Gateway {
         self.admit("describe_placement", async { Ok(self.view()?.catalog) }).await
     }
 
-    /// The whole state of a shard as it is now, behind a read barrier at its leader.
+    /// The whole state of a shard: a user shard as of `snapshot`, an item shard as it is now.
     ///
     /// # Errors
+    /// `Invalid` for a user shard without a snapshot; `NotFound` if the snapshot is gone;
     /// `Overloaded`; `Unavailable` without a leader or while the shard is restored. An error in the stream ends it.
-    pub async fn backup_shard(&self, shard: ShardId) -> Result<BoxStream<'static, Result<StatePage>>> {
+    pub async fn backup_shard(
+        &self,
+        shard: ShardId,
+        snapshot: Option<UserSnapshot>,
+    ) -> Result<BoxStream<'static, Result<StatePage>>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
         let open = async {
             self.known(shard)?;
-            let body = codec::encode(&Export { shard, tenant: self.tenant(), what: ExportWhat::State });
+            if shard.keyspace == Keyspace::Users && snapshot.is_none() {
+                return Err(Error::invalid(
+                    "snapshot",
+                    "a user shard is backed up from a snapshot; call CreateSnapshot first",
+                ));
+            }
             let opening = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-            self.shared.route.leader_stream(shard, Service::Export, body, opening).await
+            self.open_export(shard, ExportWhat::State, snapshot.as_ref(), opening).await
         };
         let (chunks, permit) = self.admit_export("backup_shard", open).await?;
         // A stream that stalls is ours to bound.

@@ -5,13 +5,14 @@ use crate::batch;
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::ids::Ids;
-use crate::merge::{self, MERGES_MAX, merged_too_often};
+use crate::merge::protocol::{self, CONCURRENT_OPERATIONS, REDIRECTS_MAX, too_many_redirects, waiting_for_merge};
 use crate::route::Repeat;
 use crate::warnings::{Doubts, Warning};
 use docent_proto::internal::shard::{Request, Response};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::merge::MergeLink;
 use docent_types::sabotage::{Bug, is};
 use docent_types::{Error, EventId, ItemId, Kind, Position, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
@@ -112,8 +113,8 @@ impl From<EventOutcome> for Outcome {
             EventOutcome::Duplicate | EventOutcome::Differs => Outcome::Duplicate,
             EventOutcome::NotCollected => Outcome::NotCollected,
             EventOutcome::Erased => Outcome::Erased,
-            // Sent on by [`Gateway::append`].
-            EventOutcome::Merged(_) => Outcome::Unknown(merged_too_often()),
+            // `Gateway::append` sends these again.
+            EventOutcome::Alias(_) | EventOutcome::MergePending => Outcome::Rejected(too_many_redirects()),
             EventOutcome::Rejected(error) => Outcome::Rejected(error),
         }
     }
@@ -172,16 +173,48 @@ fn all_as(places: &[usize], error: &Error) -> Settled {
     places.iter().map(|place| (*place, result(*place))).collect()
 }
 
-/// Converts the outcomes of `apply` into results for the events at `places`.
-fn settled(places: &[usize], outcomes: Vec<EventOutcome>, position: Position) -> Settled {
-    let result = |place: usize, outcome: EventOutcome| EventResult {
-        outcome: match Outcome::from(outcome) {
-            Outcome::Rejected(error) => Outcome::Rejected(error.at(&format!("events[{place}]"))),
-            other => other,
-        },
-        position: Some(position),
+/// Converts the outcome that a shard gave the event at `place`.
+fn settled(place: usize, outcome: EventOutcome, position: Position) -> (usize, EventResult) {
+    let outcome = match Outcome::from(outcome) {
+        Outcome::Rejected(error) => Outcome::Rejected(error.at(&format!("events[{place}]"))),
+        other => other,
     };
-    places.iter().zip(outcomes).map(|(place, outcome)| (*place, result(*place, outcome))).collect()
+    (place, EventResult { outcome, position: Some(position) })
+}
+
+/// An event that has no final outcome yet.
+struct UnsettledEvent {
+    /// Its index in the client's batch.
+    place: usize,
+    /// The event as the client sent it.
+    event: Event,
+    route: EventRoute,
+}
+
+/// Where an event goes next.
+enum EventRoute {
+    /// To the shard of its own user id.
+    Direct,
+    /// To the account that its user id is an alias of.
+    Forwarded(Box<MergeLink>),
+    /// To the shard of its own user id, once that user's merge has ended.
+    AfterMerge,
+    /// To the shard of its own user id, once this link, which the account no longer has, is removed there too.
+    AfterLinkEnds(Box<MergeLink>),
+}
+
+/// The result of sending events to their shards once.
+#[derive(Default)]
+struct RoundResult {
+    settled: Settled,
+    unsettled: Vec<UnsettledEvent>,
+}
+
+impl RoundResult {
+    fn extend(&mut self, other: RoundResult) {
+        self.settled.extend(other.settled);
+        self.unsettled.extend(other.unsettled);
+    }
 }
 
 impl Gateway {
@@ -290,78 +323,228 @@ impl Gateway {
         join_all(writes).await.into_iter().collect()
     }
 
-    /// All user shards at once. A share that is too large for one proposal goes in several, one after the other: a user's events keep
-    /// their order, and of two with one id the first is the one that counts.
+    /// Writes events to their users' shards. Most events need one round. Those of aliases, of users who are being
+    /// merged, and those that correct a stored value need more.
     async fn append(
         &self,
         view: &CatalogView,
-        mut events: Placed,
+        events: Placed,
         writing: Writing,
         deadline: Deadline,
     ) -> Result<Settled> {
-        let mut all = Settled::with_capacity(events.len());
-        // One more for those that are corrected.
-        for round in 0..=MERGES_MAX + 1 {
-            let (settled, moved) = self.append_once(view, events, (writing, round), deadline).await?;
-            all.extend(settled);
-            events = moved;
-            if events.is_empty() {
-                return Ok(all);
+        let mut settled = Settled::with_capacity(events.len());
+        let mut round_result = self.append_round(view, events, Vec::new(), writing, 0, deadline).await?;
+        for round in 1..=REDIRECTS_MAX {
+            settled.append(&mut round_result.settled);
+            if round_result.unsettled.is_empty() {
+                return Ok(settled);
             }
+            let blocked_users = self.finish_blocking_merges(&round_result.unsettled, deadline).await;
+            let mut direct = Placed::new();
+            let mut forwarded = Vec::new();
+            for unsettled in round_result.unsettled {
+                if let Some(error) = blocked_users.get(&unsettled.event.user_id) {
+                    settled.extend(all_as(&[unsettled.place], error));
+                } else if matches!(unsettled.route, EventRoute::Forwarded(_)) {
+                    forwarded.push(unsettled);
+                } else {
+                    direct.push((unsettled.place, unsettled.event));
+                }
+            }
+            round_result = self.append_round(view, direct, forwarded, writing, round, deadline).await?;
         }
-        let places: Vec<usize> = events.into_iter().map(|(place, _)| place).collect();
-        all.extend(all_as(&places, &merged_too_often()));
-        Ok(all)
+        settled.append(&mut round_result.settled);
+        let places: Vec<usize> = round_result.unsettled.iter().map(|unsettled| unsettled.place).collect();
+        settled.extend(all_as(&places, &too_many_redirects()));
+        Ok(settled)
     }
 
-    /// Also gives events for another round: those whose users were merged into others, as events of those, and those that are to be corrected.
-    async fn append_once(
+    /// Finishes the merges and erasures that events wait for. Returns the users for whom that failed.
+    async fn finish_blocking_merges(&self, events: &[UnsettledEvent], deadline: Deadline) -> BTreeMap<UserId, Error> {
+        let mut waiting: BTreeMap<&UserId, Option<&MergeLink>> = BTreeMap::new();
+        for unsettled in events {
+            match &unsettled.route {
+                EventRoute::AfterMerge => waiting.insert(&unsettled.event.user_id, None),
+                EventRoute::AfterLinkEnds(link) => waiting.insert(&unsettled.event.user_id, Some(link)),
+                EventRoute::Direct | EventRoute::Forwarded(_) => None,
+            };
+        }
+        let waiting: Vec<_> = waiting.into_iter().collect();
+        let mut failures = BTreeMap::new();
+        for users in waiting.chunks(CONCURRENT_OPERATIONS) {
+            let mut calls = Vec::new();
+            for (user_id, ended_link) in users {
+                calls.push(self.finish_blocking_merge(user_id, *ended_link, deadline));
+            }
+            for ((user_id, _), result) in users.iter().zip(join_all(calls).await) {
+                if let Err(error) = result {
+                    failures.insert((*user_id).clone(), error);
+                }
+            }
+        }
+        failures
+    }
+
+    async fn finish_blocking_merge(
+        &self,
+        user_id: &UserId,
+        ended_link: Option<&MergeLink>,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let shards = self.user_shards(deadline);
+        match ended_link {
+            Some(link) => protocol::end_link(&shards, link).await.map_err(waiting_for_merge),
+            None => protocol::resolve_alias(&shards, user_id).await.map(drop),
+        }
+    }
+
+    /// Writes to all user shards at once.
+    async fn append_round(
         &self,
         view: &CatalogView,
-        events: Placed,
-        (writing, round): (Writing, usize),
+        direct: Placed,
+        forwarded: Vec<UnsettledEvent>,
+        writing: Writing,
+        round: usize,
         deadline: Deadline,
-    ) -> Result<(Settled, Placed)> {
+    ) -> Result<RoundResult> {
         let tenant = self.tenant();
-        let mut groups: BTreeMap<ShardId, Placed> = BTreeMap::new();
-        for (place, event) in events {
-            groups.entry(view.user_shard(&tenant, &event.user_id)?).or_default().push((place, event));
+        let mut direct_by_shard: BTreeMap<ShardId, Placed> = BTreeMap::new();
+        for (place, event) in direct {
+            direct_by_shard.entry(view.user_shard(&tenant, &event.user_id)?).or_default().push((place, event));
         }
-        let writes = groups.into_iter().map(|(shard, events)| {
-            let (places, events): (Vec<usize>, Vec<Event>) = events.into_iter().unzip();
-            let tenant = tenant.clone();
-            async move {
-                let (mut settled, mut moved) = (Settled::with_capacity(places.len()), Placed::new());
-                let mut places = places.as_slice();
-                for events in batch::split(events) {
-                    let (these, rest) = places.split_at(events.len());
-                    let command = self.append_command(writing, round, tenant.clone(), events);
-                    let part = (command, these);
-                    settled.extend(self.append_part(shard, part, writing.intake, &mut moved, deadline).await);
-                    places = rest;
-                }
-                (settled, moved)
-            }
-        });
-        let (settled, moved): (Vec<Settled>, Vec<Placed>) = join_all(writes).await.into_iter().unzip();
-        Ok((settled.into_iter().flatten().collect(), moved.into_iter().flatten().collect()))
+        let mut forwarded_by_shard: BTreeMap<ShardId, Vec<ForwardedEvent>> = BTreeMap::new();
+        for UnsettledEvent { place, event, route } in forwarded {
+            let EventRoute::Forwarded(link) = route else { continue };
+            let moved = protocol::moved_event(event.clone(), &link.account)?;
+            let shard = view.user_shard(&tenant, &link.account)?;
+            forwarded_by_shard.entry(shard).or_default().push(ForwardedEvent { place, original: event, moved, link });
+        }
+
+        let direct_writes = direct_by_shard
+            .into_iter()
+            .map(|(shard, events)| self.append_direct(shard, events, writing, round, deadline));
+        let forwarded_writes = forwarded_by_shard
+            .into_iter()
+            .map(|(shard, events)| self.append_forwarded(shard, events, writing, deadline));
+        let (direct_results, forwarded_results) = futures::join!(join_all(direct_writes), join_all(forwarded_writes));
+        let mut result = RoundResult::default();
+        for shard_result in direct_results.into_iter().chain(forwarded_results) {
+            result.extend(shard_result);
+        }
+        Ok(result)
     }
 
+    /// Writes events under their own user ids. If they are too many for one proposal, the parts go one after the other,
+    /// so that a user's events keep their order and the first of two with the same id is the one that counts.
+    async fn append_direct(
+        &self,
+        shard: ShardId,
+        events: Placed,
+        writing: Writing,
+        round: usize,
+        deadline: Deadline,
+    ) -> RoundResult {
+        let (places, events): (Vec<usize>, Vec<Event>) = events.into_iter().unzip();
+        let mut remaining_places = places.as_slice();
+        let mut result = RoundResult::default();
+        for events in batch::split(events) {
+            let (places, rest) = remaining_places.split_at(events.len());
+            remaining_places = rest;
+            let command = self.append_command(writing, round == 0, events, Vec::new());
+            let request = Request::WriteUsers { shard, command };
+            let (position, outcomes) = match self.write_events(shard, &request, deadline).await {
+                Ok(Response::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
+                    if outcomes.len() == places.len() =>
+                {
+                    (position, outcomes)
+                }
+                other => {
+                    result.settled.extend(all_as(places, &append_error(shard, other)));
+                    continue;
+                }
+            };
+            for ((&place, event), outcome) in places.iter().zip(events_of(&request)).zip(outcomes) {
+                let route = match outcome {
+                    EventOutcome::Alias(link) => EventRoute::Forwarded(Box::new(link)),
+                    EventOutcome::MergePending => EventRoute::AfterMerge,
+                    EventOutcome::Differs if writing.intake == Intake::Correcting => EventRoute::Direct,
+                    outcome => {
+                        result.settled.push(settled(place, outcome, position));
+                        continue;
+                    }
+                };
+                result.unsettled.push(UnsettledEvent { place, event: event.clone(), route });
+            }
+        }
+        result
+    }
+
+    /// Writes events that came under aliases to the accounts on one shard.
+    async fn append_forwarded(
+        &self,
+        shard: ShardId,
+        events: Vec<ForwardedEvent>,
+        writing: Writing,
+        deadline: Deadline,
+    ) -> RoundResult {
+        let mut result = RoundResult::default();
+        for events in batch::split(events) {
+            let places: Vec<usize> = events.iter().map(|event| event.place).collect();
+            let moved = events.iter().map(|event| event.moved.clone()).collect();
+            let links_by_id: BTreeMap<u64, &MergeLink> =
+                events.iter().map(|event| (event.link.merge_id, &*event.link)).collect();
+            let links: Vec<MergeLink> = links_by_id.into_values().cloned().collect();
+            let command = self.append_command(writing, false, moved, links.clone());
+
+            match self.write_events(shard, &Request::WriteUsers { shard, command }, deadline).await {
+                Ok(Response::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
+                    if outcomes.len() == places.len() =>
+                {
+                    let outcomes = places.into_iter().zip(outcomes);
+                    result.settled.extend(outcomes.map(|(place, outcome)| settled(place, outcome, position)));
+                }
+                Ok(Response::WroteUsers { outcome: UserOutcome::LinksEnded(ended), .. }) => {
+                    let ended: BTreeSet<u64> = batch::at(&links, &ended).iter().map(|link| link.merge_id).collect();
+                    for ForwardedEvent { place, original, link, .. } in events {
+                        let has_ended = ended.contains(&link.merge_id);
+                        let route =
+                            if has_ended { EventRoute::AfterLinkEnds(link) } else { EventRoute::Forwarded(link) };
+                        result.unsettled.push(UnsettledEvent { place, event: original, route });
+                    }
+                }
+                other => result.settled.extend(all_as(&places, &append_error(shard, other))),
+            }
+        }
+        result
+    }
+
+    /// Builds the command that stores `events`. `links` is empty unless the events are forwarded from aliases.
+    ///
+    /// A correcting batch is first sent as a plain append, because few of its events need the more expensive command.
     fn append_command(
         &self,
-        Writing { intake, received_ms }: Writing,
-        round: usize,
-        tenant: TenantId,
+        writing: Writing,
+        is_first_round: bool,
         events: Vec<Event>,
+        links: Vec<MergeLink>,
     ) -> UserCommand {
-        match intake {
-            Intake::Export => UserCommand::ImportEvents { tenant, events },
-            Intake::Correcting if round > 0 => {
-                let correct = UserCommand::Correct { tenant, events };
-                UserCommand::Once { write: self.shared.ids.salt(), command: Box::new(correct) }
-            }
-            Intake::Correcting | Intake::New => UserCommand::Append { tenant, events, received_ms },
+        let tenant = self.tenant();
+        let is_correction = writing.intake == Intake::Correcting && !is_first_round;
+        let mut command = if is_correction {
+            UserCommand::Correct { tenant, events }
+        } else if writing.intake == Intake::Export {
+            UserCommand::ImportEvents { tenant, events }
+        } else {
+            UserCommand::Append { tenant, events, received_ms: writing.received_ms }
+        };
+        if !links.is_empty() {
+            command = UserCommand::Forwarded { tenant: self.tenant(), links, command: Box::new(command) };
         }
+        if is_correction {
+            command = UserCommand::Once { write: self.shared.ids.salt(), command: Box::new(command) };
+        }
+        command
     }
 
     /// One proposal, which may be repeated because events are known by their ids.
@@ -378,61 +561,36 @@ impl Gateway {
             outcome => outcome,
         }
     }
+}
 
-    /// One proposal: what became of its events, which are those of `places`. Those that belong to others by now are `moved`, and those
-    /// that are to be corrected.
-    async fn append_part(
-        &self,
-        shard: ShardId,
-        (command, places): (UserCommand, &[usize]),
-        intake: Intake,
-        moved: &mut Placed,
-        deadline: Deadline,
-    ) -> Settled {
-        let request = Request::WriteUsers { shard, command };
-        match self.write_events(shard, &request, deadline).await {
-            Ok(Response::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
-                if outcomes.len() == places.len() =>
-            {
-                let (mut kept, mut settling) = (Vec::with_capacity(places.len()), Vec::with_capacity(places.len()));
-                for (at, outcome) in outcomes.into_iter().enumerate() {
-                    match (outcome, event_of(&request, at)) {
-                        (EventOutcome::Merged(into), Some(event)) => match merge::moved(event.clone(), &into) {
-                            Ok(event) => moved.push((places[at], event)),
-                            Err(error) => {
-                                kept.push(places[at]);
-                                settling.push(EventOutcome::Rejected(error));
-                            }
-                        },
-                        (EventOutcome::Differs, Some(event)) if intake == Intake::Correcting => {
-                            moved.push((places[at], event.clone()));
-                        }
-                        (outcome, _) => {
-                            kept.push(places[at]);
-                            settling.push(outcome);
-                        }
-                    }
-                }
-                settled(&kept, settling, position)
-            }
-            Ok(_) => {
-                let message = format!("shard {shard} gave an answer that does not match its events");
-                all_as(places, &Error::new(Kind::Unknown, message))
-            }
-            Err(error) => all_as(places, &error),
-        }
+/// An event that came under an alias. It is serializable so that [`batch::split`] can measure it.
+#[derive(serde::Serialize)]
+struct ForwardedEvent {
+    place: usize,
+    /// The event as the client sent it.
+    #[serde(skip)]
+    original: Event,
+    /// The event as the account stores it.
+    moved: Event,
+    link: Box<MergeLink>,
+}
+
+/// Returns the error for events whose proposal did not give each of them an outcome.
+fn append_error(shard: ShardId, response: Result<Response>) -> Error {
+    match response {
+        Ok(_) => Error::new(Kind::Unknown, format!("shard {shard} gave an answer that does not match its events")),
+        Err(error) => error,
     }
 }
 
-/// An event of a proposal.
-fn event_of(request: &Request, at: usize) -> Option<&Event> {
-    let Request::WriteUsers { command, .. } = request else { return None };
-    let command = if let UserCommand::Once { command, .. } = command { command } else { command };
-    match command {
+/// Returns the events of a proposal.
+fn events_of(request: &Request) -> &[Event] {
+    let Request::WriteUsers { command, .. } = request else { return &[] };
+    match command.innermost() {
         UserCommand::Append { events, .. }
         | UserCommand::Correct { events, .. }
-        | UserCommand::ImportEvents { events, .. } => events.get(at),
-        _ => None,
+        | UserCommand::ImportEvents { events, .. } => events,
+        _ => &[],
     }
 }
 

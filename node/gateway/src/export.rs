@@ -2,21 +2,34 @@
 //! sent before it is a part, and never looks like the whole.
 
 use crate::gateway::Gateway;
-use docent_proto::internal::Service;
-use docent_proto::internal::shard::{Export, ExportPage, ExportWhat};
+use crate::snapshot::UserSnapshot;
+use docent_proto::internal::shard::{ExportPage, ExportWhat, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
+use docent_types::merge::ErasureMark;
 use docent_types::query::{Answer, Degraded, Recommend, Source, Subject};
 use docent_types::user::User;
 use docent_types::{Error, ItemId, Keyspace, Kind, Result, ShardId, UserId, codec};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A stream of pages.
 pub type Pages<T> = BoxStream<'static, Result<T>>;
+
+/// The state of the user shards that an export reads. Item shards are always read as they are now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadAt {
+    /// Each shard as it is when its turn comes. A visitor who is merged meanwhile may be missed or seen twice.
+    Latest,
+    /// A snapshot that the export takes for itself.
+    OwnSnapshot,
+    /// A snapshot that the caller has taken, so that several exports fit together.
+    Snapshot(UserSnapshot),
+}
 
 /// Rows of one version.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,8 +58,8 @@ impl Gateway {
     ///
     /// # Errors
     /// `Overloaded` when too many exports are at work; in the stream, the shard's.
-    pub async fn export_events(&self, import: Option<u32>) -> Result<Pages<Vec<Event>>> {
-        let pages = self.export("export_events", Keyspace::Users, ExportWhat::Events { import }).await?;
+    pub async fn export_events(&self, import: Option<u32>, at: ReadAt) -> Result<Pages<Vec<Event>>> {
+        let pages = self.export("export_events", Keyspace::Users, ExportWhat::Events { import }, at).await?;
         Ok(pages
             .and_then(|page| {
                 std::future::ready(if let ExportPage::Events(events) = page { Ok(events) } else { Err(wrong_page()) })
@@ -58,8 +71,8 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::export_events`].
-    pub async fn export_users(&self) -> Result<Pages<Vec<User>>> {
-        let pages = self.export("export_users", Keyspace::Users, ExportWhat::Users).await?;
+    pub async fn export_users(&self, at: ReadAt) -> Result<Pages<Vec<User>>> {
+        let pages = self.export("export_users", Keyspace::Users, ExportWhat::Users, at).await?;
         Ok(pages
             .and_then(|page| {
                 std::future::ready(if let ExportPage::Users(users) = page { Ok(users) } else { Err(wrong_page()) })
@@ -67,12 +80,25 @@ impl Gateway {
             .boxed())
     }
 
+    /// The marks of all erased users, including those that were imported.
+    ///
+    /// # Errors
+    /// As [`Gateway::export_events`].
+    pub async fn export_erasures(&self, at: ReadAt) -> Result<Pages<Vec<ErasureMark>>> {
+        let pages = self.export("export_erasures", Keyspace::Users, ExportWhat::Erasures, at).await?;
+        let marks = pages.map(|page| match page? {
+            ExportPage::Erasures(marks) => Ok(marks),
+            _ => Err(wrong_page()),
+        });
+        Ok(marks.boxed())
+    }
+
     /// Streams all items in pages.
     ///
     /// # Errors
     /// As [`Gateway::export_events`].
     pub async fn export_items(&self) -> Result<Pages<Vec<ItemState>>> {
-        let pages = self.export("export_items", Keyspace::Items, ExportWhat::Items).await?;
+        let pages = self.export("export_items", Keyspace::Items, ExportWhat::Items, ReadAt::Latest).await?;
         Ok(pages
             .and_then(|page| {
                 std::future::ready(if let ExportPage::Items(items) = page { Ok(items) } else { Err(wrong_page()) })
@@ -86,7 +112,7 @@ impl Gateway {
     /// `NotFound` where no model is live; else as [`Gateway::export_events`].
     pub async fn export_vectors(&self, keyspace: Keyspace, version: u64) -> Result<Pages<VectorPage>> {
         let version = if version == 0 { self.live_version()? } else { version };
-        let pages = self.export("export_vectors", keyspace, ExportWhat::Vectors { version }).await?;
+        let pages = self.export("export_vectors", keyspace, ExportWhat::Vectors { version }, ReadAt::Latest).await?;
         let page = move |page| {
             std::future::ready(match page {
                 ExportPage::Vectors(vectors) => Ok(VectorPage { version, vectors }),
@@ -104,7 +130,7 @@ impl Gateway {
     /// version went live meanwhile.
     pub async fn export_recommendations(&self, n: u32) -> Result<Pages<RecommendationPage>> {
         let version = self.live_version()?;
-        let pages = self.export("export_recommendations", Keyspace::Users, ExportWhat::UserIds).await?;
+        let pages = self.export("export_recommendations", Keyspace::Users, ExportWhat::UserIds, ReadAt::Latest).await?;
         let users = pages.map_ok(|page| match page {
             ExportPage::UserIds(users) => futures::stream::iter(users.into_iter().map(Ok)).boxed(),
             _ => futures::stream::iter([Err(wrong_page())]).boxed(),
@@ -144,19 +170,49 @@ impl Gateway {
     }
 
     /// The pages of every shard of a keyspace, in the shards' order.
-    async fn export(&self, method: &'static str, keyspace: Keyspace, what: ExportWhat) -> Result<Pages<ExportPage>> {
+    async fn export(
+        &self,
+        method: &'static str,
+        keyspace: Keyspace,
+        what: ExportWhat,
+        at: ReadAt,
+    ) -> Result<Pages<ExportPage>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
-        let (shards, permit) = self.admit_export(method, async { Ok(self.view()?.shards(keyspace)) }).await?;
+        let needs_own_snapshot = at == ReadAt::OwnSnapshot;
+        let open = async {
+            let shards = self.view()?.shards(keyspace);
+            let snapshot = match at {
+                ReadAt::Latest => None,
+                ReadAt::OwnSnapshot => Some(self.take_snapshot().await?),
+                ReadAt::Snapshot(snapshot) => Some(snapshot),
+            };
+            Ok((shards, snapshot.map(Arc::new)))
+        };
+        let ((shards, snapshot), permit) = self.admit_export(method, open).await?;
+
+        let own_snapshot_id = snapshot.as_ref().filter(|_| needs_own_snapshot).map(|snapshot| snapshot.id);
         let gateway = self.clone();
-        let pages =
-            futures::stream::iter(shards).then(move |shard| gateway.clone().export_shard(shard, what, deadline));
-        Ok(holding(permit, pages.try_flatten().boxed()))
+        let release = futures::stream::once(async move {
+            if let Some(snapshot_id) = own_snapshot_id {
+                gateway.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
+            }
+            Ok(futures::stream::empty().boxed())
+        });
+        let gateway = self.clone();
+        let shard_streams = futures::stream::iter(shards)
+            .then(move |shard| gateway.clone().export_shard(shard, what, snapshot.clone(), deadline));
+        Ok(holding(permit, shard_streams.chain(release).try_flatten().boxed()))
     }
 
-    async fn export_shard(self, shard: ShardId, what: ExportWhat, deadline: Deadline) -> Result<Pages<ExportPage>> {
-        let body = codec::encode(&Export { shard, tenant: self.tenant(), what });
+    async fn export_shard(
+        self,
+        shard: ShardId,
+        what: ExportWhat,
+        snapshot: Option<Arc<UserSnapshot>>,
+        deadline: Deadline,
+    ) -> Result<Pages<ExportPage>> {
         let opening = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-        let chunks = self.shared.route.leader_stream(shard, Service::Export, body, opening).await?;
+        let chunks = self.open_export(shard, what, snapshot.as_deref(), opening).await?;
         let pages =
             chunks.and_then(|bytes| std::future::ready(codec::decode::<ExportPage>("a page of an export", &bytes)));
         // A stream that stalls is ours to bound.

@@ -17,6 +17,7 @@ use docent_types::command::Which;
 use docent_types::health::Problem;
 use docent_types::import::Import;
 use docent_types::item::{Item, ItemState};
+use docent_types::merge::ErasureMark;
 use docent_types::query::Recommend;
 use docent_types::schedule::Scheduled;
 use docent_types::study::Studied;
@@ -243,6 +244,7 @@ impl Docent for Grpc {
         answer(self.0.merge_user(user_id(from)?, user_id(user)?).await, |merged| v1::MergeUserResponse {
             events: merged.events,
             not_collected: merged.not_collected,
+            attributes_dropped: merged.attributes_dropped,
         })
     }
 
@@ -432,17 +434,39 @@ impl Docent for Grpc {
 
     type ExportEventsStream = Stream<v1::EventPage>;
     async fn export_events(&self, request: Request<v1::ExportEventsRequest>) -> Answer<Self::ExportEventsStream> {
-        let import = request.into_inner().import;
+        let v1::ExportEventsRequest { import, snapshot } = request.into_inner();
+        let at = backup::read_at(snapshot)?;
         let page = |events: Vec<_>| v1::EventPage { events: events.into_iter().map(Into::into).collect() };
-        answer(self.0.export_events((import != 0).then_some(import)).await, |pages| {
+        answer(self.0.export_events((import != 0).then_some(import), at).await, |pages| {
             pages.map_ok(page).map_err(status).boxed()
         })
     }
 
     type ExportUsersStream = Stream<v1::UserPage>;
-    async fn export_users(&self, _request: Request<v1::ExportRequest>) -> Answer<Self::ExportUsersStream> {
+    async fn export_users(&self, request: Request<v1::ExportRequest>) -> Answer<Self::ExportUsersStream> {
+        let at = backup::read_at(request.into_inner().snapshot)?;
         let page = |users: Vec<_>| v1::UserPage { users: users.into_iter().map(Into::into).collect() };
-        answer(self.0.export_users().await, |pages| pages.map_ok(page).map_err(status).boxed())
+        answer(self.0.export_users(at).await, |pages| pages.map_ok(page).map_err(status).boxed())
+    }
+
+    type ExportErasuresStream = Stream<v1::ErasurePage>;
+    async fn export_erasures(&self, request: Request<v1::ExportRequest>) -> Answer<Self::ExportErasuresStream> {
+        let at = backup::read_at(request.into_inner().snapshot)?;
+        let page = |marks: Vec<_>| v1::ErasurePage { erasures: marks.into_iter().map(Into::into).collect() };
+        answer(self.0.export_erasures(at).await, |pages| pages.map_ok(page).map_err(status).boxed())
+    }
+
+    async fn import_erasures(&self, request: Request<v1::ErasurePage>) -> Answer<v1::ImportErasuresResponse> {
+        let marks = list::<_, ErasureMark>("erasures", request.into_inner().erasures)?;
+        answer(self.0.import_erasures(marks).await, |()| v1::ImportErasuresResponse {})
+    }
+
+    async fn create_snapshot(&self, _request: Request<v1::CreateSnapshotRequest>) -> Answer<v1::Snapshot> {
+        backup::create_snapshot(&self.0).await
+    }
+
+    async fn release_snapshot(&self, request: Request<v1::Snapshot>) -> Answer<v1::ReleaseSnapshotResponse> {
+        answer(self.0.release_snapshot(request.into_inner().id).await, |()| v1::ReleaseSnapshotResponse {})
     }
 
     type ExportItemsStream = Stream<v1::ItemPage>;

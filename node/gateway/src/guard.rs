@@ -9,7 +9,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, changed_since
 use docent_types::item::{Item, ItemChange};
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, User, UserChange};
-use docent_types::{ItemId, Result, UserId};
+use docent_types::{Error, ItemId, Kind, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A write to one item.
@@ -102,10 +102,17 @@ impl Gateway {
     async fn write_user_if(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
         let new = new_values(&change.attributes);
         check_attributes(&self.known_schema().attributes.users, new)?;
-        let (tenant, whose) = (self.tenant(), user_id.clone());
-        let change = Box::new(UserCommand::Change { tenant: tenant.clone(), user_id: user_id.clone(), change });
-        let command = UserCommand::If { tenant, user_id, revision, command: change };
-        self.admit_write("change_user_if", self.write_user(&whose, command)).await
+        let guarded_change = |target: &UserId| {
+            if *target != user_id {
+                let message = "a conditional write is not possible under an alias; use the account that \
+                               GET /v1/users/{id} names as merged_into";
+                return Err(Error::new(Kind::Conflict, message));
+            }
+            let change =
+                UserCommand::Change { tenant: self.tenant(), user_id: user_id.clone(), change: change.clone() };
+            Ok(UserCommand::If { tenant: self.tenant(), user_id: user_id.clone(), revision, command: Box::new(change) })
+        };
+        self.admit_write("change_user_if", self.write_person(&user_id, guarded_change)).await
     }
 
     /// Makes a user who still has this revision what is wanted.
@@ -127,7 +134,7 @@ impl Gateway {
     }
 
     async fn as_seen(&self, user_id: &UserId, revision: u64) -> Result<User> {
-        let user = self.find_user(user_id).await?.ok_or_else(no_such_user)?;
+        let user = self.read_person(user_id, self.write_deadline()).await?.ok_or_else(no_such_user)?;
         if revision_of_user(user.clone()) == revision { Ok(user) } else { Err(changed_since()) }
     }
 }
@@ -148,6 +155,7 @@ mod tests {
             events: 3,
             merged_into: None,
             merged: Vec::new(),
+            last_erased_ms: None,
         };
         let wanted = Wanted { attributes: map(&[("b", "3")]), consent: None, blocks: Some(vec![item("y"), item("z")]) };
         let (change, mut attributes, mut consent) = (wanted.change(user.clone()), user.attributes, user.consent);

@@ -7,7 +7,8 @@
 //! | [`settings`] | its numbers |
 //! | [`events`], [`users`], [`items`] | writes and the reads beside them |
 //! | [`guard`] | writes that count only while their object is as the client saw it |
-//! | [`merge`] | a visitor who turns out to be a user |
+//! | [`merge`] | merges of visitors into accounts, erasure under all ids, writes under aliases |
+//! | [`snapshot`] | all user shards at one moment between merges |
 //! | [`recommend`] | queries: plan, scatter, merge, fill, hydrate |
 //! | [`scenarios`] | stored steering |
 //! | [`export`] | everything out, as streams |
@@ -65,6 +66,7 @@ pub mod schema;
 pub mod served;
 pub mod service;
 pub mod settings;
+pub mod snapshot;
 pub mod training;
 pub mod users;
 pub mod verify;

@@ -1,6 +1,7 @@
 //! The event schema: read from the catalog, changed through the coordinator, and dry-run against stored events.
 
 use crate::admin::{SEEN, unfitting};
+use crate::export::ReadAt;
 use crate::gateway::Gateway;
 use docent_proto::internal::coordinator::{Request as Ask, Response as Told};
 use docent_runtime::Deadline;
@@ -98,7 +99,7 @@ impl Gateway {
     /// Reads every event, as far as there is time. Those of a user come one after the other.
     async fn effect(&self, old: &Schema, new: &Schema) -> Result<Effect> {
         let (mut effect, mut last, deadline) = (Effect::default(), None::<UserId>, Deadline::after(SCAN));
-        let mut pages = self.export_events(None).await?;
+        let mut pages = self.export_events(None, ReadAt::Latest).await?;
         loop {
             match deadline.bound("reading events", async { Ok(pages.next().await) }).await {
                 Ok(None) => return Ok(Effect { is_complete: true, ..effect }),

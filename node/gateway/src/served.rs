@@ -3,13 +3,13 @@
 
 use crate::batch;
 use crate::gateway::Gateway;
-use crate::merge::{MERGES_MAX, merged_too_often};
 use crate::route::Repeat;
 use crate::users::unfitting;
 use docent_proto::internal::shard::{Request, Response};
 use docent_runtime::Deadline;
 use docent_types::command::UserCommand;
 use docent_types::limits::STORED_ANSWERS_MAX;
+use docent_types::merge::MergeLink;
 use docent_types::served::{Followed, Served};
 use docent_types::{Error, Kind, Result, ShardId, TenantId, UserId};
 use futures::{StreamExt, stream};
@@ -90,7 +90,7 @@ impl Gateway {
     async fn deliver(&self, to: Destination, answers: Batch) {
         let count = answers.len() as u64;
         let items: usize = answers.iter().map(|(_, answer)| answer.items.len()).sum();
-        match self.store_answers(to.clone(), answers).await {
+        match self.store_answers(to.clone(), answers, self.write_deadline()).await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
             Err(error) => {
                 tracing::debug!(%error, "answers were not stored");
@@ -100,8 +100,8 @@ impl Gateway {
         self.shared.outbox.held().items.entry(to).and_modify(|held| *held -= items);
     }
 
-    async fn store_answers(&self, (tenant, shard): Destination, answers: Batch) -> Result<()> {
-        let (schema, deadline) = (self.known_schema().revision, self.write_deadline());
+    async fn store_answers(&self, (tenant, shard): Destination, answers: Batch, deadline: Deadline) -> Result<()> {
+        let schema = self.known_schema().revision;
         for answers in batch::split(answers) {
             let command = UserCommand::StoreAnswers { tenant: tenant.clone(), answers, schema };
             let request = Request::WriteUsers { shard, command };
@@ -114,19 +114,14 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` unless `n` is 1 to 100; `Conflict` if the store is off; the shard's.
-    pub async fn recommendation_history(&self, mut user_id: UserId, n: Option<u32>) -> Result<Vec<Followed>> {
+    pub async fn recommendation_history(&self, user_id: UserId, n: Option<u32>) -> Result<Vec<Followed>> {
         let work = async {
             let n @ 1..=STORED_ANSWERS_MAX = n.unwrap_or(HISTORY_DEFAULT) else {
                 return Err(Error::invalid("n", format!("n must be 1 to {STORED_ANSWERS_MAX}")));
             };
             let (since_ms, deadline) = (self.horizon_ms().ok_or_else(store_is_off)?, self.deadline(0));
-            for _ in 0..=MERGES_MAX {
-                match self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into) {
-                    Some(into) => user_id = into,
-                    None => return self.read_answers(&user_id, since_ms, n, deadline).await,
-                }
-            }
-            Err(merged_too_often())
+            let account = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into);
+            self.read_answers(account.as_ref().unwrap_or(&user_id), since_ms, n, deadline).await
         };
         self.admit("recommendation_history", work).await
     }
@@ -145,14 +140,13 @@ impl Gateway {
         }
     }
 
-    /// Moves a merged visitor's answers to the user, who now has the events that name them. Safe to repeat.
-    pub(crate) async fn move_answers(&self, visitor: &UserId, user: &UserId) -> Result<()> {
+    /// Copies a visitor's stored answers to the account, which has the events that name them. Safe to repeat.
+    pub(crate) async fn copy_answers(&self, link: &MergeLink, deadline: Deadline) -> Result<()> {
         let Some(since_ms) = self.horizon_ms() else { return Ok(()) };
-        let found = self.read_answers(visitor, since_ms, STORED_ANSWERS_MAX, self.write_deadline()).await?;
-        let answers = found.into_iter().rev().map(|followed| (user.clone(), followed.answer)).collect();
-        self.store_answers((self.tenant(), self.view()?.user_shard(&self.tenant(), user)?), answers).await?;
-        let (tenant, user_ids) = (self.tenant(), vec![visitor.clone()]);
-        self.write_user(visitor, UserCommand::ExpireAnswers { tenant, user_ids, before_ms: i64::MAX }).await
+        let found = self.read_answers(&link.visitor, since_ms, STORED_ANSWERS_MAX, deadline).await?;
+        let answers = found.into_iter().rev().map(|followed| (link.account.clone(), followed.answer)).collect();
+        let shard = self.view()?.user_shard(&self.tenant(), &link.account)?;
+        self.store_answers((self.tenant(), shard), answers, deadline).await
     }
 }
 

@@ -1,23 +1,28 @@
-//! Users: profiles, consent, blocks, erasure. All of a user is in one shard, so that every write is one log entry.
+//! Users: profiles, consent, blocks, erasure. All of a person's data is in one shard, so every write is one log entry.
+//! A write under an alias is forwarded to its account.
 
 use crate::batch;
 use crate::gateway::Gateway;
-use crate::merge::{MERGES_MAX, merged_too_often};
+use crate::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::route::Repeat;
 use crate::schema::new_values;
 use docent_proto::internal::shard::{Request, Response};
 use docent_runtime::Deadline;
 use docent_types::command::{UserCommand, UserOutcome, Which};
-use docent_types::event::Event;
+use docent_types::event::{Event, timestamp};
 use docent_types::limits::BATCH_MAX;
+use docent_types::merge::ErasureMark;
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, Profile, User, UserChange, validate_blocks};
-use docent_types::{Error, EventId, ItemId, Kind, Result, ShardId, UserId};
-use futures::future::join_all;
+use docent_types::{Error, EventId, ItemId, Keyspace, Kind, Result, ShardId, UserId};
+use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
 /// Events, and the id from which the next page goes on, where there is one.
 pub(crate) type EventsPage = (Vec<Event>, Option<EventId>);
+
+/// Merges that one batch of imported users runs at a time.
+const IMPORTED_MERGES_AT_ONCE: usize = 128;
 
 impl Gateway {
     /// Creates users or replaces their attributes. All are checked before the first is written.
@@ -32,37 +37,46 @@ impl Gateway {
     async fn put_users_admitted(&self, profiles: Vec<Profile>) -> Result<()> {
         batch::check("users", profiles.len())?;
         let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
-        let mut groups: BTreeMap<ShardId, (Vec<usize>, Vec<Profile>)> = BTreeMap::new();
+        let mut groups: BTreeMap<ShardId, Vec<Profile>> = BTreeMap::new();
         for (i, profile) in profiles.into_iter().enumerate() {
             let is_right = || check_attributes(&view.catalog.schema.attributes.users, &profile.attributes);
             profile.validate().and_then(|()| is_right()).map_err(|error| error.at(&format!("users[{i}]")))?;
-            let (places, profiles) = groups.entry(view.user_shard(&tenant, &profile.user_id)?).or_default();
-            places.push(i);
-            profiles.push(profile);
+            groups.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
         }
-        let writes = groups.into_iter().map(|(shard, (places, profiles))| {
-            let tenant = tenant.clone();
-            async move {
-                let mut places = places.as_slice();
-                // One after the other: of two profiles of one user the last is to stay.
-                for profiles in batch::split(profiles) {
-                    let (these, rest) = places.split_at(profiles.len());
-                    let command = UserCommand::PutProfiles { tenant: tenant.clone(), profiles };
-                    if let UserOutcome::LeftOut(left_out) = self.write_user_shard(shard, command, deadline).await?
-                        && let Some(place) = left_out.first().and_then(|place| these.get(*place as usize))
-                    {
-                        return Err(merged_before().at(&format!("users[{place}]")));
-                    }
-                    places = rest;
-                }
-                Ok(())
-            }
-        });
+        let writes = groups.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
         join_all(writes).await.into_iter().collect()
     }
 
-    /// Takes in users of an export: whatever one refuses there or here is refused from now on. Returns those that were left out, because they
-    /// were erased here and `restore_deleted` is not set, or because they were merged into others here.
+    async fn put_profiles(&self, shard: ShardId, profiles: Vec<Profile>, deadline: Deadline) -> Result<()> {
+        // One part after the other, so that the last of two profiles of one user stays.
+        for profiles in batch::split(profiles) {
+            let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
+            let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? else {
+                continue;
+            };
+            let redirected = batch::at(&profiles, &redirected);
+            let last_per_user: BTreeMap<_, _> = redirected.iter().map(|profile| (&profile.user_id, profile)).collect();
+            let last_per_user: Vec<&Profile> = last_per_user.into_values().collect();
+            for profiles in last_per_user.chunks(CONCURRENT_OPERATIONS) {
+                try_join_all(profiles.iter().map(|profile| self.put_redirected_profile(profile))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn put_redirected_profile(&self, profile: &Profile) -> Result<()> {
+        let put = |target: &UserId| {
+            let profile = Profile { user_id: target.clone(), attributes: profile.attributes.clone() };
+            Ok(UserCommand::PutProfiles { tenant: self.tenant(), profiles: vec![profile] })
+        };
+        self.write_person(&profile.user_id, put).await
+    }
+
+    /// Imports users. Whatever a user refuses there or here is refused from now on. A user with `merged_into` is merged
+    /// into that account, and `merged` is ignored, because it follows from that.
+    ///
+    /// Returns the users that were left out: those who were erased here, unless `restore_deleted` is set, and those
+    /// whose merge was refused.
     ///
     /// # Errors
     /// As [`Gateway::put_users`].
@@ -71,36 +85,111 @@ impl Gateway {
             batch::check("users", users.len())?;
             let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
             let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
+            let mut accounts_by_alias = BTreeMap::new();
             for (i, user) in users.into_iter().enumerate() {
                 user.validate().map_err(|error| error.at(&format!("users[{i}]")))?;
+                if let Some(account) = user.merged_into.as_ref().filter(|account| **account != user.user_id) {
+                    accounts_by_alias.insert(user.user_id.clone(), account.clone());
+                }
                 groups.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
             }
-            let writes = groups.into_iter().map(|(shard, users)| {
-                let tenant = tenant.clone();
-                async move {
-                    let mut left_out = Vec::new();
-                    for users in batch::split(users) {
-                        let ids: Vec<UserId> = users.iter().map(|user| user.user_id.clone()).collect();
-                        let command = UserCommand::ImportUsers { tenant: tenant.clone(), users, restore_deleted };
-                        if let UserOutcome::LeftOut(places) = self.write_user_shard(shard, command, deadline).await? {
-                            left_out.extend(batch::at(&ids, &places));
-                        }
-                    }
-                    Ok(left_out)
-                }
-            });
-            let left_out: Result<Vec<Vec<UserId>>> = join_all(writes).await.into_iter().collect();
-            Ok(left_out?.concat())
+
+            let writes =
+                groups.into_iter().map(|(shard, users)| self.import_into(shard, users, restore_deleted, deadline));
+            let mut left_out = Vec::new();
+            for result in join_all(writes).await {
+                left_out.extend(result?);
+            }
+            for user_id in &left_out {
+                accounts_by_alias.remove(user_id);
+            }
+            let links: Vec<(UserId, UserId)> = accounts_by_alias.into_iter().collect();
+            for links in links.chunks(IMPORTED_MERGES_AT_ONCE) {
+                let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
+                left_out.extend(try_join_all(merges).await?.into_iter().flatten());
+            }
+            Ok(left_out)
         };
         self.admit_write("import_users", work).await
     }
 
-    /// A user as it is now.
+    /// Imports the users of one shard and returns those that were left out.
+    async fn import_into(
+        &self,
+        shard: ShardId,
+        users: Vec<User>,
+        restore_deleted: bool,
+        deadline: Deadline,
+    ) -> Result<Vec<UserId>> {
+        let mut left_out = Vec::new();
+        for users in batch::split(users) {
+            let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
+            let UserOutcome::Partial { erased, redirected } = self.write_user_shard(shard, command, deadline).await?
+            else {
+                continue;
+            };
+            left_out.extend(batch::at(&users, &erased).into_iter().map(|user| user.user_id));
+            for users in batch::at(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
+                let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
+                left_out.extend(try_join_all(imports).await?.into_iter().flatten());
+            }
+        }
+        Ok(left_out)
+    }
+
+    /// Imports a user whose id is an alias here. Returns the id if the user was left out.
+    async fn import_redirected_user(&self, user: &User, restore_deleted: bool) -> Result<Option<UserId>> {
+        let import = |target: &UserId| {
+            let users = vec![User { user_id: target.clone(), ..user.clone() }];
+            Ok(UserCommand::ImportUsers { tenant: self.tenant(), users, restore_deleted })
+        };
+        let write = protocol::write_to_person(&self.user_shards(self.write_deadline()), &user.user_id, import).await?;
+        Ok((write.outcome != UserOutcome::Done).then(|| user.user_id.clone()))
+    }
+
+    /// Merges an imported alias into its account. Returns the alias if the merge was refused.
+    async fn import_link(&self, alias: &UserId, account: &UserId) -> Result<Option<UserId>> {
+        match protocol::merge(&self.user_shards(self.write_deadline()), alias, account).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.kind == Kind::Conflict => Ok(Some(alias.clone())),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes the erasures of another cluster hold here, for ids that this cluster does not know yet.
+    ///
+    /// # Errors
+    /// `Invalid` for more than 10,000 marks or a time in the future; the shards'. Importing all again is safe.
+    pub async fn import_erasures(&self, marks: Vec<ErasureMark>) -> Result<()> {
+        let work = async {
+            batch::check("erasures", marks.len())?;
+            let now_ms = self.shared.clock.now_ms();
+            for (i, mark) in marks.iter().enumerate() {
+                timestamp(mark.erased_ms, now_ms).map_err(|error| error.at(&format!("erasures[{i}]")))?;
+            }
+            let shards = self.view()?.shards(Keyspace::Users);
+            let deadline = self.write_deadline();
+            for marks in batch::split(marks) {
+                // A mark has no id, so it is not known which shard will need it.
+                let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
+                let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
+                for outcome in try_join_all(writes).await? {
+                    if let UserOutcome::Rejected(error) = outcome {
+                        return Err(error);
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.admit_write("import_erasures", work).await
+    }
+
+    /// Reads a user. For an alias, the attributes, consent and blocks are those of its account.
     ///
     /// # Errors
     /// `NotFound`.
     pub async fn get_user(&self, user_id: UserId) -> Result<User> {
-        let work = async { self.read_user(&user_id, self.deadline(0)).await?.ok_or_else(no_such_user) };
+        let work = async { self.read_person(&user_id, self.deadline(0)).await?.ok_or_else(no_such_user) };
         self.admit("get_user", work).await
     }
 
@@ -114,28 +203,20 @@ impl Gateway {
         }
     }
 
-    /// Reads a user, following merges to their final target.
-    ///
-    /// # Errors
-    /// `NotFound`.
-    pub async fn get_person(&self, user_id: UserId) -> Result<User> {
-        let work = async {
-            let (mut user_id, deadline) = (user_id, self.deadline(0));
-            for _ in 0..=MERGES_MAX {
-                let user = self.read_user(&user_id, deadline).await?.ok_or_else(no_such_user)?;
-                match user.merged_into {
-                    Some(into) => user_id = into,
-                    None => return Ok(user),
-                }
-            }
-            Err(merged_too_often())
-        };
-        self.admit("get_user", work).await
-    }
-
-    /// A user for a write that depends on it: with as much time as writes have.
-    pub(crate) async fn find_user(&self, user_id: &UserId) -> Result<Option<User>> {
-        self.read_user(user_id, self.write_deadline()).await
+    /// Reads a user as [`Gateway::get_user`] shows it.
+    pub(crate) async fn read_person(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
+        let Some(user) = self.read_user(user_id, deadline).await? else { return Ok(None) };
+        let Some(account_id) = &user.merged_into else { return Ok(Some(user)) };
+        match self.read_user(account_id, deadline).await? {
+            Some(account) if account.merged.contains(user_id) => Ok(Some(User {
+                attributes: account.attributes,
+                consent: account.consent,
+                blocks: account.blocks,
+                ..user
+            })),
+            // The account has been erased, and this id is about to be.
+            _ => Ok(None),
+        }
     }
 
     /// A page of a user's kept events, by their ids, after `after`; with the id from which the next page goes on, where there is one. Of one who was
@@ -148,18 +229,14 @@ impl Gateway {
             if !(1..=BATCH_MAX as u32).contains(&n) {
                 return Err(Error::invalid("n", format!("n must be 1 to {BATCH_MAX}")));
             }
-            let (mut user_id, deadline) = (user_id, self.deadline(0));
-            for _ in 0..=MERGES_MAX {
-                let page = self.read_events(&user_id, after.clone(), n, deadline).await?;
-                if !page.0.is_empty() {
-                    return Ok(page);
-                }
-                match self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into) {
-                    Some(into) => user_id = into,
-                    None => return Ok(page),
-                }
+            let deadline = self.deadline(0);
+            let (events, next) = self.read_events(&user_id, after.clone(), n, deadline).await?;
+            if events.is_empty()
+                && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
+            {
+                return self.read_events(&account, after, n, deadline).await;
             }
-            Err(merged_too_often())
+            Ok((events, next))
         };
         self.admit("user_events", work).await
     }
@@ -186,48 +263,50 @@ impl Gateway {
     /// # Errors
     /// `NotFound` where there is none; the shard's.
     pub async fn take_back(&self, user_id: UserId, events: Which) -> Result<u64> {
+        let take_back = |target: &UserId| {
+            let events = match &events {
+                Which::Ids(ids) if *target != user_id => {
+                    Which::Ids(ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?)
+                }
+                events => events.clone(),
+            };
+            Ok(UserCommand::TakeBack { tenant: self.tenant(), user_id: target.clone(), events })
+        };
         let work = async {
-            let (mut user_id, mut events, mut taken) = (user_id, events, 0);
-            for _ in 0..=MERGES_MAX {
-                let tenant = self.tenant();
-                let shard = self.view()?.user_shard(&tenant, &user_id)?;
-                let command = UserCommand::TakeBack { tenant, user_id: user_id.clone(), events: events.clone() };
-                match self.write_user_shard(shard, command, self.write_deadline()).await? {
-                    UserOutcome::TookBack(now) => taken += now,
-                    _ => return Err(unfitting(shard)),
-                }
-                // Of a visitor who was merged into a user, they may be here, there, or on their way.
-                match if taken == 0 { self.of_merged(&user_id, &events).await? } else { None } {
-                    Some((into, moved)) => (user_id, events) = (into, moved),
-                    None => break,
-                }
-            }
-            match taken {
-                0 => Err(Error::new(Kind::NotFound, "the user has no such event")),
-                taken => Ok(taken),
+            let shards = self.user_shards(self.write_deadline());
+            match protocol::write_to_person(&shards, &user_id, take_back).await?.outcome {
+                UserOutcome::TookBack(0) => Err(Error::new(Kind::NotFound, "the user has no such event")),
+                UserOutcome::TookBack(count) => Ok(count),
+                _ => Err(Error::new(Kind::Internal, "a shard did not say how many events it took back")),
             }
         };
         self.admit_write("take_back", work).await
     }
 
-    /// Erases everything of the user. Events from before are refused from then on.
+    /// Erases a person under all of their ids, given any one of them. Earlier events are refused from then on.
     ///
     /// # Errors
     /// `NotFound` where nothing is kept; events from before are refused all the same.
     pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
-        self.admit_write("delete_user", self.erase_all(user_id)).await
+        let work = async {
+            let shards = self.user_shards(self.write_deadline());
+            let was_known = protocol::erase_person(&shards, &user_id, self.shared.clock.now_ms()).await?;
+            if was_known { Ok(()) } else { Err(no_such_user()) }
+        };
+        self.admit_write("delete_user", work).await
     }
 
-    /// Sets all three flags.
+    /// Sets all three flags. Under an alias, only the opt-outs are applied to the account.
     ///
     /// # Errors
     /// The shard's.
     pub async fn set_consent(&self, user_id: UserId, consent: Consent) -> Result<()> {
-        let command = UserCommand::SetConsent { tenant: self.tenant(), user_id: user_id.clone(), consent };
-        self.admit_write("set_consent", self.write_user(&user_id, command)).await
+        let set =
+            |target: &UserId| Ok(UserCommand::SetConsent { tenant: self.tenant(), user_id: target.clone(), consent });
+        self.admit_write("set_consent", self.write_person(&user_id, set)).await
     }
 
-    /// Replaces the block list.
+    /// Replaces the block list. Under an alias, the items are added to the account's list.
     ///
     /// # Errors
     /// `Invalid` for more than 10,000 items; the shard's.
@@ -236,8 +315,10 @@ impl Gateway {
             validate_blocks(&blocks)?;
             blocks.sort();
             blocks.dedup();
-            let command = UserCommand::SetBlocks { tenant: self.tenant(), user_id: user_id.clone(), blocks };
-            self.write_user(&user_id, command).await
+            let set = |target: &UserId| {
+                Ok(UserCommand::SetBlocks { tenant: self.tenant(), user_id: target.clone(), blocks: blocks.clone() })
+            };
+            self.write_person(&user_id, set).await
         };
         self.admit_write("set_blocks", work).await
     }
@@ -251,15 +332,22 @@ impl Gateway {
             change.validate()?;
             let new = new_values(&change.attributes);
             check_attributes(&self.known_schema().attributes.users, new)?;
-            self.write_user(&user_id, UserCommand::Change { tenant: self.tenant(), user_id: user_id.clone(), change })
-                .await
+            let apply = |target: &UserId| {
+                Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
+            };
+            self.write_person(&user_id, apply).await
         };
         self.admit_write("change_user", work).await
     }
 
-    pub(crate) async fn write_user(&self, user_id: &UserId, command: UserCommand) -> Result<()> {
-        let shard = self.view()?.user_shard(&self.tenant(), user_id)?;
-        match self.write_user_shard(shard, command, self.write_deadline()).await? {
+    /// Writes to a user, or to the account if the id is an alias. `command_for` builds the command for either id.
+    pub(crate) async fn write_person(
+        &self,
+        user_id: &UserId,
+        command_for: impl Fn(&UserId) -> Result<UserCommand>,
+    ) -> Result<()> {
+        let shards = self.user_shards(self.write_deadline());
+        match protocol::write_to_person(&shards, user_id, command_for).await?.outcome {
             UserOutcome::NotFound => Err(no_such_user()),
             UserOutcome::Rejected(error) => Err(error),
             _ => Ok(()),
@@ -285,13 +373,6 @@ impl Gateway {
 /// The id is not repeated: errors end in logs.
 pub(crate) fn no_such_user() -> Error {
     Error { field: Some("user_id".to_owned()), ..Error::new(Kind::NotFound, "there is no such user") }
-}
-
-/// Of a profile. The others are stored.
-fn merged_before() -> Error {
-    let message =
-        "the user was merged into another one, which GET /v1/users/{id} names as merged_into: update that one";
-    Error { field: Some("user_id".to_owned()), ..Error::new(Kind::Conflict, message) }
 }
 
 pub(crate) fn unfitting(shard: ShardId) -> Error {

@@ -39,13 +39,14 @@ impl Chain {
         let parts = key::parts(key).ok_or_else(|| corrupt("a stored key is malformed, or of a newer docent"))?;
         match parts.kind {
             Kind::User | Kind::Blocks | Kind::Item | Kind::Erased | Kind::Deleted => self.link(key, &[value]),
+            Kind::ImportedErasure | Kind::ImportedErasureKeys => self.link(key, &[value]),
             Kind::Event => {
                 let rest = decode_head::<Sequence>("event", value)?;
                 self.link(key, &[&[VERSION], rest]);
             }
             Kind::UserLineage | Kind::ItemLineage => {}
             // Not in backups.
-            Kind::Served | Kind::ServedWindow => {}
+            Kind::Served | Kind::ServedWindow | Kind::MergeActivity | Kind::PendingErasures => {}
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => {}
         }
         Ok(())

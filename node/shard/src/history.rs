@@ -128,13 +128,28 @@ impl UserShard {
         let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
         Ok(Some(User {
             user_id: user_id.clone(),
+            last_erased_ms: self.last_erased_ms(view, tenant, user_id, &record)?,
+            merged_into: record.merged_into().cloned(),
             attributes: record.attributes,
             consent: record.consent,
             blocks: self.blocks(view, tenant, user_id)?,
             events: 0,
-            merged_into: record.merged_into,
-            merged: record.merged,
+            merged: record.visitors.into_keys().collect(),
         }))
+    }
+
+    /// Returns the time of the latest erasure of a user who came back, in milliseconds since the Unix epoch.
+    pub(crate) fn last_erased_ms(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        user_id: &UserId,
+        record: &UserRecord,
+    ) -> Result<Option<i64>> {
+        if !record.was_erased {
+            return Ok(None);
+        }
+        Ok(self.erasures(view, tenant, user_id)?.latest_ms())
     }
 
     /// Reads the user data that a query needs, in one scan of the history; `None` if nothing is stored.
@@ -169,7 +184,7 @@ impl UserShard {
         })?;
         let gathered = if is_whole { gathered.finish()? } else { History::default() };
         let blocks = self.blocks(view, tenant, user_id)?;
-        let (consent, merged_into) = (record.consent, record.merged_into);
+        let (consent, merged_into) = (record.consent, record.merged_into().cloned());
         let cues = crate::cues::of_user(&record.attributes, reading.schema);
         Ok(Some(History { consent, merged_into, blocks, cues, is_whole, ..gathered }))
     }

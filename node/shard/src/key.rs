@@ -34,6 +34,14 @@ pub enum Kind {
     Written = 10,
     /// Shard-wide: which of those are to be forgotten when.
     WrittenAt = 11,
+    /// The aliases of an erased account that have yet to be erased.
+    PendingErasures = 12,
+    /// Shard-wide: the unfinished merges and erasures.
+    MergeActivity = 13,
+    /// Shard-wide: the mark of a user who was erased in another cluster.
+    ImportedErasure = 14,
+    /// Shard-wide: the hash keys of the imported marks.
+    ImportedErasureKeys = 15,
     /// An item: metadata and take-down.
     Item = 16,
     /// Shard-wide, of an item shard: the backup that it was restored from.
@@ -69,6 +77,10 @@ impl Kind {
             Erased,
             Written,
             WrittenAt,
+            PendingErasures,
+            MergeActivity,
+            ImportedErasure,
+            ImportedErasureKeys,
             Item,
             ItemLineage,
             Deleted,
@@ -87,8 +99,31 @@ pub fn lineage(keyspace: Keyspace) -> Vec<u8> {
         Keyspace::Users => Kind::UserLineage,
         Keyspace::Items => Kind::ItemLineage,
     };
+    shard_wide(kind)
+}
+
+/// The key of the record that lists a user shard's unfinished merges and erasures.
+pub(crate) fn merge_activity() -> Vec<u8> {
+    shard_wide(Kind::MergeActivity)
+}
+
+/// The key of the record that lists the hash keys of imported erasure marks.
+pub(crate) fn imported_erasure_keys() -> Vec<u8> {
+    shard_wide(Kind::ImportedErasureKeys)
+}
+
+/// The key of an erasure mark that was imported from the cluster with this hash key.
+pub(crate) fn imported_erasure(tenant: &TenantId, hash_key: &[u8; 16], user_hash: u64) -> Vec<u8> {
+    let mut key = prefix(SHARD_WIDE, tenant, Kind::ImportedErasure);
+    key.extend_from_slice(hash_key);
+    key.extend_from_slice(&user_hash.to_be_bytes());
+    key
+}
+
+/// The key, or key prefix, of a record that belongs to no slot and no tenant.
+fn shard_wide(kind: Kind) -> Vec<u8> {
     let [high, low] = SHARD_WIDE.0.to_be_bytes();
-    vec![space(keyspace), high, low, 0, kind as u8]
+    vec![space(kind.keyspace()), high, low, 0, kind as u8]
 }
 
 /// The key of the write with this number. It is of no tenant.
@@ -110,8 +145,7 @@ pub(crate) fn written_at(keyspace: Keyspace, place: u64) -> Vec<u8> {
 }
 
 fn numbered(kind: Kind, number: u64) -> Vec<u8> {
-    let [high, low] = SHARD_WIDE.0.to_be_bytes();
-    [&[space(kind.keyspace()), high, low, 0, kind as u8][..], &number.to_be_bytes()].concat()
+    [&shard_wide(kind)[..], &number.to_be_bytes()].concat()
 }
 
 /// A key taken apart, up to the id.
@@ -170,7 +204,7 @@ pub fn user(slot: Slot, tenant: &TenantId, kind: Kind, user_id: &UserId) -> Vec<
     with_id(prefix(slot, tenant, kind), user_id.as_str())
 }
 
-/// The key of an erased user's mark; see [`docent_placement::SlotHasher::mark`].
+/// The key of an erased user's mark, which contains a hash of the id and not the id.
 pub fn erased(slot: Slot, tenant: &TenantId, mark: u64) -> Vec<u8> {
     let mut key = prefix(slot, tenant, Kind::Erased);
     key.extend_from_slice(&mark.to_be_bytes());

@@ -15,7 +15,9 @@
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
 //! | `guard` | writes that count only while their object is as the client saw it |
-//! | `merge` | visitors who turn out to be users |
+//! | [`merge`] | the state transitions of the protocol that merges a visitor into an account |
+//! | `forwarded` | writes under an alias, applied to its account |
+//! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
 //! | `once` | commands that come twice and count once |
 //! | [`digest`] | digests of a state, to compare replicas and backups |
 //! | [`restore`] | a state out of a backup |
@@ -26,12 +28,14 @@
 pub mod conformance;
 pub mod cues;
 pub mod digest;
+pub mod erasure;
 mod features;
+mod forwarded;
 mod guard;
 pub mod history;
 pub mod item;
 pub mod key;
-mod merge;
+pub mod merge;
 mod once;
 mod outcomes;
 pub mod record;

@@ -1,101 +1,334 @@
-//! Visitors who turned out to be users. The visitor's record names the user, the user's record the visitors: so that nothing is taken in twice, and an
-//! erasure finds every name of a person.
+//! The state transitions of the merge protocol (decision 0054).
+//!
+//! A visitor goes from independent to frozen, and from there either to alias or back to independent. An account lists
+//! every visitor that it has accepted. An id is never a visitor and an account at the same time, so there are no chains
+//! and no cycles, and every id of a person is at most one step away from the account.
 
 use crate::Effects;
-use crate::key::Kind;
-use crate::record::{UserRecord, decode, encode};
+use crate::key::{self, Kind};
+use crate::record::{AdoptedVisitor, EventRecord, MergeTarget, Sequence, UserRecord, decode, encode};
 use crate::user::UserShard;
 use crate::view::{Tx, View};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
-use docent_types::event::attributes;
-use docent_types::limits::MERGED_MAX;
-use docent_types::user::{User, validate_blocks};
-use docent_types::{Error, Kind as ErrorKind, TenantId, UserId};
+use docent_types::event::Event;
+use docent_types::limits::{ATTRIBUTES_MAX, BLOCKS_MAX, MERGED_MAX, PENDING_MERGES_MAX};
+use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
+use docent_types::sabotage::{Bug, is};
+use docent_types::user::{Consent, User};
+use docent_types::{Error, EventId, Kind as ErrorKind, TenantId, UserId};
 
-fn refused(tenant: TenantId, message: &str) -> (UserOutcome, Effects) {
-    (UserOutcome::Rejected(Error::new(ErrorKind::Conflict, message)), Effects::of(tenant))
+/// The wait that is suggested to a client when too many merges are unfinished, in milliseconds.
+const RETRY_AFTER_MS: u32 = 1_000;
+
+/// Reads the unfinished merges and erasures of a shard.
+///
+/// # Errors
+/// The store's.
+pub fn activity(view: &dyn View) -> Result<MergeActivity> {
+    match view.get(&key::merge_activity())? {
+        Some(bytes) => decode("list of pending merges", &bytes),
+        None => Ok(MergeActivity::default()),
+    }
+}
+
+pub(crate) fn conflict(message: impl Into<String>) -> UserOutcome {
+    UserOutcome::Rejected(Error::new(ErrorKind::Conflict, message))
+}
+
+impl UserRecord {
+    /// Returns true if writes under this id must wait for a merge or be forwarded to an account.
+    pub(crate) fn redirects_writes(&self) -> bool {
+        match &self.merge_target {
+            None => false,
+            Some(target) => target.is_committed || !is(Bug::MergeWithoutFreeze),
+        }
+    }
+
+    /// Returns the account that this id is an alias of.
+    pub(crate) fn merged_into(&self) -> Option<&UserId> {
+        let committed = self.merge_target.as_ref().filter(|target| target.is_committed);
+        committed.map(|target| &target.account)
+    }
+
+    /// Returns true if this id is the visitor of exactly this attempt.
+    fn is_visitor_of(&self, link: &MergeLink) -> bool {
+        self.merge_target.as_ref().is_some_and(|target| target.merge_id == link.merge_id)
+    }
+
+    /// Returns true if this account has accepted exactly this attempt and has not been erased since.
+    pub(crate) fn has_adopted(&self, link: &MergeLink) -> bool {
+        self.visitors.get(&link.visitor).is_some_and(|adopted| adopted.merge_id == link.merge_id)
+    }
+}
+
+impl MergeTarget {
+    pub(crate) fn link(&self, visitor: &UserId) -> MergeLink {
+        MergeLink { visitor: visitor.clone(), account: self.account.clone(), merge_id: self.merge_id }
+    }
 }
 
 impl UserShard {
-    /// Refuses a command whose user was merged into another, because it would apply to nobody.
-    pub(crate) fn elsewhere(&self, tx: &Tx<'_>, command: &UserCommand) -> Result<Option<UserOutcome>> {
+    /// Reads what is needed to continue the merge or the erasure of an id.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn merge_state(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<MergeState> {
+        let target = self.user_record(view, tenant, user_id)?.and_then(|record| record.merge_target);
+        let visitor = match target {
+            None => None,
+            Some(target) if target.is_committed => Some(VisitorState::Alias(target.link(user_id))),
+            Some(target) => {
+                let profile = self.profile(view, tenant, user_id)?;
+                profile.map(|profile| VisitorState::Frozen { link: target.link(user_id), profile })
+            }
+        };
+        Ok(MergeState { visitor, pending_erasures: self.pending_erasures(view, tenant, user_id)? })
+    }
+
+    /// Returns true if the command addresses a single user who is frozen or an alias, so that it must not be applied.
+    pub(crate) fn must_redirect(&self, view: &dyn View, command: &UserCommand) -> Result<bool> {
         let (UserCommand::SetConsent { tenant, user_id, .. }
         | UserCommand::SetBlocks { tenant, user_id, .. }
         | UserCommand::Change { tenant, user_id, .. }
-        | UserCommand::TakeIn { tenant, user_id, .. }) = command
+        | UserCommand::TakeBack { tenant, user_id, .. }
+        | UserCommand::DeleteUser { tenant, user_id, .. }
+        | UserCommand::If { tenant, user_id, .. }) = command
         else {
-            return Ok(None);
+            return Ok(false);
         };
-        let message =
-            "the user was merged into another one, which GET /v1/users/{id} names as merged_into: say it of that one";
-        Ok(self.is_merged(tx, tenant, user_id)?.then(|| refused(tenant.clone(), message).0))
+        let record = self.user_record(view, tenant, user_id)?;
+        Ok(record.is_some_and(|record| record.redirects_writes()))
     }
 
-    /// Whether a user was merged into another one.
-    pub(crate) fn is_merged(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<bool> {
-        let record = view.get(&self.key(tenant, Kind::User, user_id))?;
-        let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
-        Ok(record.is_some_and(|user| user.merged_into.is_some()))
-    }
-
-    /// Makes a visitor's id another name of `into`.
-    pub(crate) fn merge_into(
+    /// Applies one step. `index` is the stamp of the events that the step stores.
+    pub(crate) fn apply_merge_step(
         &self,
         tx: &mut Tx<'_>,
+        index: u64,
         tenant: TenantId,
-        user_id: UserId,
-        into: UserId,
-        instead_of: Option<&UserId>,
+        link: &MergeLink,
+        step: MergeStep,
     ) -> Result<(UserOutcome, Effects)> {
-        let mut user = self.or_new(tx, &tenant, &user_id)?;
-        if user.merged_into.as_ref().is_some_and(|other| *other != into && Some(other) != instead_of) {
-            return Ok(refused(tenant, "the visitor was merged into another user before"));
-        }
-        // Of two that are merged into each other at once, the one with the lower id stays.
-        if user.merged.contains(&into) && user_id < into {
-            return Ok(refused(tenant, "the user is being merged into the visitor"));
-        }
-        user.merged_into = Some(into);
-        tx.put(self.key(&tenant, Kind::User, &user_id), encode(&user));
-        Ok((UserOutcome::Done, Effects { users_changed: vec![user_id], ..Effects::of(tenant) }))
-    }
-
-    /// Takes in what a visitor blocked and refused, once: what the user says later counts.
-    pub(crate) fn take_in(
-        &self,
-        tx: &mut Tx<'_>,
-        tenant: TenantId,
-        user_id: UserId,
-        visitor: User,
-    ) -> Result<(UserOutcome, Effects)> {
-        let (mut user, mut blocks) = (self.or_new(tx, &tenant, &user_id)?, self.blocks(tx, &tenant, &user_id)?);
-        if user.merged.contains(&visitor.user_id) {
-            return Ok((UserOutcome::Done, Effects::of(tenant)));
-        }
-        user.consent = user.consent.and(visitor.consent);
-        for (key, value) in visitor.attributes {
-            let is_known = user.attributes.contains_key(&key);
-            user.attributes.entry(key.clone()).or_insert(value);
-            // What does not fit says less than what the user's own record says.
-            if !is_known && attributes("attributes", &user.attributes).is_err() {
-                user.attributes.remove(&key);
+        let users_changed = vec![step.target(link).clone()];
+        let outcome = match step {
+            MergeStep::Freeze => self.freeze(tx, &tenant, link)?,
+            MergeStep::Adopt { profile } => self.adopt(tx, &tenant, link, profile)?,
+            MergeStep::CopyEvents { after, events, next } => {
+                self.copy_events(tx, index, &tenant, link, after, &events, next)?
             }
+            MergeStep::Commit => self.commit(tx, &tenant, link)?,
+            MergeStep::Abort => self.abort(tx, &tenant, link)?,
+            MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, &tenant, link, erased_ms, consent)?,
+            MergeStep::ConfirmAliasErased => self.confirm_alias_erased(tx, &tenant, link)?,
+        };
+        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+    }
+
+    /// Records that a step changed this id, and whether the id still has unfinished work.
+    pub(crate) fn record_merge_activity(&self, tx: &mut Tx<'_>, tenant: &TenantId, user_id: &UserId) -> Result<()> {
+        let target = self.user_record(tx, tenant, user_id)?.and_then(|record| record.merge_target);
+        let is_frozen = target.is_some_and(|target| !target.is_committed);
+        let has_pending_erasures = tx.contains(&self.key(tenant, Kind::PendingErasures, user_id))?;
+
+        let mut activity = activity(tx)?;
+        activity.version += 1;
+        let entry = (tenant.clone(), user_id.clone());
+        if is_frozen || has_pending_erasures {
+            activity.pending.insert(entry);
+        } else {
+            activity.pending.remove(&entry);
         }
+        tx.put(key::merge_activity(), encode(&activity));
+        Ok(())
+    }
+
+    fn freeze(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let visitor_key = self.key(tenant, Kind::User, &link.visitor);
+        let visitor_was_known = tx.contains(&visitor_key)?;
+        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        if visitor.merge_target.is_some() {
+            return Ok(UserOutcome::Redirected);
+        }
+        if !visitor.visitors.is_empty() {
+            return Ok(conflict("the visitor has aliases of its own; an account cannot be merged into another one"));
+        }
+        if activity(tx)?.pending.len() >= PENDING_MERGES_MAX {
+            let message = format!("{PENDING_MERGES_MAX} merges are waiting for other shards; try again later");
+            return Ok(UserOutcome::Rejected(Error::overloaded(message, RETRY_AFTER_MS)));
+        }
+        visitor.merge_target = Some(MergeTarget {
+            account: link.account.clone(),
+            merge_id: link.merge_id,
+            is_committed: false,
+            visitor_was_known,
+        });
+        tx.put(visitor_key, encode(&visitor));
+        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        Ok(UserOutcome::Done)
+    }
+
+    fn adopt(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: &TenantId,
+        link: &MergeLink,
+        profile: Option<User>,
+    ) -> Result<UserOutcome> {
+        // The shard remembers a decision only for a limited number of log entries, but an acceptance is also in the
+        // account's own records. Without this check a merge that is resumed very late could be decided twice.
+        let mut account = self.or_new(tx, tenant, &link.account)?;
+        let pending_erasures = self.pending_erasures(tx, tenant, &link.account)?;
+        if account.has_adopted(link) || pending_erasures.iter().any(|erasure| erasure.link == *link) {
+            return Ok(UserOutcome::Done);
+        }
+
+        let Some(visitor) = profile else {
+            return Ok(conflict("the merge was interrupted and had no effect; try again"));
+        };
+        if account.merged_into().is_some() {
+            return Ok(conflict(
+                "the user is itself an alias; merge into the account that GET /v1/users/{id} names as merged_into",
+            ));
+        }
+        if account.merge_target.is_some() {
+            return Ok(conflict("the user is being merged into another account; try again"));
+        }
+        if account.visitors.len() >= MERGED_MAX {
+            return Ok(conflict(format!("the user already has {MERGED_MAX} aliases, which is the limit")));
+        }
+        let mut blocks = self.blocks(tx, tenant, &link.account)?;
         blocks.extend(visitor.blocks);
         blocks.sort();
         blocks.dedup();
-        user.merged.extend(visitor.merged.into_iter().chain([visitor.user_id]).filter(|other| *other != user_id));
-        user.merged.sort();
-        user.merged.dedup();
-        if user.merged.len() > MERGED_MAX {
-            return Ok(refused(tenant, "as many visitors were merged into the user as may be"));
+        if blocks.len() > BLOCKS_MAX {
+            let count = blocks.len();
+            return Ok(conflict(format!(
+                "the visitor and the user block {count} items together, and the limit is {BLOCKS_MAX}; unblock some"
+            )));
         }
-        if let Err(error) = validate_blocks(&blocks) {
-            return Ok((UserOutcome::Rejected(error), Effects::of(tenant)));
+
+        let mut progress = CopyProgress::default();
+        for (name, value) in visitor.attributes {
+            if account.attributes.contains_key(&name) {
+                continue;
+            }
+            if account.attributes.len() < ATTRIBUTES_MAX {
+                account.attributes.insert(name, value);
+            } else {
+                progress.counts.attributes_dropped += 1;
+            }
         }
-        tx.put(self.key(&tenant, Kind::User, &user_id), encode(&user));
-        self.put_blocks(tx, &tenant, &user_id, blocks);
-        Ok((UserOutcome::Done, Effects { users_changed: vec![user_id], ..Effects::of(tenant) }))
+        // The visitor's own opt-out does not remove events that were collected before it, with or without a merge.
+        let keeps_events = account.consent.collect;
+        account.consent = account.consent.and(visitor.consent);
+        let adopted = AdoptedVisitor { merge_id: link.merge_id, keeps_events, progress };
+        account.visitors.insert(link.visitor.clone(), adopted);
+
+        tx.put(self.key(tenant, Kind::User, &link.account), encode(&account));
+        self.put_blocks(tx, tenant, &link.account, blocks);
+        self.record_merge_activity(tx, tenant, &link.account)?;
+        Ok(UserOutcome::Done)
+    }
+
+    fn copy_events(
+        &self,
+        tx: &mut Tx<'_>,
+        index: u64,
+        tenant: &TenantId,
+        link: &MergeLink,
+        after: Option<EventId>,
+        events: &[Event],
+        next: Option<EventId>,
+    ) -> Result<UserOutcome> {
+        let mut account = self.or_new(tx, tenant, &link.account)?;
+        let adopted = account.visitors.get_mut(&link.visitor).filter(|adopted| adopted.merge_id == link.merge_id);
+        let Some(adopted) = adopted else {
+            return Ok(UserOutcome::NotFound);
+        };
+        // Each page is applied once. A second copy could bring back an event that was taken back in between.
+        if adopted.progress.is_complete || adopted.progress.after != after {
+            return Ok(UserOutcome::Copied(adopted.progress.clone()));
+        }
+
+        let erasures = self.erasures(tx, tenant, &link.account)?;
+        let event_prefix = self.key(tenant, Kind::Event, &link.account);
+        for (offset, event) in (0u32..).zip(events) {
+            if !adopted.keeps_events || erasures.covers(tenant, event) {
+                adopted.progress.counts.not_collected += 1;
+                continue;
+            }
+            let record = || encode(&EventRecord::of(event, Sequence { index, offset }));
+            tx.put_new(key::event(&event_prefix, &event.event_id), true, record)?;
+            adopted.progress.counts.events += 1;
+        }
+        adopted.progress.is_complete = next.is_none();
+        adopted.progress.after = next;
+
+        let progress = adopted.progress.clone();
+        tx.put(self.key(tenant, Kind::User, &link.account), encode(&account));
+        self.record_merge_activity(tx, tenant, &link.account)?;
+        Ok(UserOutcome::Copied(progress))
+    }
+
+    fn commit(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        if !visitor.is_visitor_of(link) || visitor.merged_into().is_some() {
+            return Ok(UserOutcome::Done);
+        }
+        let removed = self.remove_events(tx, tenant, &link.visitor)?;
+        tx.delete(self.key(tenant, Kind::Blocks, &link.visitor));
+        self.answers(tenant, &link.visitor).expire(tx, i64::MAX)?;
+
+        visitor.moved = removed.newest_id_hashes.into_iter().rev().collect();
+        visitor.attributes.clear();
+        visitor.consent = Consent::default();
+        if let Some(target) = &mut visitor.merge_target {
+            target.is_committed = true;
+        }
+        tx.put(self.key(tenant, Kind::User, &link.visitor), encode(&visitor));
+        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        Ok(UserOutcome::Done)
+    }
+
+    fn abort(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        let Some(target) = visitor.merge_target.take_if(|target| target.merge_id == link.merge_id) else {
+            return Ok(UserOutcome::Done);
+        };
+        let visitor_key = self.key(tenant, Kind::User, &link.visitor);
+        if target.visitor_was_known {
+            tx.put(visitor_key, encode(&visitor));
+        } else {
+            tx.delete(visitor_key);
+        }
+        self.record_merge_activity(tx, tenant, &link.visitor)?;
+        Ok(UserOutcome::Done)
+    }
+
+    fn erase_alias(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: &TenantId,
+        link: &MergeLink,
+        erased_ms: i64,
+        consent: Consent,
+    ) -> Result<UserOutcome> {
+        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        if visitor.is_visitor_of(link) {
+            visitor.consent = visitor.consent.and(consent);
+            self.erase_id(tx, tenant, &link.visitor, Some(visitor), erased_ms)?;
+            self.record_merge_activity(tx, tenant, &link.visitor)?;
+        }
+        Ok(UserOutcome::Done)
+    }
+
+    fn confirm_alias_erased(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let mut pending = self.pending_erasures(tx, tenant, &link.account)?;
+        if let Some(position) = pending.iter().position(|erasure| erasure.link == *link) {
+            pending.remove(position);
+            self.put_pending_erasures(tx, tenant, &link.account, &pending)?;
+        }
+        Ok(UserOutcome::Done)
     }
 }

@@ -7,6 +7,7 @@ use docent_types::codec::{VERSION, other_format};
 use docent_types::error::{Error, Kind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
+use docent_types::merge::CopyProgress;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
@@ -29,12 +30,35 @@ pub struct UserRecord {
     pub attributes: BTreeMap<String, String>,
     /// Whether the user was erased and came back: there is an [`ErasedRecord`] then.
     pub was_erased: bool,
-    /// See [`docent_types::user::User::merged_into`].
-    pub merged_into: Option<UserId>,
-    /// See [`docent_types::user::User::merged`].
-    pub merged: Vec<UserId>,
-    /// Of one who was merged into another: hashes of the newest events' ids that went there, as [`ErasedRecord`] has them. An erasure needs them.
+    /// Whether an import was told to bring the user back after the latest erasure. Until then imports leave the user out.
+    pub was_restored: bool,
+    /// The account that this id is being merged into, or is an alias of.
+    pub merge_target: Option<MergeTarget>,
+    /// The visitors that this account has accepted. Always empty while `merge_target` is set.
+    pub visitors: BTreeMap<UserId, AdoptedVisitor>,
+    /// For an alias, hashes of the ids of the latest events that went to the account, newest last. An erasure puts them
+    /// into the alias's mark.
     pub moved: Vec<[u8; 4]>,
+}
+
+/// The visitor's side of a merge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeTarget {
+    pub account: UserId,
+    pub merge_id: u64,
+    /// False while the visitor is frozen, and true once the id is an alias.
+    pub is_committed: bool,
+    /// Whether the visitor had a record before the merge. If not, an aborted merge deletes the record again.
+    pub visitor_was_known: bool,
+}
+
+/// The account's side of a merge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptedVisitor {
+    pub merge_id: u64,
+    /// Whether the account allowed collection when it accepted the visitor. It decides for all of the visitor's events.
+    pub keeps_events: bool,
+    pub progress: CopyProgress,
 }
 
 /// The tombstone of an erased user, stored under a key that does not contain the id.

@@ -114,6 +114,8 @@ fn stays(kind: Kind) -> bool {
     use Kind::*;
     // Stored answers must not outlive their retention, and name model versions that a backup lacks.
     matches!(kind, Served | ServedWindow)
+        // A backup is taken when no merge or erasure is half done.
+        || matches!(kind, MergeActivity | PendingErasures)
         || matches!(kind, UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
 }
 
@@ -224,6 +226,11 @@ pub(crate) fn done(tx: &mut Tx<'_>, keyspace: Keyspace, end: &RestoreEnd) -> Res
 /// Whether these bytes are a record of such a shard, under the slot that its id hashes to here.
 fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -> bool {
     let Some(parts) = key::parts(key) else { return false };
+    if parts.kind == Kind::ImportedErasureKeys {
+        return keyspace == Keyspace::Users
+            && key == key::imported_erasure_keys()
+            && decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok();
+    }
     let Ok(tenant) = TenantId::new(parts.tenant) else { return false };
     let at_home = |id: &str| hasher.slot(&tenant, id) == parts.slot;
     let named =
@@ -258,6 +265,12 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
                     && parts.rest.len() == size_of::<u64>()
                     && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }
+            Kind::ImportedErasure => {
+                parts.slot == key::SHARD_WIDE
+                    && parts.rest.len() == size_of::<[u8; 16]>() + size_of::<u64>()
+                    && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
+            }
+            Kind::ImportedErasureKeys | Kind::MergeActivity | Kind::PendingErasures => false,
             Kind::UserLineage | Kind::ItemLineage | Kind::Served | Kind::ServedWindow => false,
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => false,
         }

@@ -67,9 +67,9 @@ impl Answers<'_> {
     /// An erasure, an opt-out or a merge may have overtaken the answer on its way here.
     fn admits(&self, view: &dyn View, answer: &Served) -> Result<bool> {
         let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? else { return Ok(false) };
-        let erased = if user.was_erased { self.shard.erased(view, self.tenant, self.user_id)? } else { None };
-        let is_erased = erased.is_some_and(|erased| answer.timestamp_ms <= erased.erased_ms);
-        Ok(user.consent.collect && user.consent.recommend && user.merged_into.is_none() && !is_erased)
+        let erased_ms = self.shard.last_erased_ms(view, self.tenant, self.user_id, &user)?;
+        let is_erased = erased_ms.is_some_and(|erased_ms| answer.timestamp_ms <= erased_ms);
+        Ok(user.consent.collect && user.consent.recommend && user.merged_into().is_none() && !is_erased)
     }
 
     pub(crate) fn store(&self, tx: &mut Tx<'_>, answer: &Served, schema: u64) -> Result<()> {

@@ -1,14 +1,15 @@
 //! The user shard's state machine: profiles, consent, blocks, events, each at most once.
 
+use crate::erasure::{self, ErasureHasher, UserErasures};
 use crate::key::{self, Kind};
-use crate::record::{ErasedRecord, EventRecord, Sequence, UserRecord, decode, encode};
+use crate::record::{EventRecord, Sequence, UserRecord, decode, encode};
 use crate::view::{Tx, View};
-use crate::{Effects, once, record, restore};
+use crate::{Effects, once, restore};
 use docent_placement::SlotHasher;
 use docent_types::command::{UserCommand, UserOutcome, Which};
 use docent_types::error::Result;
 use docent_types::event::{Event, EventOutcome, attributes};
-use docent_types::sabotage::{Bug, is};
+use docent_types::limits::ERASED_EVENT_IDS_MAX;
 use docent_types::user::{Profile, User, UserChange, validate_blocks};
 use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
 use std::collections::btree_map::Entry;
@@ -22,6 +23,7 @@ use std::ops::ControlFlow;
 #[derive(Clone, Copy, Debug)]
 pub struct UserShard {
     hasher: SlotHasher,
+    pub(crate) erasure_hasher: ErasureHasher,
 }
 
 /// Per-user state during an append.
@@ -29,13 +31,14 @@ struct Writer {
     /// The prefix of the user's events.
     events: Vec<u8>,
     user: UserRecord,
-    /// The user's tombstone, if any.
-    erased: Option<ErasedRecord>,
+    erasures: UserErasures,
     /// The key of the user's record, while there is none.
     missing: Option<Vec<u8>>,
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
     is_changed: bool,
+    /// Whether the id is an alias whose list of moved events must be written back.
+    has_forwarded: bool,
 }
 
 /// The policy for duplicate events and for events that the user no longer consents to.
@@ -49,13 +52,10 @@ enum Intake {
     Export,
 }
 
-/// Erased events whose ids are remembered of a user, 4 bytes each. Part of the replicated behaviour: a change needs a command of its own.
-const ERASED_IDS_MAX: usize = 1_000;
-
 impl UserShard {
     /// A shard that finds slots with `hasher`, which is fixed at the cluster's birth.
     pub fn new(hasher: SlotHasher) -> UserShard {
-        UserShard { hasher }
+        UserShard { hasher, erasure_hasher: ErasureHasher::of_cluster(&hasher) }
     }
 
     /// Applies the command at log index `index`, which must rise from call to call. Errors are the store's and stop the replica;
@@ -83,8 +83,8 @@ impl UserShard {
         index: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, Effects)> {
-        if let Some(refused) = self.elsewhere(tx, &command)? {
-            return Ok((refused, Effects::default()));
+        if self.must_redirect(tx, &command)? {
+            return Ok((UserOutcome::Redirected, Effects::default()));
         }
         match command {
             UserCommand::Append { tenant, events, received_ms: _ } => {
@@ -103,11 +103,15 @@ impl UserShard {
             UserCommand::SetBlocks { tenant, user_id, blocks } => self.set_blocks(tx, tenant, user_id, blocks),
             UserCommand::Change { tenant, user_id, change } => self.change(tx, tenant, user_id, change),
             UserCommand::TakeBack { tenant, user_id, events } => self.take_back(tx, tenant, user_id, events),
-            UserCommand::DeleteUser { tenant, user_id, erased_ms } => self.delete(tx, tenant, user_id, erased_ms),
-            UserCommand::MergeInto { tenant, user_id, into, instead_of } => {
-                self.merge_into(tx, tenant, user_id, into, instead_of.as_ref())
+            UserCommand::DeleteUser { tenant, user_id, erased_ms } => self.erase_person(tx, tenant, user_id, erased_ms),
+            UserCommand::Merge { tenant, link, step } => self.apply_merge_step(tx, index, tenant, &link, step),
+            UserCommand::Forwarded { tenant, links, command } => {
+                self.apply_forwarded(tx, index, tenant, &links, *command)
             }
-            UserCommand::TakeIn { tenant, user_id, visitor } => self.take_in(tx, tenant, user_id, visitor),
+            UserCommand::ImportErasures { tenant, marks } => {
+                let outcome = erasure::import_marks(tx, &tenant, marks)?;
+                Ok((outcome, Effects::of(tenant)))
+            }
             UserCommand::StoreAnswers { tenant, answers, schema } => {
                 answers
                     .iter()
@@ -161,14 +165,20 @@ impl UserShard {
                     entry.insert(writer)
                 }
             };
-            if writer.erased.as_ref().is_some_and(|erased| self.is_erased(&tenant, erased, event)) {
+            if writer.erasures.covers(&tenant, event) {
                 outcomes.push(EventOutcome::Erased);
                 continue;
             }
-            if let Some(into) = &writer.user.merged_into {
-                outcomes.push(EventOutcome::Merged(into.clone()));
-                self.note_moved(&tenant, &mut writer.user, event.event_id.as_str());
-                tx.put(self.key(&tenant, Kind::User, &event.user_id), encode(&writer.user));
+            if writer.user.redirects_writes()
+                && let Some(target) = &writer.user.merge_target
+            {
+                if target.is_committed {
+                    outcomes.push(EventOutcome::Alias(target.link(&event.user_id)));
+                    self.note_moved(&tenant, &mut writer.user, event.event_id.as_str());
+                    writer.has_forwarded = true;
+                } else {
+                    outcomes.push(EventOutcome::MergePending);
+                }
                 continue;
             }
             // What an export has was collected with consent. A user whom it does not know was erased there.
@@ -196,6 +206,9 @@ impl UserShard {
                 outcome => outcomes.push(outcome),
             }
         }
+        for (user_id, writer) in writers.iter().filter(|(_, writer)| writer.has_forwarded) {
+            tx.put(self.key(&tenant, Kind::User, user_id), encode(&writer.user));
+        }
         let users_changed = writers.into_iter().filter(|(_, writer)| writer.is_changed).map(|(id, _)| id).collect();
         Ok((UserOutcome::Events(outcomes), Effects { users_changed, ..Effects::of(tenant) }))
     }
@@ -207,34 +220,14 @@ impl UserShard {
         // Without a record in the base there are no events in it: the dedupe need not look there.
         let (record, is_in_base) = tx.get_both(&key)?;
         let user = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
-        let erased = match &user {
-            Some(user) if !user.was_erased => None,
-            _ => self.erased(tx, tenant, user_id)?,
+        let erasures = match &user {
+            Some(user) if !user.was_erased => UserErasures::default(),
+            _ => self.erasures(tx, tenant, user_id)?,
         };
         // Made with the first event that is kept: one that is refused makes nobody known.
         let missing = user.is_none().then_some(key);
-        let user = user.unwrap_or_else(|| newcomer(erased.as_ref()));
-        Ok(Writer { events, user, erased, missing, is_in_base, is_changed: false })
-    }
-
-    /// Whether an event is one of those that were erased with its user, or older.
-    fn is_erased(&self, tenant: &TenantId, erased: &ErasedRecord, event: &Event) -> bool {
-        event.timestamp_ms <= erased.erased_ms
-            || erased.event_ids.contains(&self.event_mark(tenant, event.event_id.as_str()))
-    }
-
-    /// An event's id in the mark of an erased user. A new event has that of one of 1,000 others with a chance of 2 in 10^7.
-    fn event_mark(&self, tenant: &TenantId, event_id: &str) -> [u8; 4] {
-        (self.hasher.mark(tenant, event_id) as u32).to_be_bytes()
-    }
-
-    fn erased_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
-        key::erased(self.slot(tenant, user_id), tenant, self.hasher.mark(tenant, user_id.as_str()))
-    }
-
-    pub(crate) fn erased(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<Option<ErasedRecord>> {
-        let bytes = view.get(&self.erased_key(tenant, user_id))?;
-        bytes.map(|bytes| decode("mark of an erased user", &bytes)).transpose()
+        let user = user.unwrap_or_else(|| erasures.initial_record());
+        Ok(Writer { events, user, erasures, missing, is_in_base, is_changed: false, has_forwarded: false })
     }
 
     fn put_profiles(
@@ -243,21 +236,24 @@ impl UserShard {
         tenant: TenantId,
         profiles: Vec<Profile>,
     ) -> Result<(UserOutcome, Effects)> {
-        let (mut users_changed, mut left_out) = (Vec::with_capacity(profiles.len()), Vec::new());
+        let mut users_changed = Vec::with_capacity(profiles.len());
+        let mut redirected = Vec::new();
         for (place, Profile { user_id, attributes }) in (0..).zip(profiles) {
-            if self.is_merged(tx, &tenant, &user_id)? {
-                left_out.push(place);
+            let mut user = self.or_new(tx, &tenant, &user_id)?;
+            if user.redirects_writes() {
+                redirected.push(place);
                 continue;
             }
-            self.update(tx, &tenant, &user_id, |user| user.attributes = attributes)?;
+            user.attributes = attributes;
+            tx.put(self.key(&tenant, Kind::User, &user_id), encode(&user));
             users_changed.push(user_id);
         }
         users_changed.sort();
         users_changed.dedup();
-        let outcome = if left_out.is_empty() { UserOutcome::Done } else { UserOutcome::LeftOut(left_out) };
-        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+        Ok((batch_outcome(Vec::new(), redirected), Effects { users_changed, ..Effects::of(tenant) }))
     }
 
+    /// Imports users. Their links to other users are ignored here, because only the merge protocol may create one.
     fn import_users(
         &self,
         tx: &mut Tx<'_>,
@@ -265,25 +261,44 @@ impl UserShard {
         users: Vec<User>,
         restore_deleted: bool,
     ) -> Result<(UserOutcome, Effects)> {
-        let (mut users_changed, mut left_out) = (Vec::with_capacity(users.len()), Vec::new());
-        for (place, User { user_id, attributes, consent, mut blocks, merged_into, merged, .. }) in (0..).zip(users) {
-            let is_erased = !restore_deleted
-                && !tx.contains(&self.key(&tenant, Kind::User, &user_id))?
-                && self.erased(tx, &tenant, &user_id)?.is_some();
-            // What an id says that became another name here would hold for nobody.
-            if is_erased || merged_into.is_none() && self.is_merged(tx, &tenant, &user_id)? {
-                left_out.push(place);
+        let mut users_changed = Vec::with_capacity(users.len());
+        let mut erased = Vec::new();
+        let mut redirected = Vec::new();
+        for (place, imported) in (0..).zip(users) {
+            let user_id = imported.user_id;
+            let user_key = self.key(&tenant, Kind::User, &user_id);
+            let is_known = tx.contains(&user_key)?;
+            let mut user = self.or_new(tx, &tenant, &user_id)?;
+
+            // A user who opted out or sent an event after an erasure has a record again. That does not make the data
+            // in an old file any less erased. Only a line that itself knows of the erasure is newer than it.
+            let last_erased_ms = self.last_erased_ms(tx, &tenant, &user_id, &user)?;
+            let predates_erasure = imported.last_erased_ms < last_erased_ms && !user.was_restored;
+            if predates_erasure && !restore_deleted {
+                erased.push(place);
+                // The line's opt-outs hold even though its data is left out.
+                let consent = user.consent.and(imported.consent);
+                if is_known && consent != user.consent && !user.redirects_writes() {
+                    tx.put(user_key, encode(&UserRecord { consent, ..user }));
+                    users_changed.push(user_id);
+                }
                 continue;
             }
-            self.update(tx, &tenant, &user_id, |user| {
-                user.attributes = attributes;
-                user.consent = user.consent.and(consent);
-                user.merged_into = merged_into.or(user.merged_into.take());
-                user.merged.extend(merged);
-                user.merged.sort();
-                user.merged.dedup();
-            })?;
-            if !blocks.is_empty() {
+            if user.redirects_writes() {
+                redirected.push(place);
+                continue;
+            }
+
+            if !is_known && !predates_erasure {
+                // The line is newer than any consent that an erasure left behind.
+                user.consent = imported.consent;
+            }
+            user.consent = user.consent.and(imported.consent);
+            user.was_restored |= predates_erasure;
+            user.attributes = imported.attributes;
+            tx.put(user_key, encode(&user));
+            if !imported.blocks.is_empty() {
+                let mut blocks = imported.blocks;
                 blocks.extend(self.blocks(tx, &tenant, &user_id)?);
                 self.put_blocks(tx, &tenant, &user_id, blocks);
             }
@@ -291,8 +306,7 @@ impl UserShard {
         }
         users_changed.sort();
         users_changed.dedup();
-        let outcome = if left_out.is_empty() { UserOutcome::Done } else { UserOutcome::LeftOut(left_out) };
-        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+        Ok((batch_outcome(erased, redirected), Effects { users_changed, ..Effects::of(tenant) }))
     }
 
     fn set_blocks(
@@ -369,13 +383,6 @@ impl UserShard {
             })?,
         }
         let taken = found.len() as u64;
-        let mut user = self.or_new(tx, &tenant, &user_id)?;
-        if taken > 0 && user.merged_into.is_some() {
-            for key in &found {
-                self.note_moved(&tenant, &mut user, record::event_id(&key[prefix.len()..])?);
-            }
-            tx.put(self.key(&tenant, Kind::User, &user_id), encode(&user));
-        }
         found.into_iter().for_each(|key| tx.delete(key));
         let users_changed = if taken > 0 { vec![user_id] } else { Vec::new() };
         Ok((UserOutcome::TookBack(taken), Effects { users_changed, ..Effects::of(tenant) }))
@@ -383,54 +390,13 @@ impl UserShard {
 
     /// Remembers an event that went to the user into whom this one was merged, the newest last.
     fn note_moved(&self, tenant: &TenantId, user: &mut UserRecord, event_id: &str) {
-        let mark = self.event_mark(tenant, event_id);
+        let mark = self.erasure_hasher.event_hash(tenant, event_id);
         if !user.moved.contains(&mark) {
-            if user.moved.len() == ERASED_IDS_MAX {
+            if user.moved.len() == ERASED_EVENT_IDS_MAX {
                 user.moved.remove(0);
             }
             user.moved.push(mark);
         }
-    }
-
-    /// Erases the user and leaves a mark, also of somebody who is not known: older events may be on their way.
-    ///
-    /// The mark's time is the latest of the proposer's clock, earlier marks and the erased events: these are refused whatever the clocks said.
-    fn delete(
-        &self,
-        tx: &mut Tx<'_>,
-        tenant: TenantId,
-        user_id: UserId,
-        erased_ms: i64,
-    ) -> Result<(UserOutcome, Effects)> {
-        let user_key = self.key(&tenant, Kind::User, &user_id);
-        let before = self.erased(tx, &tenant, &user_id)?;
-        let user = tx.get(&user_key)?.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
-        let is_known = user.is_some();
-        let UserRecord { consent, moved, .. } = user.unwrap_or_else(|| newcomer(before.as_ref()));
-        let mut erased_ms = before.as_ref().map_or(erased_ms, |before| before.erased_ms.max(erased_ms));
-        let mut ids: Vec<(Sequence, [u8; 4])> = Vec::new();
-        let mut keys = vec![user_key, self.key(&tenant, Kind::Blocks, &user_id)];
-        let prefix = self.key(&tenant, Kind::Event, &user_id);
-        tx.scan_prefix(&prefix, &mut |key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            erased_ms = erased_ms.max(event.timestamp_ms);
-            ids.push((event.at, self.event_mark(&tenant, record::event_id(&key[prefix.len()..])?)));
-            if !is(Bug::EraseKeepsHistory) {
-                keys.push(key.to_vec());
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        ids.sort_unstable_by(|a, b| b.cmp(a));
-        let earlier = before.into_iter().flat_map(|before| before.event_ids);
-        let moved = moved.into_iter().rev();
-        let event_ids = ids.into_iter().map(|(_, id)| id).chain(moved).chain(earlier).take(ERASED_IDS_MAX).collect();
-        tx.put(self.erased_key(&tenant, &user_id), encode(&ErasedRecord { erased_ms, consent, event_ids }));
-        if !is_known {
-            return Ok((UserOutcome::NotFound, Effects::of(tenant)));
-        }
-        keys.into_iter().for_each(|key| tx.delete(key));
-        self.answers(&tenant, &user_id).expire(tx, i64::MAX)?;
-        Ok((UserOutcome::Done, Effects { users_changed: vec![user_id], ..Effects::of(tenant) }))
     }
 
     /// Changes the user's record, which is made where there is none.
@@ -451,7 +417,7 @@ impl UserShard {
     pub(crate) fn or_new(&self, tx: &mut Tx<'_>, tenant: &TenantId, user_id: &UserId) -> Result<UserRecord> {
         match tx.get(&self.key(tenant, Kind::User, user_id))? {
             Some(bytes) => decode("user", &bytes),
-            None => Ok(newcomer(self.erased(tx, tenant, user_id)?.as_ref())),
+            None => Ok(self.erasures(tx, tenant, user_id)?.initial_record()),
         }
     }
 }
@@ -478,8 +444,10 @@ fn again(tx: &mut Tx<'_>, key: Vec<u8>, event: &Event, (intake, collects): (Inta
     })
 }
 
-/// The record that a user without one begins with: for somebody who was erased, with what the erasure left.
-fn newcomer(erased: Option<&ErasedRecord>) -> UserRecord {
-    let consent = erased.map(|erased| erased.consent).unwrap_or_default();
-    UserRecord { consent, was_erased: erased.is_some(), ..UserRecord::default() }
+fn batch_outcome(erased: Vec<u32>, redirected: Vec<u32>) -> UserOutcome {
+    if erased.is_empty() && redirected.is_empty() {
+        UserOutcome::Done
+    } else {
+        UserOutcome::Partial { erased, redirected }
+    }
 }

@@ -226,7 +226,7 @@ impl View for Overlay<'_> {
 }
 
 /// The in-memory fake: for tests, and the model that stores are held against.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemView {
     records: BTreeMap<Vec<u8>, Bytes>,
 }

@@ -42,6 +42,7 @@ type Holders = BTreeMap<ShardId, (Position, Vec<NodeId>)>;
 /// A driver's questions about one attempt.
 pub(super) struct Asking<'a> {
     pub(super) caller: &'a dyn Caller,
+    pub(super) gateway: &'a docent_gateway::Gateway,
     pub(super) job: &'a Job,
     pub(super) catalog: &'a watch::Receiver<Arc<Catalog>>,
     /// The job's event schema.
@@ -55,7 +56,8 @@ impl Asking<'_> {
         let (leaders, holders) = match held {
             Some(holders) => (Holders::new(), holders),
             None => {
-                let leaders = self.mark().await?;
+                // A visitor who is merged while the shards are marked would count twice or not at all.
+                let leaders = self.gateway.between_merges(|| self.mark()).await?;
                 let holders = self.pin(&leaders).await;
                 (leaders, holders)
             }

@@ -47,6 +47,8 @@ pub struct Drive {
     pub families: Trainables,
     /// This node.
     pub node: NodeId,
+    /// Holds merges back while the input is pinned.
+    pub gateway: docent_gateway::Gateway,
     pub caller: Arc<dyn Caller>,
     /// Receives the job reports.
     pub coordinators: Coordinators,
@@ -154,7 +156,7 @@ impl Drive {
         // A study's trial combines values that were only checked one by one.
         self.declared().settings((&job.settings).into())?;
         let schema = schema(&catalog.borrow(), job)?;
-        let input = Asking { caller: &*self.caller, job, catalog, schema }.input().await?;
+        let input = Asking { caller: &*self.caller, gateway: &self.gateway, job, catalog, schema }.input().await?;
         // Borrowed once: with a second borrow beside it, a change that comes in between waits for this thread, and this thread for the change.
         let current = catalog.borrow().clone();
         let mut plan = JobPlan {

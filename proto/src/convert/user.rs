@@ -2,6 +2,8 @@
 
 use super::item_ids;
 use crate::v1;
+use docent_types::limits::ERASED_EVENT_IDS_MAX;
+use docent_types::merge::ErasureMark;
 use docent_types::user::{Consent, Profile, User, UserChange};
 use docent_types::{Error, UserId};
 use std::collections::BTreeMap;
@@ -45,6 +47,7 @@ impl From<User> for v1::User {
             events: user.events,
             merged_into: user.merged_into.map(String::from).unwrap_or_default(),
             merged: user.merged.into_iter().map(String::from).collect(),
+            last_erased_ms: user.last_erased_ms,
         }
     }
 }
@@ -85,6 +88,42 @@ impl TryFrom<v1::User> for User {
             events: user.events,
             merged_into: Some(user.merged_into).filter(|into| !into.is_empty()).map(UserId::new).transpose()?,
             merged: user.merged.into_iter().map(UserId::new).collect::<Result<_, _>>()?,
+            last_erased_ms: user.last_erased_ms,
+        })
+    }
+}
+
+impl From<ErasureMark> for v1::Erasure {
+    fn from(mark: ErasureMark) -> v1::Erasure {
+        v1::Erasure {
+            hash_key: mark.hash_key.to_vec().into(),
+            user_hash: mark.user_hash,
+            erased_ms: mark.erased_ms,
+            consent: Some(mark.consent.into()),
+            event_hashes: mark.event_hashes.into_iter().map(u32::from_be_bytes).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::Erasure> for ErasureMark {
+    type Error = Error;
+
+    /// Checks the size of the key and the number of event hashes.
+    fn try_from(erasure: v1::Erasure) -> Result<ErasureMark, Error> {
+        let Ok(hash_key) = <[u8; 16]>::try_from(&erasure.hash_key[..]) else {
+            return Err(Error::invalid("hash_key", "hash_key must have 16 bytes"));
+        };
+        if erasure.event_hashes.len() > ERASED_EVENT_IDS_MAX {
+            let message = format!("{} event hashes; at most {ERASED_EVENT_IDS_MAX}", erasure.event_hashes.len());
+            return Err(Error::invalid("event_hashes", message));
+        }
+        let consent = erasure.consent.ok_or_else(|| Error::invalid("consent", "consent is missing"))?;
+        Ok(ErasureMark {
+            hash_key,
+            user_hash: erasure.user_hash,
+            erased_ms: erasure.erased_ms,
+            consent: consent.into(),
+            event_hashes: erasure.event_hashes.into_iter().map(u32::to_be_bytes).collect(),
         })
     }
 }
@@ -105,6 +144,7 @@ mod tests {
             events: 7,
             merged_into: Some(UserId::new("account").unwrap()),
             merged: vec![UserId::new("visitor").unwrap()],
+            last_erased_ms: Some(9),
         };
         assert_eq!(User::try_from(v1::User::from(user.clone())).unwrap(), user);
         let profile = Profile { user_id: user.user_id, attributes: user.attributes };

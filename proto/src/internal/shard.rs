@@ -10,6 +10,7 @@ use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, Use
 use docent_types::context::Context;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
+use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::outcomes::Outcomes;
 use docent_types::query::{Among, Feature, ScoredItem};
 use docent_types::schema::Schema;
@@ -120,6 +121,10 @@ pub enum Request {
     Pinned { job: u64 },
     /// Makes a query from a history that is not stored; any replica of the item shard, as it has the version.
     FoldIn { shard: ShardId, basket: FoldIn },
+    /// Reads what is needed to continue the merge or the erasure of an id; leader only.
+    MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
+    /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
+    Snapshot { shard: ShardId, snapshot_id: u64, step: SnapshotStep },
 }
 
 impl Request {
@@ -282,6 +287,9 @@ pub enum Response {
     Outcomes(Outcomes),
     /// To `FoldIn`.
     Folded(PerShard<Folded>),
+    MergeState(MergeState),
+    /// The answer to [`Request::Snapshot`].
+    MergeActivity(MergeActivity),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.
@@ -372,12 +380,38 @@ pub struct ShardHits {
     pub absent: Vec<String>,
 }
 
+/// What a gateway asks of a user shard's leader while it takes or ends a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotStep {
+    /// Delays new merges and erasures, for a few seconds at most.
+    PauseMerges,
+    /// Keeps the current state for later exports.
+    Pin {
+        lifetime_ms: u64,
+    },
+    /// Only reports the shard's merge activity, as every step does.
+    ReadActivity,
+    ResumeMerges,
+    /// Ends the pause and drops the pinned state.
+    Release,
+}
+
+/// Names one shard's state in a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardSnapshot {
+    pub id: u64,
+    /// The shard's [`MergeActivity::version`] in the snapshot.
+    pub merge_version: u64,
+}
+
 /// An export of one shard, as a stream of [`ExportPage`]s; leader only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Export {
     pub shard: ShardId,
     pub tenant: TenantId,
     pub what: ExportWhat,
+    /// The snapshot to read; `None` for the current state. A follower that holds the snapshot answers too.
+    pub snapshot: Option<ShardSnapshot>,
 }
 
 /// The data to export.
@@ -398,6 +432,8 @@ pub enum ExportWhat {
     Users,
     /// The whole state as raw records, for a backup.
     State,
+    /// The marks of erased users. The marks that were imported come from the shard of the first slot.
+    Erasures,
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -417,6 +453,7 @@ pub enum ExportPage {
     State(Vec<u8>),
     /// The last page of a state.
     StateEnd(StateEnd),
+    Erasures(Vec<ErasureMark>),
 }
 
 /// A basket or an anonymous session, for a model version to read.

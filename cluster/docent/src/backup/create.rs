@@ -7,6 +7,7 @@ use crate::commands::flags;
 use crate::failure::{Failure, Result};
 use crate::import::register;
 use crate::show::{self, Progress};
+use crate::snapshot::with_snapshot;
 use crate::{scenarios, schema};
 use docent_proto::v1;
 use docent_types::{Error, Kind};
@@ -59,17 +60,9 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
     let beside = partial.0.clone().unwrap_or_default();
     DirBuilder::new().mode(0o700).create(&beside).map_err(|error| Failure::io("create", &beside, &error))?;
 
-    let progress = Mutex::new(Bytes { progress: Progress::new("backing up", 0), bytes: 0, shards: 0 });
-    let (users, items): (Vec<_>, Vec<_>) =
-        placement.shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
-    let mut shards = Vec::new();
-    // Items last: an item is there before the first event with it.
-    for group in [users, items] {
-        let parts = futures::stream::iter(group).map(|shard| one(cluster, &beside, shard, &progress));
-        let mut parts: Vec<Part> = parts.buffered(AT_ONCE).try_collect().await?;
-        shards.append(&mut parts);
-    }
-    drop(progress);
+    let shards =
+        with_snapshot(cluster, async |snapshot| all_shards(cluster, &beside, &placement.shards, snapshot).await)
+            .await?;
     // Last: whatever number an event of the backup has is in it, and is not given again after a restore.
     let imports = register::list(cluster).await.map_err(client::failure)?.into_iter().map(Into::into).collect();
     let manifest = Manifest {
@@ -91,6 +84,20 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
     partial.0 = None;
     sync_dir(dir)?;
     Ok((target, manifest))
+}
+
+/// Writes the file of every shard into `dir`.
+async fn all_shards(cluster: &Cluster, dir: &Path, shards: &[v1::Shard], snapshot: &v1::Snapshot) -> Result<Vec<Part>> {
+    let progress = Mutex::new(Bytes { progress: Progress::new("backing up", 0), bytes: 0, shards: 0 });
+    let (users, items): (Vec<_>, Vec<_>) = shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
+    let mut parts = Vec::new();
+    // Items last: an item is there before the first event with it.
+    for group in [users, items] {
+        let downloads = futures::stream::iter(group).map(|shard| one(cluster, dir, shard, snapshot, &progress));
+        let mut downloaded: Vec<Part> = downloads.buffered(AT_ONCE).try_collect().await?;
+        parts.append(&mut downloaded);
+    }
+    Ok(parts)
 }
 
 /// A name is one plain component of a path, and no hidden one.
@@ -147,14 +154,20 @@ fn told(progress: &Mutex<Bytes>, bytes: u64, shards: u64) {
 }
 
 /// One shard into its file, anew when its leader changes meanwhile.
-async fn one(cluster: &Cluster, dir: &Path, shard: v1::Shard, progress: &Mutex<Bytes>) -> Result<Part> {
+async fn one(
+    cluster: &Cluster,
+    dir: &Path,
+    shard: v1::Shard,
+    snapshot: &v1::Snapshot,
+    progress: &Mutex<Bytes>,
+) -> Result<Part> {
     let bad = || Failure::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id));
     let file = manifest::file_name(&shard.id).ok_or_else(bad)?;
     let mut tries = 0;
     let (written, end) = loop {
         tries += 1;
         let mut writer = part::Writer::create(&dir.join(&file))?;
-        match stream(cluster, &shard.id, &mut writer, progress).await {
+        match stream(cluster, &shard.id, snapshot, &mut writer, progress).await {
             Ok(end) => break (writer.finish()?, end),
             Err(Broken::Stream(error)) if tries < TRIES && may_pass(&error) => {
                 show::note(format!("{}: {}; once more", shard.id, error.message));
@@ -195,11 +208,12 @@ enum Broken {
 async fn stream(
     cluster: &Cluster,
     shard: &str,
+    snapshot: &v1::Snapshot,
     writer: &mut part::Writer,
     progress: &Mutex<Bytes>,
 ) -> Result<v1::BackupEnd, Broken> {
     let call = |mut client: Client| {
-        let request = v1::BackupShardRequest { shard: shard.to_owned() };
+        let request = v1::BackupShardRequest { shard: shard.to_owned(), snapshot: Some(snapshot.clone()) };
         async move { client.backup_shard(request).await }
     };
     let mut pages = cluster.call(Repeat::Safe, call).await.map_err(Broken::Stream)?;

@@ -6,8 +6,9 @@ use crate::failure::{Failure, Result};
 use crate::generate::write::{EventLines, Format};
 use crate::json;
 use crate::show::{self, Progress};
+use crate::snapshot::with_snapshot;
 use crate::target::Target;
-use crate::{scenarios, schema};
+use crate::{erasures, scenarios, schema};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,6 +23,8 @@ pub const USERS: &str = "users.jsonl";
 pub const ITEMS: &str = "items.jsonl";
 /// See [`USERS`].
 pub const EVENTS: &str = "events.jsonl";
+/// The marks of erased users in a full export.
+pub const ERASURES: &str = "erasures.jsonl";
 /// The schema's file name in an export directory.
 pub const SCHEMA: &str = "schema.toml";
 /// The scenarios in a full export.
@@ -39,7 +42,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Export users, items, events and the schema, one file each, for `docent import all`
+    /// Export users, items, events, erasures and the schema, one file each, for `docent import all`
     All,
     /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {
@@ -90,10 +93,10 @@ pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
         What::Events { format } => {
             let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
             let format = format.unwrap_or(if is_csv { Format::Csv } else { Format::Jsonl });
-            events(&cluster, format, &mut target).await?
+            events(&cluster, None, format, &mut target).await?
         }
         What::Items => items(&cluster, &mut target).await?,
-        What::Users => users(&cluster, &mut target).await?,
+        What::Users => users(&cluster, None, &mut target).await?,
         What::Vectors { of, version } => vectors(&cluster, *of, *version, &mut target).await?,
         What::Recommendations { n } => recommendations(&cluster, *n, &mut target).await?,
     };
@@ -107,7 +110,7 @@ fn finish(target: Target, lines: u64) -> Result<()> {
     Ok(())
 }
 
-/// Users last: whoever is erased or opts out meanwhile is so in the export, and an import leaves out events of users that it lacks.
+/// Writes a full export into a new directory.
 async fn all(cluster: &Cluster, dir: &Path) -> Result<()> {
     std::fs::create_dir(dir).map_err(|error| {
         Failure::io("make", dir, &error)
@@ -117,15 +120,26 @@ async fn all(cluster: &Cluster, dir: &Path) -> Result<()> {
     for (name, text) in [(SCHEMA, schema), (SCENARIOS, scenarios::text(&scenarios::fetch(cluster).await?)?)] {
         std::fs::write(dir.join(name), text).map_err(|error| Failure::io("write", &dir.join(name), &error))?;
     }
+    with_snapshot(cluster, async |snapshot| data_files(cluster, snapshot, dir).await).await
+}
+
+/// Writes the files of events, items, erasures and users.
+///
+/// Items come after the events, so that every item that an event names is there. Users come last, because `import all`
+/// refuses a directory without them: an export that was interrupted cannot be taken for a whole one.
+async fn data_files(cluster: &Cluster, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
     let open = |name: &str| Target::open(Some(&dir.join(name)));
     let mut target = open(EVENTS)?;
-    let lines = events(cluster, Format::Jsonl, &mut target).await?;
+    let lines = events(cluster, Some(snapshot), Format::Jsonl, &mut target).await?;
     finish(target, lines)?;
     let mut target = open(ITEMS)?;
     let lines = items(cluster, &mut target).await?;
     finish(target, lines)?;
+    let mut target = open(ERASURES)?;
+    let lines = erasure_marks(cluster, snapshot, &mut target).await?;
+    finish(target, lines)?;
     let mut target = open(USERS)?;
-    let lines = users(cluster, &mut target).await?;
+    let lines = users(cluster, Some(snapshot), &mut target).await?;
     finish(target, lines)
 }
 
@@ -148,8 +162,16 @@ pub async fn next_page<P>(stream: &mut Streaming<P>) -> Result<Option<P>> {
     next.map_err(|status| client::failure(docent_proto::convert::error::from_status(&status)))
 }
 
-async fn events(cluster: &Cluster, format: Format, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| async move { client.export_events(v1::ExportEventsRequest { import: 0 }).await };
+async fn events(
+    cluster: &Cluster,
+    snapshot: Option<&v1::Snapshot>,
+    format: Format,
+    target: &mut Target,
+) -> Result<u64> {
+    let call = |mut client: Client| {
+        let request = v1::ExportEventsRequest { import: 0, snapshot: snapshot.cloned() };
+        async move { client.export_events(request).await }
+    };
     let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     let mut lines = EventLines::new(format);
     pages(stream, |page: v1::EventPage| {
@@ -160,7 +182,7 @@ async fn events(cluster: &Cluster, format: Format, target: &mut Target) -> Resul
 }
 
 async fn items(cluster: &Cluster, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| async move { client.export_items(v1::ExportRequest {}).await };
+    let call = |mut client: Client| async move { client.export_items(v1::ExportRequest::default()).await };
     let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     pages(stream, |page: v1::ItemPage| {
         let line = |item| json::write::item(item, true);
@@ -170,8 +192,25 @@ async fn items(cluster: &Cluster, target: &mut Target) -> Result<u64> {
     .await
 }
 
-async fn users(cluster: &Cluster, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| async move { client.export_users(v1::ExportRequest {}).await };
+async fn erasure_marks(cluster: &Cluster, snapshot: &v1::Snapshot, target: &mut Target) -> Result<u64> {
+    let call = |mut client: Client| {
+        let request = v1::ExportRequest { snapshot: Some(snapshot.clone()) };
+        async move { client.export_erasures(request).await }
+    };
+    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    pages(stream, |page: v1::ErasurePage| {
+        target
+            .write(|out| page.erasures.iter().try_for_each(|mark| writeln!(out, "{}", erasures::format_line(mark))))?;
+        Ok(page.erasures.len() as u64)
+    })
+    .await
+}
+
+async fn users(cluster: &Cluster, snapshot: Option<&v1::Snapshot>, target: &mut Target) -> Result<u64> {
+    let call = |mut client: Client| {
+        let request = v1::ExportRequest { snapshot: snapshot.cloned() };
+        async move { client.export_users(request).await }
+    };
     let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     pages(stream, |page: v1::UserPage| {
         target.write(|out| page.users.iter().try_for_each(|user| writeln!(out, "{}", json::write::user(user))))?;

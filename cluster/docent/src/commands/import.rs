@@ -482,6 +482,7 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
         let text = std::fs::read_to_string(&file).map_err(|error| Failure::io("read", &file, &error))?;
         scenarios::restore(to.cluster, &file, &text).await?;
     }
+    take_erasures(to, &dir.join(export::ERASURES), report).await?;
     let reading = Reading::default();
     pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
     pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
@@ -490,6 +491,20 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
     let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
     // Its own schema says what they mean: no scale is guessed.
     pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await
+}
+
+/// Gives the cluster the erasures of an export, before the users and events that they must keep out.
+async fn take_erasures(to: &Receiver<'_>, file: &Path, report: &mut Report) -> Result<()> {
+    if !file.exists() {
+        let warning = "erasures and the opt-outs of erased users do not come along";
+        report.plan(vec![format!("{} is not there: {warning}", file.display())]);
+        return Ok(());
+    }
+    let count = crate::erasures::import(to.cluster, file, to.is_dry_run).await?;
+    if count > 0 {
+        report.plan(vec![format!("{}: {}", file.display(), show::plural(count, "erasure"))]);
+    }
+    Ok(())
 }
 
 /// Gives the cluster the schema of an export, before the events that it is about.

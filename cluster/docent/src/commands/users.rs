@@ -141,6 +141,10 @@ pub async fn run(shared: &Shared, command: &Users) -> Result<()> {
                 n => format!("; {} not kept, as the user does not allow it", show::plural(n, "event")),
             };
             done(shared, &format!("{} of {visitor} moved to {into}{refused}", show::plural(merged.events, "event")));
+            if merged.attributes_dropped > 0 {
+                let dropped = show::plural(merged.attributes_dropped, "attribute");
+                show::note(format!("{dropped} of {visitor} left out, because {into} would have too many"));
+            }
         }
         Users::Block { user, items, remove, clear } => {
             if items.is_empty() && !clear {

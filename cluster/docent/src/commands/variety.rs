@@ -48,7 +48,7 @@ pub(super) async fn add(cluster: &Cluster, model: &mut v1::Model, cutoffs: &[u16
 /// Liked items by user, for a sample of the users who allow training.
 async fn likes(cluster: &Cluster) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let schema = schema::fetch(cluster).await.and_then(|form| form.schema()).map_err(client::failure)?;
-    let call = |mut client: Client| async move { client.export_users(v1::ExportRequest {}).await };
+    let call = |mut client: Client| async move { client.export_users(v1::ExportRequest::default()).await };
     let mut users = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     let mut likes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     while likes.len() < USERS_MAX
@@ -58,7 +58,7 @@ async fn likes(cluster: &Cluster) -> Result<BTreeMap<String, BTreeSet<String>>> 
         likes.extend(willing.map(|user| (user.user_id, BTreeSet::new())));
     }
     drop(users);
-    let call = |mut client: Client| async move { client.export_events(v1::ExportEventsRequest { import: 0 }).await };
+    let call = |mut client: Client| async move { client.export_events(v1::ExportEventsRequest::default()).await };
     let (mut events, mut read) = (cluster.call(Repeat::Safe, call).await.map_err(client::failure)?, 0);
     while read < EVENTS_MAX
         && let Some(page) = next_page(&mut events).await?

@@ -79,8 +79,11 @@ impl Objects {
     /// # Errors
     /// The field at fault.
     pub fn user(&self, line: &[u8]) -> Result<User, Reason> {
-        let mut found =
-            self.fields(line, &columns::USER, &["consent", "blocks", "events", "attributes", "merged_into", "merged"])?;
+        let mut found = self.fields(
+            line,
+            &columns::USER,
+            &["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"],
+        )?;
         // Others may call something else so.
         let is_ours = |key: &str, value: &Value| if key == "merged" { value.is_array() } else { value.is_string() };
         for key in ["merged_into", "merged"] {

@@ -94,8 +94,9 @@ pub struct Kept {
 impl Kept {
     /// Events of import `number`, about `total` of them.
     pub async fn open(cluster: &Cluster, number: u32, total: u64) -> Result<Kept> {
-        let request = v1::ExportEventsRequest { import: number };
-        let call = |mut client: Client| async move { client.export_events(request).await };
+        let call = |mut client: Client| async move {
+            client.export_events(v1::ExportEventsRequest { import: number, snapshot: None }).await
+        };
         let stream = cluster.call(Repeat::Safe, call).await.map_err(failure)?;
         let (name, page) = (format!("import {number}"), Vec::new().into_iter());
         Ok(Kept { name, stream, page, runtime: Handle::current(), read: 0, total })

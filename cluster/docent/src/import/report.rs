@@ -227,7 +227,7 @@ fn left_out(Part { name, what, counts, .. }: &Part) -> Option<String> {
     let why = match *what {
         "items" => "of deleted items, which stay deleted; --restore-deleted brings them back",
         "users" => {
-            "of users who were erased, or merged into others, and stay so; --restore-deleted brings erased ones back"
+            "of users who were erased and stay so, or whose merge conflicts with one made here; --restore-deleted brings erased ones back"
         }
         _ => "of erased users, from before their erasure",
     };

@@ -231,9 +231,10 @@ pub fn user_of(object: Map<String, Value>) -> Result<v1::User> {
         events: 0,
         merged_into: fields.text("merged_into")?,
         merged: fields.texts("merged")?,
+        last_erased_ms: fields.time("last_erased_ms")?,
     };
     fields.take("events");
-    fields.end("user_id, attributes, consent, blocks, merged_into, merged")?;
+    fields.end("user_id, attributes, consent, blocks, merged_into, merged, last_erased_ms")?;
     Ok(user)
 }
 
@@ -314,7 +315,7 @@ mod tests {
             let [collect, recommend, train] = flags;
             let consent = Some(v1::Consent { collect, recommend, train });
             let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
-            let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged };
+            let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
             let line = write::user(&sent).to_string();
             let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
             prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));

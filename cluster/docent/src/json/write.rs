@@ -85,6 +85,9 @@ pub fn user(user: &v1::User) -> Value {
     if !user.merged.is_empty() {
         object["merged"] = json!(user.merged);
     }
+    if let Some(erased_ms) = user.last_erased_ms {
+        object["last_erased_ms"] = json!(erased_ms);
+    }
     object
 }
 

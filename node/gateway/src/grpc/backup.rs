@@ -2,7 +2,9 @@
 
 use super::{Answer, Stream, answer};
 use crate::backup::{StatePage, Step, placement_proof};
+use crate::export::ReadAt;
 use crate::gateway::Gateway;
+use crate::snapshot::UserSnapshot;
 use crate::verify::Verdict;
 use docent_proto::convert::error::status;
 use docent_proto::convert::{catalog, shard_id};
@@ -73,9 +75,32 @@ fn placement(catalog: &Catalog, with_key: bool) -> v1::Placement {
     }
 }
 
+pub(super) async fn create_snapshot(gateway: &Gateway) -> Answer<v1::Snapshot> {
+    answer(gateway.create_snapshot().await, |snapshot| {
+        let versions = snapshot.merge_versions.into_iter().map(|(shard, version)| (shard.to_string(), version));
+        v1::Snapshot { id: snapshot.id, merge_versions: versions.collect() }
+    })
+}
+
+/// An export reads the snapshot that its request names, or takes one.
+pub(super) fn read_at(snapshot: Option<v1::Snapshot>) -> Result<ReadAt, Status> {
+    Ok(user_snapshot(snapshot)?.map_or(ReadAt::OwnSnapshot, ReadAt::Snapshot))
+}
+
+/// Decodes the snapshot that a request names, if any.
+fn user_snapshot(snapshot: Option<v1::Snapshot>) -> Result<Option<UserSnapshot>, Status> {
+    let Some(snapshot) = snapshot else { return Ok(None) };
+    let mut merge_versions = std::collections::BTreeMap::new();
+    for (shard, version) in snapshot.merge_versions {
+        merge_versions.insert(shard_id(&shard).map_err(|error| status(error.at("snapshot")))?, version);
+    }
+    Ok(Some(UserSnapshot { id: snapshot.id, merge_versions }))
+}
+
 pub(super) async fn backup_shard(gateway: &Gateway, request: v1::BackupShardRequest) -> Answer<Stream<v1::BackupPage>> {
     let shard = shard_id(&request.shard).map_err(status)?;
-    answer(gateway.backup_shard(shard).await, |pages| pages.map_ok(page).map_err(status).boxed())
+    let snapshot = user_snapshot(request.snapshot)?;
+    answer(gateway.backup_shard(shard, snapshot).await, |pages| pages.map_ok(page).map_err(status).boxed())
 }
 
 fn page(page: StatePage) -> v1::BackupPage {

@@ -198,7 +198,7 @@ pub(super) async fn put_consent(State(app): State<App>, path: Segment, Json(body
 }
 
 pub(super) async fn get_consent(State(app): State<App>, path: Segment) -> Answer<Consent> {
-    Ok(axum::Json(app.gateway.get_person(user_id(path)?).await?.consent.into()))
+    Ok(axum::Json(app.gateway.get_user(user_id(path)?).await?.consent.into()))
 }
 
 pub(super) async fn put_blocks(State(app): State<App>, path: Segment, Json(body): Json<Blocks>) -> Done {
@@ -208,7 +208,7 @@ pub(super) async fn put_blocks(State(app): State<App>, path: Segment, Json(body)
 }
 
 pub(super) async fn get_blocks(State(app): State<App>, path: Segment) -> Answer<Blocks> {
-    let blocks = app.gateway.get_person(user_id(path)?).await?.blocks;
+    let blocks = app.gateway.get_user(user_id(path)?).await?.blocks;
     Ok(axum::Json(Blocks { item_ids: blocks.into_iter().map(Into::into).collect() }))
 }
 

@@ -2,13 +2,11 @@
 
 use crate::admin::{ClusterStatus, Listed};
 use crate::events::{self, Ingested};
-use crate::merge;
 use crate::schema;
 use docent_api::cluster::{Cluster, Shard};
 use docent_api::events::{EventResult, EventResults, Outcome, Warning};
 use docent_api::models::Model;
 use docent_api::schema::{SchemaChange, SchemaEffect};
-use docent_api::users::Merged;
 use docent_proto::convert::position_text;
 use docent_types::codec;
 
@@ -41,12 +39,6 @@ impl From<Ingested> for EventResults {
             results: results.into_iter().map(result).collect(),
             warnings: warnings.into_iter().map(warning).collect(),
         }
-    }
-}
-
-impl From<merge::Merged> for Merged {
-    fn from(merge::Merged { events, not_collected }: merge::Merged) -> Merged {
-        Merged { events, not_collected }
     }
 }
 

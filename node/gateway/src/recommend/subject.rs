@@ -4,7 +4,7 @@ use super::draft::{Channel, Draft, Person};
 use super::{Detail, hydrate, share};
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
-use crate::merge::{MERGES_MAX, merged_too_often};
+use crate::merge::protocol::{REDIRECTS_MAX, too_many_redirects};
 use crate::route::Repeat;
 use crate::route::scatter::{Parts, Question};
 use crate::users::unfitting;
@@ -106,7 +106,7 @@ impl Gateway {
     /// Reads a user's state, following merges and updating `user` to the merge target.
     async fn user_state(&self, user: &mut (ShardId, UserId), draft: &mut Draft<'_>) -> Result<UserState> {
         let deadline = share(draft.deadline, 50);
-        for _ in 0..=MERGES_MAX {
+        for _ in 0..REDIRECTS_MAX {
             // An export is of the live version alone.
             if draft.detail == Detail::Full {
                 draft.view.assign(&self.tenant(), &user.1);
@@ -115,7 +115,7 @@ impl Gateway {
             let Some(into) = &state.merged_into else { return Ok(state) };
             *user = (draft.view.user_shard(&self.tenant(), into)?, into.clone());
         }
-        Err(merged_too_often())
+        Err(too_many_redirects())
     }
 
     async fn state_of(

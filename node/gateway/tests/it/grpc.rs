@@ -31,7 +31,7 @@ async fn both_protocols_share_the_port() {
     assert_eq!((answer.items.len(), answer.model.unwrap().version), (10, VERSION));
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await.unwrap().into_inner();
     assert!(cluster.is_ready && cluster.shards.iter().all(|shard| shard.leader != 0));
-    let mut pages = client.export_items(v1::ExportRequest {}).await.unwrap().into_inner();
+    let mut pages = client.export_items(v1::ExportRequest::default()).await.unwrap().into_inner();
     let mut items = 0;
     while let Some(page) = pages.message().await.unwrap() {
         items += page.items.len();

@@ -198,7 +198,10 @@ async fn a_request_goes_to_its_callers_tenant_and_no_further_than_its_rights() {
     let (fake, tenant) = (Fake::new(), TenantId::new("shop").unwrap());
     let reader = Caller { tenant: tenant.clone(), subject: "front page".to_owned(), rights: vec![Right::Read] };
     let gateway = fake.gateway().acting_for(reader);
-    let refusals = [gateway.delete_user(user_id("ann")).await.err(), gateway.export_users().await.err()];
+    let refusals = [
+        gateway.delete_user(user_id("ann")).await.err(),
+        gateway.export_users(docent_gateway::export::ReadAt::OwnSnapshot).await.err(),
+    ];
     assert_eq!(refusals.map(|error| error.map(|error| error.kind)), [Some(Kind::Unauthenticated); 2]);
     gateway.get_user(user_id("ann")).await.unwrap();
     let is_read = |request: &Request| matches!(request, Request::GetUser { tenant: of, .. } if *of == tenant);

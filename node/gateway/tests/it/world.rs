@@ -381,6 +381,7 @@ impl World {
                     events: 1,
                     merged_into: None,
                     merged: Vec::new(),
+                    last_erased_ms: None,
                 }))
             }
             Request::Digest { shard, index } => {
@@ -398,6 +399,7 @@ impl World {
             Request::Explain { candidates, .. } => Response::Explained(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),
             ),
+            Request::Snapshot { .. } => Response::MergeActivity(Default::default()),
             other => return self.read_items(node, other),
         })
     }
@@ -465,7 +467,7 @@ impl World {
                 let row = |thing: &Thing| (thing.state.item.item_id.to_string(), thing.row.clone().unwrap_or_default());
                 vec![ExportPage::Vectors(self.things_of(export.shard).map(row).collect())]
             }
-            ExportWhat::Users | ExportWhat::Events { .. } | ExportWhat::State => Vec::new(),
+            ExportWhat::Users | ExportWhat::Events { .. } | ExportWhat::State | ExportWhat::Erasures => Vec::new(),
         })
     }
 }

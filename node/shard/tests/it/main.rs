@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod items;
+mod merges;
 mod model;
 mod restore;
 mod served;

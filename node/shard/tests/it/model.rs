@@ -18,6 +18,7 @@ pub(crate) struct ModelUser {
     pub(crate) events: BTreeMap<EventId, Kept>,
     erased_ms: Option<i64>,
     erased_ids: BTreeSet<EventId>,
+    was_restored: bool,
 }
 
 /// A minimal reference model of a user shard.
@@ -67,17 +68,26 @@ impl Model {
                 let mut left_out = Vec::new();
                 for (place, imported) in (0..).zip(users) {
                     let user_id = imported.user_id;
-                    if !restore_deleted && self.erased.contains_key(&user_id) && !self.users.contains_key(&user_id) {
+                    let is_erased = self.erased.contains_key(&user_id) && !self.user(&user_id).was_restored;
+                    if is_erased && !restore_deleted {
+                        if let Some(user) = self.users.get_mut(&user_id) {
+                            user.consent = user.consent.and(imported.consent);
+                        }
                         left_out.push(place);
                         continue;
                     }
                     self.change(user_id, |user| {
+                        user.was_restored |= is_erased;
                         user.attributes = imported.attributes;
                         user.consent = user.consent.and(imported.consent);
                         user.blocks.extend(imported.blocks);
                     });
                 }
-                if left_out.is_empty() { UserOutcome::Done } else { UserOutcome::LeftOut(left_out) }
+                if left_out.is_empty() {
+                    UserOutcome::Done
+                } else {
+                    UserOutcome::Partial { erased: left_out, redirected: Vec::new() }
+                }
             }
             UserCommand::SetConsent { user_id, consent, .. } => {
                 self.change(user_id, |user| user.consent = consent);
@@ -98,6 +108,7 @@ impl Model {
             UserCommand::TakeBack { user_id, events, .. } => self.take_back(&user_id, &events),
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
                 let ModelUser { consent, events, erased_ms: before, mut erased_ids, .. } = self.user(&user_id);
+                let before = before.map(|before| before + i64::from(self.users.contains_key(&user_id)));
                 let times = events.values().map(|kept| kept.event.timestamp_ms).chain(before).chain([erased_ms]);
                 let erased_ms = times.max();
                 erased_ids.extend(events.keys().cloned());
@@ -107,8 +118,9 @@ impl Model {
             }
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::Once { command, .. } => self.apply(index, *command),
-            UserCommand::MergeInto { .. } | UserCommand::TakeIn { .. } | UserCommand::If { .. } => {
-                unreachable!("users.rs has their tests")
+            UserCommand::If { .. } => unreachable!("users.rs has its tests"),
+            UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {
+                unreachable!("merges.rs has their tests")
             }
             UserCommand::StoreAnswers { .. } | UserCommand::ExpireAnswers { .. } => {
                 unreachable!("served.rs has their tests")
@@ -227,6 +239,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
             events: 3,
             merged_into: None,
             merged: Vec::new(),
+            last_erased_ms: None,
         };
         UserCommand::ImportUsers { tenant: tenant(), users: users.into_iter().map(of).collect(), restore_deleted }
     });

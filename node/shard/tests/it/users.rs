@@ -375,13 +375,15 @@ fn an_import_leaves_erased_users_out_unless_it_is_told_otherwise() {
             events: 0,
             merged_into: None,
             merged: Vec::new(),
+            last_erased_ms: None,
         };
         UserCommand::ImportUsers { tenant: tenant(), users: vec![user(0), user(1)], restore_deleted }
     };
     let done = apply_users(&mut state, 1, &[import(false), erase(1, 5), import(false), import(true), import(false)], 1);
     let outcomes: Vec<&UserOutcome> = done.iter().map(|(outcome, _)| outcome).collect();
-    use UserOutcome::{Done, LeftOut};
-    assert_eq!(outcomes, [&Done, &Done, &LeftOut(vec![1]), &Done, &Done]);
+    use UserOutcome::Done;
+    let left_out = UserOutcome::Partial { erased: vec![1], redirected: Vec::new() };
+    assert_eq!(outcomes, [&Done, &Done, &left_out, &Done, &Done]);
 }
 
 #[test]
@@ -398,60 +400,6 @@ fn the_heaviest_event_of_a_pair_is_its_confidence_and_the_last_one_hidden_says_u
     }
     schema.types.remove("view");
     assert_eq!(history_of(&state, &user_id(0), &schema).unwrap().positives[0].last_ms, 11, "nobody declares views");
-}
-
-#[test]
-fn a_visitor_who_was_merged_into_a_user_keeps_nothing_new_and_the_user_takes_in_what_was_refused() {
-    let mut state = MemView::default();
-    let merge =
-        |into| UserCommand::MergeInto { tenant: tenant(), user_id: user_id(0), into: user_id(into), instead_of: None };
-    let commands = [
-        append(vec![event(0, 1, 1, 0, None, 1)]),
-        consent(0, true, false),
-        merge(1),
-        append(vec![event(0, 2, 1, 0, None, 2)]),
-        consent(0, true, true),
-        merge(1),
-        merge(2),
-    ];
-    let done = apply_users(&mut state, 1, &commands, 1);
-    assert_eq!(done[3].0, UserOutcome::Events(vec![EventOutcome::Merged(user_id(1))]));
-    for refused in [4, 6] {
-        assert!(
-            matches!(&done[refused].0, UserOutcome::Rejected(error) if error.kind == docent_types::Kind::Conflict),
-            "{refused}"
-        );
-    }
-    assert_eq!((&done[2].0, &done[5].0), (&UserOutcome::Done, &UserOutcome::Done), "asked again");
-    let visitor = user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap();
-    assert_eq!((visitor.merged_into.clone(), visitor.events), (Some(user_id(1)), 1));
-    let take_in = || UserCommand::TakeIn { tenant: tenant(), user_id: user_id(1), visitor: visitor.clone() };
-    apply_users(&mut state, 8, &[take_in(), take_in()], 1);
-    let user = user_shard().user(&state, &tenant(), &user_id(1)).unwrap().unwrap();
-    assert_eq!((user.merged, user.consent), (vec![user_id(0)], visitor.consent));
-    // What the user says later counts, however often the merge is asked for again.
-    apply_users(&mut state, 10, &[consent(1, true, true), take_in()], 1);
-    assert!(user_shard().user(&state, &tenant(), &user_id(1)).unwrap().unwrap().consent.train);
-}
-
-#[test]
-fn of_two_who_are_merged_into_each_other_at_once_one_stays() {
-    let mut state = MemView::default();
-    let known = |state: &MemView, user| user_shard().user(state, &tenant(), &user_id(user)).unwrap().unwrap();
-    apply_users(&mut state, 1, &[append(vec![event(1, 1, 1, 0, None, 1), event(2, 1, 1, 0, None, 1)])], 1);
-    let (first, second) = (known(&state, 1), known(&state, 2));
-    let take_in = |user, visitor| UserCommand::TakeIn { tenant: tenant(), user_id: user_id(user), visitor };
-    let merge = |visitor, into| {
-        let (user_id, into) = (user_id(visitor), user_id(into));
-        UserCommand::MergeInto { tenant: tenant(), user_id, into, instead_of: None }
-    };
-    let commands = [take_in(2, first), take_in(1, second), merge(1, 2), merge(2, 1)];
-    let done = apply_users(&mut state, 3, &commands, 1);
-    assert!(matches!(&done[2].0, UserOutcome::Rejected(_)), "{:?}", done[2].0);
-    assert_eq!(
-        (&done[3].0, known(&state, 2).merged_into, known(&state, 1).merged_into),
-        (&UserOutcome::Done, Some(user_id(1)), None)
-    );
 }
 
 #[test]

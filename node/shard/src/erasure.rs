@@ -1,0 +1,314 @@
+//! Erasing users, and the marks that keep erased data from coming back (decisions 0032 and 0054).
+//!
+//! A mark is stored under a keyed hash of the id, in the id's slot. A mark that was imported from another cluster has
+//! that cluster's key, and its slot is unknown without the id, so every user shard stores all imported marks.
+
+use crate::Effects;
+use crate::key::{self, Kind};
+use crate::merge::conflict;
+use crate::record::{self, ErasedRecord, EventRecord, Sequence, UserRecord, corrupt, decode, encode};
+use crate::user::UserShard;
+use crate::view::{Tx, View};
+use docent_placement::SlotHasher;
+use docent_types::command::UserOutcome;
+use docent_types::error::Result;
+use docent_types::event::Event;
+use docent_types::limits::{ERASED_EVENT_IDS_MAX, IMPORTED_ERASURE_KEYS_MAX};
+use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
+use docent_types::sabotage::{Bug, is};
+use docent_types::user::Consent;
+use docent_types::{Slot, TenantId, UserId};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+/// Hashes the user ids and event ids in erasure marks.
+///
+/// Exports carry these hashes to later versions, so the function must never change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ErasureHasher {
+    key: [u8; 16],
+}
+
+impl ErasureHasher {
+    /// Derives a cluster's own hasher. An export contains its key, which must not reveal the placement key.
+    pub(crate) fn of_cluster(placement: &SlotHasher) -> ErasureHasher {
+        let derived = blake3::derive_key("docent 2026-12 hashes in erasure marks", &placement.key());
+        let mut key = [0; 16];
+        key.copy_from_slice(&derived[..16]);
+        ErasureHasher { key }
+    }
+
+    fn user_hash(&self, tenant: &TenantId, user_id: &UserId) -> u64 {
+        SlotHasher::new(&self.key).mark(tenant, user_id.as_str())
+    }
+
+    /// A new event id has the hash of one of 1,000 others with a probability of 2 in 10^7.
+    pub(crate) fn event_hash(&self, tenant: &TenantId, event_id: &str) -> [u8; 4] {
+        (SlotHasher::new(&self.key).mark(tenant, event_id) as u32).to_be_bytes()
+    }
+}
+
+/// All marks of one id: this cluster's own and the imported ones. Empty for an id that was never erased.
+#[derive(Default)]
+pub(crate) struct UserErasures {
+    marks: Vec<(ErasureHasher, ErasedRecord)>,
+}
+
+impl UserErasures {
+    /// Returns the time of the latest erasure, in milliseconds since the Unix epoch.
+    pub(crate) fn latest_ms(&self) -> Option<i64> {
+        self.marks.iter().map(|(_, mark)| mark.erased_ms).max()
+    }
+
+    /// Returns true if the event was erased, or is no newer than an erasure.
+    pub(crate) fn covers(&self, tenant: &TenantId, event: &Event) -> bool {
+        self.marks.iter().any(|(hasher, mark)| {
+            event.timestamp_ms <= mark.erased_ms
+                || mark.event_ids.contains(&hasher.event_hash(tenant, event.event_id.as_str()))
+        })
+    }
+
+    /// Returns the record with which the id starts. An erasure does not lift an opt-out.
+    pub(crate) fn initial_record(&self) -> UserRecord {
+        let consent = self.marks.iter().fold(Consent::default(), |consent, (_, mark)| consent.and(mark.consent));
+        UserRecord { consent, was_erased: !self.marks.is_empty(), ..UserRecord::default() }
+    }
+}
+
+/// What a mark needs to know about deleted events.
+pub(crate) struct RemovedEvents {
+    /// The latest event time, in milliseconds since the Unix epoch; `i64::MIN` if there were no events.
+    latest_ms: i64,
+    /// Hashes of the ids of the events that arrived last, newest first.
+    pub(crate) newest_id_hashes: Vec<[u8; 4]>,
+}
+
+impl UserShard {
+    pub(crate) fn erasures(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<UserErasures> {
+        let mut erasures = UserErasures::default();
+        if let Some(mark) = read_mark(view, &self.own_mark_key(tenant, user_id))? {
+            erasures.marks.push((self.erasure_hasher, mark));
+        }
+        for hash_key in imported_hash_keys(view)? {
+            let hasher = ErasureHasher { key: hash_key };
+            let mark_key = key::imported_erasure(tenant, &hash_key, hasher.user_hash(tenant, user_id));
+            if let Some(mark) = read_mark(view, &mark_key)? {
+                erasures.marks.push((hasher, mark));
+            }
+        }
+        Ok(erasures)
+    }
+
+    fn own_mark_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
+        key::erased(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
+    }
+
+    /// Erases an account or an independent user, and records that the account's aliases must be erased too.
+    pub(crate) fn erase_person(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: TenantId,
+        user_id: UserId,
+        erased_ms: i64,
+    ) -> Result<(UserOutcome, Effects)> {
+        let user = self.user_record(tx, &tenant, &user_id)?;
+        let was_known = user.is_some();
+        let visitors = user.as_ref().map(|user| user.visitors.clone()).unwrap_or_default();
+        let mark = self.erase_id(tx, &tenant, &user_id, user, erased_ms)?;
+
+        let mut pending = self.pending_erasures(tx, &tenant, &user_id)?;
+        for (visitor, adopted) in visitors {
+            let link = MergeLink { visitor, account: user_id.clone(), merge_id: adopted.merge_id };
+            pending.push(PendingAliasErasure { link, erased_ms: mark.erased_ms, consent: mark.consent });
+        }
+        let outcome = if !pending.is_empty() {
+            self.put_pending_erasures(tx, &tenant, &user_id, &pending)?;
+            UserOutcome::AliasesRemain
+        } else if was_known {
+            UserOutcome::Done
+        } else {
+            UserOutcome::NotFound
+        };
+        let users_changed = if was_known { vec![user_id] } else { Vec::new() };
+        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+    }
+
+    /// Deletes everything that is stored under one id and leaves a mark, which it returns.
+    ///
+    /// An unknown id gets a mark too, because older events may still be on their way. The mark's time is the latest of
+    /// `erased_ms`, earlier marks and the erased events, so that those events are refused even if a clock was wrong.
+    pub(crate) fn erase_id(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        user: Option<UserRecord>,
+        mut erased_ms: i64,
+    ) -> Result<ErasedRecord> {
+        let earlier = self.erasures(tx, tenant, user_id)?;
+        if let Some(earlier_ms) = earlier.latest_ms() {
+            // An import tells the erasures of a user apart by their times, so each needs a time of its own.
+            erased_ms = erased_ms.max(earlier_ms.saturating_add(i64::from(user.is_some())));
+        }
+        let mut event_ids = Vec::new();
+        if user.is_some() {
+            if !is(Bug::EraseKeepsHistory) {
+                let removed = self.remove_events(tx, tenant, user_id)?;
+                erased_ms = erased_ms.max(removed.latest_ms);
+                event_ids = removed.newest_id_hashes;
+            }
+            tx.delete(self.key(tenant, Kind::User, user_id));
+            tx.delete(self.key(tenant, Kind::Blocks, user_id));
+            self.answers(tenant, user_id).expire(tx, i64::MAX)?;
+        }
+
+        let user = user.unwrap_or_else(|| earlier.initial_record());
+        let mark_key = self.own_mark_key(tenant, user_id);
+        event_ids.extend(user.moved.into_iter().rev());
+        if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
+            event_ids.extend(earlier_mark.event_ids);
+        }
+        event_ids.truncate(ERASED_EVENT_IDS_MAX);
+        let mark = ErasedRecord { erased_ms, consent: user.consent, event_ids };
+        tx.put(mark_key, encode(&mark));
+        Ok(mark)
+    }
+
+    /// Deletes all events that are stored under an id.
+    pub(crate) fn remove_events(&self, tx: &mut Tx<'_>, tenant: &TenantId, user_id: &UserId) -> Result<RemovedEvents> {
+        let prefix = self.key(tenant, Kind::Event, user_id);
+        let mut latest_ms = i64::MIN;
+        let mut events: Vec<(Sequence, Vec<u8>)> = Vec::new();
+        tx.scan_prefix(&prefix, &mut |key, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            latest_ms = latest_ms.max(event.timestamp_ms);
+            events.push((event.at, key.to_vec()));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        events.sort_unstable();
+
+        let mut newest_id_hashes = Vec::new();
+        for (_, key) in events.into_iter().rev() {
+            if newest_id_hashes.len() < ERASED_EVENT_IDS_MAX {
+                let event_id = record::event_id(&key[prefix.len()..])?;
+                newest_id_hashes.push(self.erasure_hasher.event_hash(tenant, event_id));
+            }
+            tx.delete(key);
+        }
+        Ok(RemovedEvents { latest_ms, newest_id_hashes })
+    }
+
+    pub(crate) fn pending_erasures(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        account: &UserId,
+    ) -> Result<Vec<PendingAliasErasure>> {
+        match view.get(&self.key(tenant, Kind::PendingErasures, account))? {
+            Some(bytes) => decode("list of aliases to erase", &bytes),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub(crate) fn put_pending_erasures(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: &TenantId,
+        account: &UserId,
+        pending: &[PendingAliasErasure],
+    ) -> Result<()> {
+        let key = self.key(tenant, Kind::PendingErasures, account);
+        if pending.is_empty() {
+            tx.delete(key);
+        } else {
+            tx.put(key, encode(&pending));
+        }
+        self.record_merge_activity(tx, tenant, account)
+    }
+
+    /// Returns the marks of the users of one slot who were erased in this cluster.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn own_erasure_marks(&self, view: &dyn View, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureMark>> {
+        let prefix = key::prefix(slot, tenant, Kind::Erased);
+        let mut marks = Vec::new();
+        view.scan_prefix(&prefix, &mut |key, value| {
+            marks.push(portable_mark(self.erasure_hasher.key, &key[prefix.len()..], value)?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(marks)
+    }
+}
+
+/// Returns up to `limit` imported marks that come after `after`, in key order. Every user shard has the same ones.
+///
+/// # Errors
+/// The store's.
+pub fn imported_marks(
+    view: &dyn View,
+    tenant: &TenantId,
+    after: Option<&ErasureMark>,
+    limit: usize,
+) -> Result<Vec<ErasureMark>> {
+    let prefix = key::prefix(key::SHARD_WIDE, tenant, Kind::ImportedErasure);
+    let start = match after {
+        // The smallest key above another one is that key followed by a zero byte.
+        Some(mark) => [key::imported_erasure(tenant, &mark.hash_key, mark.user_hash), vec![0]].concat(),
+        None => prefix.clone(),
+    };
+    let mut marks = Vec::new();
+    view.scan(&start, key::successor(&prefix).as_deref(), &mut |key, value| {
+        let (hash_key, user_hash) = key[prefix.len()..].split_first_chunk().ok_or_else(malformed_key)?;
+        marks.push(portable_mark(*hash_key, user_hash, value)?);
+        Ok(if marks.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(marks)
+}
+
+/// Stores the marks of another cluster. Of two marks for the same user, everything that either refuses stays refused.
+pub(crate) fn import_marks(tx: &mut Tx<'_>, tenant: &TenantId, marks: Vec<ErasureMark>) -> Result<UserOutcome> {
+    let mut hash_keys = imported_hash_keys(tx)?;
+    hash_keys.extend(marks.iter().map(|mark| mark.hash_key));
+    if hash_keys.len() > IMPORTED_ERASURE_KEYS_MAX {
+        return Ok(conflict(format!("erasures can be imported from at most {IMPORTED_ERASURE_KEYS_MAX} clusters")));
+    }
+    tx.put(key::imported_erasure_keys(), encode(&hash_keys));
+
+    for mark in marks {
+        let mark_key = key::imported_erasure(tenant, &mark.hash_key, mark.user_hash);
+        let imported = ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_ids: mark.event_hashes };
+        let combined = match read_mark(tx, &mark_key)? {
+            None => imported,
+            Some(stored) => {
+                let consent = stored.consent.and(imported.consent);
+                // A later mark from the same cluster already includes the event ids of an earlier one.
+                let later = if stored.erased_ms > imported.erased_ms { stored } else { imported };
+                ErasedRecord { consent, ..later }
+            }
+        };
+        tx.put(mark_key, encode(&combined));
+    }
+    Ok(UserOutcome::Done)
+}
+
+fn imported_hash_keys(view: &dyn View) -> Result<BTreeSet<[u8; 16]>> {
+    match view.get(&key::imported_erasure_keys())? {
+        Some(bytes) => decode("list of erasure hash keys", &bytes),
+        None => Ok(BTreeSet::new()),
+    }
+}
+
+fn read_mark(view: &dyn View, key: &[u8]) -> Result<Option<ErasedRecord>> {
+    view.get(key)?.map(|bytes| decode("mark of an erased user", &bytes)).transpose()
+}
+
+fn portable_mark(hash_key: [u8; 16], user_hash: &[u8], value: &[u8]) -> Result<ErasureMark> {
+    let user_hash = u64::from_be_bytes(user_hash.try_into().map_err(|_| malformed_key())?);
+    let ErasedRecord { erased_ms, consent, event_ids } = decode("mark of an erased user", value)?;
+    Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes: event_ids })
+}
+
+fn malformed_key() -> docent_types::Error {
+    corrupt("the key of an erasure mark has the wrong length")
+}

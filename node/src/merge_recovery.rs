@@ -1,0 +1,52 @@
+//! The task with which a shard's leader finishes merges and erasures that a gateway left half done (decision 0054).
+
+use crate::shards::{Hosted, Role, Shards};
+use docent_gateway::Gateway;
+use docent_shard::merge;
+use docent_types::{Result, UserId};
+use futures::StreamExt;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between two looks at the shards. A merge that is pending at two looks in a row is taken over.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Merges and erasures that are continued at the same time.
+const CONCURRENT_RECOVERIES: usize = 64;
+
+/// Runs for the life of the node. Besides finishing pending work, it ends the snapshots whose time is over.
+pub(crate) async fn run(shards: Arc<Shards>, gateway: Gateway) -> Result<()> {
+    let mut pending_before = BTreeSet::new();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await; // a crashed gateway sends no signal that could be waited for
+        let mut pending = BTreeSet::new();
+        for hosted in shards.all() {
+            let Role::Users(users) = &hosted.role else { continue };
+            users.snapshots.expire();
+            if !hosted.group.status().is_leader() {
+                continue;
+            }
+            match pending_ids(&hosted) {
+                Ok(user_ids) => pending.extend(user_ids),
+                Err(error) => tracing::debug!(shard = %hosted.id, %error, "could not read the pending merges"),
+            }
+        }
+
+        let abandoned: Vec<UserId> = pending.intersection(&pending_before).cloned().collect();
+        metrics::gauge!("docent_merges_pending").set(abandoned.len() as f64);
+        let recoveries = futures::stream::iter(abandoned);
+        recoveries.for_each_concurrent(CONCURRENT_RECOVERIES, |user_id| recover(&gateway, user_id)).await;
+        pending_before = pending;
+    }
+}
+
+fn pending_ids(hosted: &Hosted) -> Result<Vec<UserId>> {
+    let activity = merge::activity(&*hosted.view()?)?;
+    Ok(activity.pending.into_iter().map(|(_tenant, user_id)| user_id).collect())
+}
+
+async fn recover(gateway: &Gateway, user_id: UserId) {
+    if let Err(error) = gateway.finish_pending_merge(&user_id).await {
+        tracing::debug!(%error, "a pending merge or erasure could not be finished and will be tried again");
+    }
+}

@@ -13,6 +13,7 @@
 //! | [`load`], [`cost`], [`spread`] | open-loop load, CPU time by process, percentiles |
 //! | [`soak`] | what members keep over time, and whether it has a ceiling |
 //! | [`gateways`], [`traffic`] | the nodes that clients may use now; events and queries through them, every event accounted for |
+//! | [`visitors`] | a steady load of visitors who are merged into users |
 //! | [`leaders`], [`failover`], [`drain`] | who leads which shard; a node's death, and its planned drain, as clients see them |
 //! | [`scenarios`], [`run`], [`workload`] | a scenario on a cluster: phases, clients, watchers, history, verdicts |
 //! | [`report`] | a run as a page that a person reads |
@@ -51,4 +52,5 @@ pub mod spread;
 pub mod timers;
 pub mod traffic;
 pub mod tuned;
+pub mod visitors;
 pub mod workload;

@@ -1,6 +1,6 @@
-//! `make soak`: events, queries and training at a steady rate, and what every member keeps meanwhile. Fails where memory, descriptors or the
-//! disk of an event grow without a ceiling, a node takes more memory than the reference says, a query through a living node failed, or an acked
-//! event is lost.
+//! `make soak`: events, queries whose answers are stored, merges and training of the default model at a steady rate, and
+//! what every member keeps meanwhile. Fails where memory, descriptors or the disk of an event grow without a ceiling, a
+//! node takes more memory than the reference says, a query or a merge failed, or an acked event is lost.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -11,6 +11,8 @@ use docent_chaos::jobs;
 use docent_chaos::lab::{Lab, Options};
 use docent_chaos::soak::{self, Figure, Record, Trend};
 use docent_chaos::traffic::{Load, Traffic};
+use docent_chaos::visitors::Visitors;
+use serde_json::json;
 use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -33,6 +35,9 @@ struct Args {
     /// Queries a second
     #[arg(long, default_value_t = 70.0)]
     queries: f64,
+    /// Visitors a second who are merged into a user
+    #[arg(long, default_value_t = 5.0)]
+    merges: f64,
     /// Number of users
     #[arg(long, default_value_t = 5_000)]
     users: usize,
@@ -56,6 +61,7 @@ struct Args {
 fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
+    ensure!(args.merges > 0.0, "--merges must be above 0");
     let mut lab = Lab::start(&Options { node_settings: args.set.join("\n"), ..Options::default() })?;
     let gateways = Gateways::new(&lab.addresses());
     let load = Load {
@@ -67,39 +73,76 @@ fn main() -> Result<()> {
         items: args.items,
     };
     let traffic = Traffic::new("soak", &gateways, load);
+    let visitors = Visitors::new(&gateways, load);
+    let (status, body) = lab.client(0).put("/v1/schema", &json!({ "recommendations": { "keep_days": 30 } }))?;
+    ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
     traffic.seed(&lab.client(0), 10)?;
     println!(
-        "{} minutes: {} events/s, {} queries/s, a training job each {} minutes; load average {}",
+        "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job each {} minutes; load average {}",
         args.minutes,
         args.events,
         args.queries,
+        args.merges,
         args.train_every,
         load_average()
     );
-    let (report, record) = std::thread::scope(|scope| {
+    let (report, visits, record) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| traffic.run());
+        let visits = scope.spawn(|| visitors.run(args.merges));
         let (end, ended) = sync_channel::<()>(0);
         let trainings = scope.spawn(|| train(&lab, &args, ended));
         let record = watch(&lab, &traffic, &args, end);
         traffic.stop();
+        visitors.stop();
+        let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
         let report = clients.join().map_err(|_| anyhow!("the clients panicked"))??;
         let jobs = trainings.join().map_err(|_| anyhow!("the trainer panicked"))??;
         println!("{jobs} training jobs");
-        anyhow::Ok((report, record?))
+        anyhow::Ok((report, visits, record?))
     })?;
     report.tell();
+    println!(
+        "visitors: {} merged, {} failed; a visit of four requests took p50 {:.1} ms, p99 {:.1} ms",
+        visits.latencies.len(),
+        visits.failures.len(),
+        visits.percentile_ms(0.5),
+        visits.percentile_ms(0.99),
+    );
     let figures = record.figures();
     std::fs::write(&args.out, soak::page(&figures)?).with_context(|| format!("cannot write {}", args.out.display()))?;
     let mut wrong = report.wrong();
+    wrong.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
+    wrong.extend(check_store_and_model(&lab)?);
     figures.iter().for_each(|figure| wrong.extend(judge(figure)));
     wrong.extend(figures[0].above(args.memory_max));
     println!("drawn in {}", args.out.display());
     lab.wait_ready(Duration::from_secs(90))?;
-    traffic.ledger().audit(&lab)?;
+    traffic.ledger().audit_of(&lab, "soak")?;
+    visitors.audit(&lab)?;
     if !wrong.is_empty() {
         bail!("{}", wrong.join("; "));
     }
     Ok(())
+}
+
+/// Prints the number of stored answers and the live model version. Returns a finding if either is missing, because the
+/// run then says nothing about it.
+fn check_store_and_model(lab: &Lab) -> Result<Vec<String>> {
+    let mut stored = 0.0;
+    for node in 0..lab.nodes.len() {
+        stored += lab.client(node).metric("docent_recommendations_written_total")?;
+    }
+    let (_, cluster) = lab.client(0).get("/v1/cluster")?;
+    let live_version = cluster["live_version"].as_u64().unwrap_or(0);
+    println!("{stored} answers were stored; model version {live_version} is live");
+    let mut findings = Vec::new();
+    if stored == 0.0 {
+        findings.push("no answer was stored".to_owned());
+    }
+    if live_version == 0 {
+        findings.push("no model went live".to_owned());
+    }
+    Ok(findings)
 }
 
 /// Looks at every member until the time is over; dropping `_end` ends the training too.
@@ -120,8 +163,9 @@ fn train(lab: &Lab, args: &Args, ended: std::sync::mpsc::Receiver<()>) -> Result
     let mut done = 0;
     loop {
         let start = Instant::now();
-        let id = jobs::start(&client, &serde_json::json!({ "dim": 32 }))?;
-        jobs::finished(&client, id, JOB_MAX)?;
+        let id = jobs::start(&client, &json!({}))?;
+        let job = jobs::finished(&client, id, JOB_MAX)?;
+        println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
         done += 1;
         if ended.recv_timeout(every.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
             return Ok(done);

@@ -1,0 +1,105 @@
+//! A steady load of anonymous visitors who browse, get recommendations and then log in, which merges them into a user of
+//! [`crate::traffic`].
+
+use crate::gateways::Gateways;
+use crate::lab::Lab;
+use crate::ledger::Ledger;
+use crate::load::{Outcome, open_loop_while};
+use crate::traffic::Load;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// Visits that may be under way at the same time.
+const WORKERS: usize = 64;
+/// Events that a visitor sends before the merge. One more follows under the alias.
+const EVENTS_BEFORE_MERGE: usize = 3;
+
+/// The clients that play the visitors.
+#[derive(Debug)]
+pub struct Visitors<'a> {
+    gateways: &'a Gateways,
+    load: Load,
+    /// Events by the ids under which they were sent.
+    ledger: Mutex<Ledger>,
+    /// The user who must have each event, for the visits that ended well.
+    owners: Mutex<BTreeMap<String, String>>,
+    is_over: AtomicBool,
+}
+
+impl<'a> Visitors<'a> {
+    /// Visitors who like the items, and turn out to be the users, of `load`.
+    pub fn new(gateways: &'a Gateways, load: Load) -> Visitors<'a> {
+        Visitors { gateways, load, ledger: Mutex::default(), owners: Mutex::default(), is_over: AtomicBool::new(false) }
+    }
+
+    /// Starts `rate` visits a second until [`Visitors::stop`]. Each latency is that of a whole visit of four requests.
+    ///
+    /// # Errors
+    /// The rate is not positive.
+    pub fn run(&self, rate: f64) -> Result<Outcome> {
+        open_loop_while(rate, WORKERS, |_| !self.is_over.load(Ordering::SeqCst), |number| self.visit(number))
+    }
+
+    /// Starts no further visits.
+    pub fn stop(&self) {
+        self.is_over.store(true, Ordering::SeqCst);
+    }
+
+    fn visit(&self, number: usize) -> Result<()> {
+        let visitor = format!("visitor-{number}");
+        let user = format!("u{}", number.wrapping_mul(7_919) % self.load.users);
+        let event_ids: Vec<String> = (0..=EVENTS_BEFORE_MERGE).map(|index| format!("{visitor}-{index}")).collect();
+        let mut events = Vec::new();
+        for (index, event_id) in event_ids.iter().enumerate() {
+            let item = format!("i{}", (number * 31 + index * 10) % self.load.items);
+            // A merge changes the event's id and keeps its session, so the session identifies the event.
+            events.push(json!({
+                "event_id": event_id, "session_id": event_id, "user_id": visitor, "item_id": item, "type": "like",
+            }));
+        }
+        let (before_merge, after_merge) = events.split_at(EVENTS_BEFORE_MERGE);
+        self.send(number, before_merge)?;
+        self.gateways.pick(number + 1)?.client.recommend(&visitor, self.load.n as u32)?;
+        let gateway = self.gateways.pick(number + 2)?;
+        let (status, body) = gateway.client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": visitor }))?;
+        ensure!(status == 200, "the merge of {visitor} into {user} answered {status}: {body}");
+        self.send(number + 3, after_merge)?;
+        let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        owners.extend(event_ids.into_iter().map(|event_id| (event_id, user.clone())));
+        Ok(())
+    }
+
+    fn send(&self, gateway: usize, events: &[Value]) -> Result<()> {
+        let outcomes = self.gateways.pick(gateway)?.client.ingest(events);
+        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        let are_acked = ledger.note_all(events, outcomes.as_deref().ok());
+        ensure!(are_acked, "a visitor's events were not acknowledged: {outcomes:?}");
+        Ok(())
+    }
+
+    /// Checks that the cluster has each acknowledged event of a visitor once, and under the user whom the visitor became.
+    ///
+    /// # Errors
+    /// Names the first events that are lost, duplicated, misplaced or were never sent.
+    pub fn audit(&self, lab: &Lab) -> Result<()> {
+        let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut violations = Vec::new();
+        let mut exported = Vec::new();
+        for line in lab.docent(&["export", "events"])?.lines().filter(|line| line.contains("visitor-")) {
+            let event: Value = serde_json::from_str(line)?;
+            let sent_as = event["session_id"].as_str().with_context(|| format!("an event lost its session: {line}"))?;
+            if owners.get(sent_as).is_some_and(|owner| event["user_id"] != *owner) {
+                violations.push(format!("stored under {}: {sent_as}", event["user_id"]));
+            }
+            exported.push(json!({ "event_id": sent_as }));
+        }
+        let ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        violations.extend(ledger.violations(exported.into_iter()));
+        let first = &violations[..violations.len().min(10)];
+        ensure!(violations.is_empty(), "{} of the visitors' {} events: {first:#?}", violations.len(), ledger.acked());
+        Ok(())
+    }
+}

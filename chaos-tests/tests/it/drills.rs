@@ -39,7 +39,8 @@ fn the_death_of_a_leader_costs_nothing_that_was_acked_and_every_judge_says_so() 
     let options =
         run::Options { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_loud: false };
     let trial = run::run(&mut world, &scenario, &options).unwrap();
-    for checker in Checker::ALL {
+    // Only the simulation's workload has merges and backups.
+    for checker in Checker::ALL.iter().filter(|checker| !matches!(checker, Checker::Merges | Checker::Backups)) {
         let verdict = trial.judgement.of(*checker).unwrap();
         assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", world.lab().logs(10));
     }

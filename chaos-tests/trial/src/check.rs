@@ -6,6 +6,7 @@ mod answers;
 mod consent;
 pub mod coverage;
 mod events;
+mod identity;
 mod interval;
 mod linear;
 mod liveness;
@@ -40,6 +41,10 @@ named! {
         Answers = "answers",
         /// After an acked opt-out, block or take-down no answer shows otherwise.
         Consent = "consent",
+        /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
+        Merges = "merges",
+        /// A backup or export under load has every acked event once, and no half-done merge or erasure.
+        Backups = "backups",
         /// One leader a term, matching logs, complete leaders, committed never shrinks.
         Raft = "raft",
         /// After healing everything comes back in time.
@@ -153,6 +158,8 @@ pub fn judge(checker: Checker, history: &History, expect: &Expect) -> Verdict {
         Checker::Replicas => replicas::check(history),
         Checker::Answers => answers::check(history, expect),
         Checker::Consent => consent::check(history),
+        Checker::Merges => identity::check_merges(history),
+        Checker::Backups => identity::check_backups(history),
         Checker::Raft => raft::check(history),
         Checker::Liveness => liveness::check(history, expect),
         Checker::Coverage => coverage::check(history, expect),

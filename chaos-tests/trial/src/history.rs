@@ -3,10 +3,14 @@
 //! Times are microseconds from the beginning of the run, of one clock for all clients. The JSON form, a line a record, is described in
 //! `docs/histories.md`, so that a checker outside of this house can judge.
 
+mod identity;
 mod lines;
 mod observed;
 mod operation;
 
+pub use identity::{
+    ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome, SnapshotSource, StoredEvent, UserSnapshot, UserState,
+};
 pub use lines::{FORMAT, LineError, Reader, write};
 pub use observed::{Level, Observed, Sight};
 pub use operation::{

@@ -2,7 +2,10 @@
 
 use super::{Findings, Verdict};
 use crate::fault::Kind;
-use crate::history::{Answer, Call, EventOutcome, History, Observed, Operation, Outcome, Sight};
+use crate::history::{
+    Answer, Call, EventOutcome, History, IdentityCall, IdentityOperation, IdentityOutcome, Observed, Operation,
+    Outcome, Sight,
+};
 use crate::name::Group;
 use crate::scenario::Expect;
 use crate::world::Phase;
@@ -68,6 +71,16 @@ fn of_operation(operation: &Operation, healed: u64) -> Vec<Sight> {
     }
 }
 
+fn of_identity_operation(operation: &IdentityOperation) -> Option<(Sight, u64)> {
+    match (&operation.call, &operation.outcome) {
+        (IdentityCall::Merge { .. }, IdentityOutcome::Done {}) => Some((Sight::Merges, 1)),
+        (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) => Some((Sight::RefusedMerges, 1)),
+        (IdentityCall::Merge { .. }, IdentityOutcome::Unknown { .. }) => Some((Sight::InterruptedMerges, 1)),
+        (_, IdentityOutcome::StoredAnswers(answers)) => Some((Sight::StoredAnswers, answers.len() as u64)),
+        _ => None,
+    }
+}
+
 fn of_observed(history: &History) -> Vec<(Sight, u64)> {
     let mut terms: BTreeMap<Group, BTreeSet<u64>> = BTreeMap::new();
     let mut memberships = BTreeSet::new();
@@ -79,6 +92,10 @@ fn of_observed(history: &History) -> Vec<(Sight, u64)> {
             Observed::Membership { group, index, .. } => drop(memberships.insert((*group, *index))),
             Observed::Move { is_over: true, .. } => found.push((Sight::Moves, 1)),
             Observed::Digest { .. } => found.push((Sight::Digests, 1)),
+            Observed::IdentityOperation { operation } => found.extend(of_identity_operation(operation)),
+            Observed::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != Phase::Audit => {
+                found.push((Sight::SnapshotsUnderLoad, 1));
+            }
             _ => {}
         }
     }

@@ -1,5 +1,6 @@
 //! A world's observations of its cluster, beyond the responses to clients.
 
+use super::{IdentityOperation, UserSnapshot};
 use crate::name::{Group, Member};
 use crate::target::Scene;
 use crate::text::named;
@@ -99,6 +100,16 @@ named! {
         Digests = "digests",
         /// Answers that were held against the true one.
         OracleAnswers = "oracle-answers",
+        /// Merges that were acked.
+        Merges = "merges",
+        /// Merges that were refused because they conflict with another.
+        RefusedMerges = "refused-merges",
+        /// Merges whose outcome the client did not learn.
+        InterruptedMerges = "interrupted-merges",
+        /// Recommendations that were read back from the store.
+        StoredAnswers = "stored-answers",
+        /// Backups and exports that succeeded while clients were writing.
+        SnapshotsUnderLoad = "snapshots-under-load",
     }
 }
 
@@ -208,6 +219,12 @@ pub enum Observed {
         /// Of how many events.
         events: u64,
     },
+    /// A call of the identity workload has returned.
+    IdentityOperation { operation: IdentityOperation },
+    /// A backup or an export has succeeded.
+    UserSnapshot { snapshot: UserSnapshot },
+    /// A backup reported success and cannot be restored.
+    UnreadableBackup { why: String },
     /// A thing that happened so many more times.
     Seen { what: Sight, count: u64 },
     /// The cluster's roles, when they changed.

@@ -1,0 +1,118 @@
+//! "One person under all their ids": consent, blocks, events, stored recommendations and erasures follow merges, a
+//! refused merge leaves no trace, and no backup or export shows a merge or an erasure half done.
+//!
+//! A merge is not atomic for readers of the account, so there is no search for a linearization. Each rule compares an
+//! observation with what must have happened before it began and with what may have happened before it ended.
+
+mod answers;
+mod person;
+mod records;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+
+use super::{Findings, Verdict};
+use crate::history::{
+    ConsentFlag, History, IdentityCall, IdentityOperation, IdentityOutcome, Observed, SnapshotSource, UserSnapshot,
+};
+use crate::world::Phase;
+use person::{People, Person};
+use records::Observation;
+use std::collections::BTreeMap;
+
+/// Checks every call of the identity workload, and the state that is left at the audit.
+pub(super) fn check_merges(history: &History) -> Verdict {
+    let people = People::of(history);
+    let mut findings = Findings::default();
+    for person in people.all() {
+        for operation in &person.operations {
+            check_operation(&people, person, operation, &mut findings);
+        }
+        if let Some(audit_us) = history.began_us(Phase::Audit) {
+            check_at_rest(person, audit_us, &mut findings);
+        }
+    }
+    for snapshot in user_snapshots(history).filter(|snapshot| is_final_export(history, snapshot)) {
+        snapshots::check(&people, snapshot, &mut findings);
+    }
+    findings.verdict("no ids were merged")
+}
+
+/// Checks every backup, and every export that was taken under load.
+pub(super) fn check_backups(history: &History) -> Verdict {
+    let people = People::of(history);
+    let mut findings = Findings::default();
+    for snapshot in user_snapshots(history).filter(|snapshot| !is_final_export(history, snapshot)) {
+        snapshots::check(&people, snapshot, &mut findings);
+    }
+    for sighting in &history.observed {
+        if let Observed::UnreadableBackup { why } = &sighting.what {
+            report(&mut findings, "backup cannot be restored", why.clone(), sighting.at_us);
+        }
+    }
+    findings.verdict("no backup was taken")
+}
+
+fn user_snapshots(history: &History) -> impl Iterator<Item = &UserSnapshot> {
+    history.observed.iter().filter_map(|sighting| match &sighting.what {
+        Observed::UserSnapshot { snapshot } => Some(snapshot),
+        _ => None,
+    })
+}
+
+fn is_final_export(history: &History, snapshot: &UserSnapshot) -> bool {
+    snapshot.source == SnapshotSource::Export && history.phase_at(snapshot.started_us) == Phase::Audit
+}
+
+fn report(findings: &mut Findings, kind: &str, what: String, at_us: u64) {
+    findings.add(kind, what, Vec::new(), Some(at_us));
+}
+
+fn check_operation(people: &People<'_>, person: &Person<'_>, operation: &IdentityOperation, findings: &mut Findings) {
+    findings.judged += 1;
+    let observation = Observation::of_call(operation);
+    match (&operation.call, &operation.outcome) {
+        (IdentityCall::ReadUser {}, IdentityOutcome::User(state)) => {
+            records::check(person, &operation.user, Some(state), &observation, findings);
+        }
+        (IdentityCall::ReadUser {}, IdentityOutcome::Absent {}) => {
+            records::check(person, &operation.user, None, &observation, findings);
+        }
+        (IdentityCall::Recommend {}, _) => answers::check_served(person, operation, findings),
+        (IdentityCall::ReadAnswers {}, _) => answers::check_stored(person, operation, findings),
+        (IdentityCall::Event { event_id }, IdentityOutcome::Done {}) => {
+            // A repeat of an event that was stored before the opt-out is acknowledged as a duplicate.
+            let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
+            if let Some(opt_out) = person.opt_out_in_force(&operation.user, ConsentFlag::Collect, first_sent_us) {
+                let what = format!("{operation} was stored after {opt_out}");
+                report(findings, "collected after opt-out", what, operation.returned_us);
+            }
+        }
+        (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) if people.is_contested(operation) => {}
+        (_, IdentityOutcome::Conflict { message }) => {
+            report(findings, "legal call refused", format!("{operation}: {message}"), operation.returned_us);
+        }
+        _ => {}
+    }
+}
+
+/// Checks that every id takes writes again at the audit, and that the links between the ids are complete.
+fn check_at_rest(person: &Person<'_>, audit_us: u64, findings: &mut Findings) {
+    let mut states = BTreeMap::new();
+    for user in &person.ids {
+        let mut is_writable = false;
+        for operation in person.operations.iter().filter(|one| one.user == *user && one.called_us >= audit_us) {
+            match &operation.outcome {
+                IdentityOutcome::Done {} => is_writable = true,
+                IdentityOutcome::User(state) => drop(states.insert((*user).to_owned(), state.clone())),
+                _ => {}
+            }
+        }
+        if !is_writable || !states.contains_key(*user) {
+            let what = format!("{user} cannot be written and read at the audit");
+            return report(findings, "unavailable at rest", what, audit_us);
+        }
+    }
+    let observation = Observation { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
+    records::check_links_agree(&states, &observation, findings);
+}

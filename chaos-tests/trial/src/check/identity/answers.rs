@@ -1,0 +1,82 @@
+//! Rules for recommendations: those that are served obey the person's restrictions, and those that are stored follow
+//! merges and erasures. The store may drop an answer, so only one that was once read from it must stay.
+
+use super::person::Person;
+use super::records::Observation;
+use crate::check::Findings;
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome};
+
+/// Nothing is stored while one of these flags is off.
+const FLAGS_TO_STORE: [ConsentFlag; 2] = [ConsentFlag::Collect, ConsentFlag::Recommend];
+
+pub(super) fn check_served(person: &Person<'_>, query: &IdentityOperation, findings: &mut Findings) {
+    let IdentityOutcome::Answer { items, is_personal, has_user_state, .. } = &query.outcome else { return };
+    let seen = Observation::of_call(query);
+    if *is_personal && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, seen.from_us) {
+        seen.report(findings, "personal after opt-out", format!("the answer is personal after {opt_out}"));
+    }
+    if !has_user_state {
+        return;
+    }
+    let blocks = person.blocks_in_force(&query.user, seen.from_us, seen.until_us);
+    for block in items.iter().filter_map(|item| blocks.get(item.as_str())) {
+        seen.report(findings, "blocked item shown", format!("the answer has the item of {block}"));
+    }
+}
+
+pub(super) fn check_stored(person: &Person<'_>, read: &IdentityOperation, findings: &mut Findings) {
+    let IdentityOutcome::StoredAnswers(stored) = &read.outcome else { return };
+    let seen = Observation::of_call(read);
+    let mut unexplained = stored.len();
+    let mut unknown_queries = 0;
+    for query in person.calls(IdentityCall::Recommend {}) {
+        let IdentityOutcome::Answer { recommendation_id, .. } = &query.outcome else {
+            unknown_queries += 1;
+            continue;
+        };
+        if stored.contains(recommendation_id) {
+            unexplained = unexplained.saturating_sub(1);
+            check_may_be_stored(person, query, &seen, findings);
+        } else if must_be_stored(person, query, recommendation_id, read) {
+            seen.report(findings, "stored answer lost", format!("the answer to {query} was stored and is missing"));
+        }
+    }
+    if unexplained > unknown_queries {
+        seen.report(findings, "foreign answer", format!("{stored:?} has more answers than this person got"));
+    }
+}
+
+fn check_may_be_stored<'a>(
+    person: &Person<'a>,
+    query: &'a IdentityOperation,
+    seen: &Observation,
+    findings: &mut Findings,
+) {
+    for flag in FLAGS_TO_STORE {
+        if let Some(opt_out) = person.opt_out_in_force(&query.user, flag, query.called_us) {
+            seen.report(findings, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
+        }
+    }
+    // Answers are written in the background, and one that arrives after an erasure is recognised by its timestamp.
+    if !person.has_clock_skew
+        && let Some(erasure) = person.erasure_of(query, seen.from_us)
+    {
+        seen.report(findings, "erased answer kept", format!("the answer to {query} is stored after {erasure}"));
+    }
+}
+
+/// Returns true if an earlier read showed the answer for the same person, and nothing may have removed it since.
+fn must_be_stored(
+    person: &Person<'_>,
+    query: &IdentityOperation,
+    answer_id: &String,
+    read: &IdentityOperation,
+) -> bool {
+    let was_stored = person.calls(IdentityCall::ReadAnswers {}).any(|earlier| {
+        let shows_it = matches!(&earlier.outcome, IdentityOutcome::StoredAnswers(ids) if ids.contains(answer_id));
+        shows_it && person.has_reached(earlier, &read.user, read.called_us)
+    });
+    let may_have_opted_out =
+        FLAGS_TO_STORE.into_iter().any(|flag| person.calls(IdentityCall::OptOut { flag }).next().is_some());
+    was_stored && !may_have_opted_out && !person.may_be_erased_by_timestamp(query.called_us, read.returned_us)
+}

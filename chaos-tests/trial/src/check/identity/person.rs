@@ -1,0 +1,160 @@
+//! Groups the identity workload's calls by person, and derives what must and what may have happened to each.
+
+use crate::fault::Kind;
+use crate::history::{ConsentFlag, History, IdentityCall, IdentityOperation, Observed};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// All people of a history.
+pub(super) struct People<'a> {
+    people: Vec<Person<'a>>,
+}
+
+/// A set of ids that merges may have connected, with every call under them. A refused merge connects nothing.
+pub(super) struct Person<'a> {
+    pub(super) ids: BTreeSet<&'a str>,
+    pub(super) operations: Vec<&'a IdentityOperation>,
+    /// Whether a node's clock was changed in the run. Timestamps then do not follow the order of the calls.
+    pub(super) has_clock_skew: bool,
+}
+
+/// The account of a merge; `None` for any other call.
+pub(super) fn account_of(operation: &IdentityOperation) -> Option<&str> {
+    match &operation.call {
+        IdentityCall::Merge { account } => Some(account),
+        _ => None,
+    }
+}
+
+fn merge_names(merge: &IdentityOperation, user: &str) -> bool {
+    account_of(merge).is_some_and(|account| account == user || merge.user == user)
+}
+
+impl<'a> People<'a> {
+    pub(super) fn of(history: &'a History) -> People<'a> {
+        let mut operations = Vec::new();
+        for sighting in &history.observed {
+            if let Observed::IdentityOperation { operation } = &sighting.what {
+                operations.push(operation);
+            }
+        }
+        let mut groups: Vec<BTreeSet<&str>> = Vec::new();
+        for operation in &operations {
+            let mut group = BTreeSet::from([operation.user.as_str()]);
+            group.extend(account_of(operation).filter(|_| operation.may_apply()));
+            let (connected, others): (Vec<_>, Vec<_>) = groups.into_iter().partition(|one| !one.is_disjoint(&group));
+            group.extend(connected.into_iter().flatten());
+            groups = others;
+            groups.push(group);
+        }
+        let has_clock_skew = history.faults.iter().any(|mark| mark.fault.kind() == Kind::ClockJump);
+        let mut people = Vec::new();
+        for ids in groups {
+            let operations = operations.iter().copied().filter(|one| ids.contains(one.user.as_str())).collect();
+            people.push(Person { ids, operations, has_clock_skew });
+        }
+        People { people }
+    }
+
+    pub(super) fn all(&self) -> &[Person<'a>] {
+        &self.people
+    }
+
+    /// Returns true if an earlier or concurrent merge of another pair shares an id with `merge`, which may then be
+    /// refused. The other merge need not succeed: two merges in opposite directions may refuse each other.
+    pub(super) fn is_contested(&self, merge: &IdentityOperation) -> bool {
+        let mut operations = self.people.iter().flat_map(|person| &person.operations);
+        operations.any(|other| {
+            let is_repeat = other.user == merge.user && other.call == merge.call;
+            let shares_id =
+                merge_names(merge, &other.user) || account_of(other).is_some_and(|id| merge_names(merge, id));
+            account_of(other).is_some() && shares_id && !is_repeat && other.called_us <= merge.returned_us
+        })
+    }
+}
+
+impl<'a> Person<'a> {
+    /// The calls that equal `call` and may have had an effect.
+    pub(super) fn calls(&self, call: IdentityCall) -> impl Iterator<Item = &'a IdentityOperation> {
+        self.operations.iter().copied().filter(move |operation| operation.call == call && operation.may_apply())
+    }
+
+    /// The merges that may have had an effect.
+    pub(super) fn merges(&self) -> impl Iterator<Item = &'a IdentityOperation> {
+        self.operations.iter().copied().filter(|operation| account_of(operation).is_some() && operation.may_apply())
+    }
+
+    /// The calls that may have stored an event.
+    pub(super) fn sends(&self, event_id: &str) -> impl Iterator<Item = &'a IdentityOperation> {
+        self.calls(IdentityCall::Event { event_id: event_id.to_owned() })
+    }
+
+    /// Returns true if an erasure under any of the ids may have taken effect between the two times.
+    pub(super) fn may_be_erased(&self, from_us: u64, until_us: u64) -> bool {
+        self.calls(IdentityCall::Erase {}).any(|erasure| erasure.may_apply_within(from_us, until_us))
+    }
+
+    /// As [`Person::may_be_erased`], for data with a timestamp. A merge drops what is older than an erasure of the
+    /// account, and with a skewed clock that can be anything.
+    pub(super) fn may_be_erased_by_timestamp(&self, from_us: u64, until_us: u64) -> bool {
+        self.may_be_erased(if self.has_clock_skew { 0 } else { from_us }, until_us)
+    }
+
+    /// For something that `user` had at `since_us`, the time from which each id must have it too, unless it was erased.
+    /// It crosses an acknowledged merge in either direction, provided that no erasure may have ended the link first.
+    fn propagate(&self, user: &'a str, since_us: u64) -> BTreeMap<&'a str, u64> {
+        let mut reached = BTreeMap::from([(user, since_us)]);
+        // No path between two ids has more links than there are ids.
+        for _ in &self.ids {
+            for merge in self.merges().filter(|merge| merge.is_acked_before(u64::MAX)) {
+                let visitor = merge.user.as_str();
+                let Some(account) = account_of(merge) else { continue };
+                for (from, to) in [(visitor, account), (account, visitor)] {
+                    let Some(from_us) = reached.get(from) else { continue };
+                    let crossed_us = merge.returned_us.max(*from_us);
+                    if !self.may_be_erased(merge.called_us, crossed_us) {
+                        let known_us = reached.entry(to).or_insert(crossed_us);
+                        *known_us = crossed_us.min(*known_us);
+                    }
+                }
+            }
+        }
+        reached
+    }
+
+    /// Returns true if the effect of `source` must have reached `user` before `at_us`.
+    pub(super) fn has_reached(&self, source: &'a IdentityOperation, user: &str, at_us: u64) -> bool {
+        let reached = self.propagate(&source.user, source.settled_us());
+        reached.get(user).is_some_and(|since_us| *since_us < at_us)
+    }
+
+    /// An opt-out that `user` must obey from `at_us` on. An erasure does not lift it.
+    pub(super) fn opt_out_in_force(&self, user: &str, flag: ConsentFlag, at_us: u64) -> Option<&'a IdentityOperation> {
+        self.calls(IdentityCall::OptOut { flag }).find(|opt_out| self.has_reached(opt_out, user, at_us))
+    }
+
+    /// The blocks that `user` must have throughout the time between `from_us` and `until_us`, by item.
+    pub(super) fn blocks_in_force(
+        &self,
+        user: &str,
+        from_us: u64,
+        until_us: u64,
+    ) -> BTreeMap<&'a str, &'a IdentityOperation> {
+        let mut blocks = BTreeMap::new();
+        for operation in self.operations.iter().copied().filter(|operation| operation.may_apply()) {
+            if let IdentityCall::Block { item } = &operation.call
+                && self.has_reached(operation, user, from_us)
+                && !self.may_be_erased(operation.called_us, until_us)
+            {
+                blocks.insert(item.as_str(), operation);
+            }
+        }
+        blocks
+    }
+
+    /// An erasure that must have removed what `write` stored, and that was acknowledged before `at_us`.
+    pub(super) fn erasure_of(&self, write: &'a IdentityOperation, at_us: u64) -> Option<&'a IdentityOperation> {
+        self.calls(IdentityCall::Erase {})
+            .filter(|erasure| erasure.is_acked_before(at_us))
+            .find(|erasure| self.has_reached(write, &erasure.user, erasure.called_us))
+    }
+}

@@ -1,0 +1,143 @@
+//! Rules for a user's record, whether it was read from the running cluster, a backup or an export.
+
+use super::person::{Person, account_of};
+use super::report;
+use crate::check::Findings;
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, UserState};
+use std::collections::BTreeMap;
+
+/// A read that saw the state at some time between `from_us` and `until_us`.
+pub(super) struct Observation {
+    /// Names the read in messages.
+    pub(super) name: String,
+    pub(super) from_us: u64,
+    pub(super) until_us: u64,
+}
+
+impl Observation {
+    pub(super) fn of_call(operation: &IdentityOperation) -> Observation {
+        Observation { name: operation.to_string(), from_us: operation.called_us, until_us: operation.returned_us }
+    }
+
+    pub(super) fn report(&self, findings: &mut Findings, kind: &str, what: String) {
+        report(findings, kind, format!("{}: {what}", self.name), self.until_us);
+    }
+}
+
+/// Checks the record of `user`; `state` is `None` if there is none. An alias has its account's consent and blocks.
+pub(super) fn check(
+    person: &Person<'_>,
+    user: &str,
+    state: Option<&UserState>,
+    seen: &Observation,
+    findings: &mut Findings,
+) {
+    check_consent(person, user, state, seen, findings);
+    let empty = UserState::default();
+    let state = state.unwrap_or(&empty);
+    check_blocks(person, user, state, seen, findings);
+    check_links(person, user, state, seen, findings);
+}
+
+fn check_consent(
+    person: &Person<'_>,
+    user: &str,
+    state: Option<&UserState>,
+    seen: &Observation,
+    findings: &mut Findings,
+) {
+    for flag in ConsentFlag::ALL.iter().copied() {
+        let is_allowed = state.is_none_or(|state| state.consent.allows(flag));
+        if !is_allowed {
+            if !person.calls(IdentityCall::OptOut { flag }).any(|opt_out| opt_out.called_us <= seen.until_us) {
+                seen.report(findings, "foreign opt-out", format!("{user} has {flag} off, which this person never set"));
+            }
+        } else if let Some(opt_out) = person.opt_out_in_force(user, flag, seen.from_us) {
+            // An erased id keeps its opt-outs, but shows them only when it has a record again.
+            let may_be_hidden = state.is_none() && person.may_be_erased(opt_out.called_us, seen.until_us);
+            if !may_be_hidden {
+                seen.report(findings, "opt-out lost", format!("{user} allows {flag} after {opt_out}"));
+            }
+        }
+    }
+}
+
+fn check_blocks(person: &Person<'_>, user: &str, state: &UserState, seen: &Observation, findings: &mut Findings) {
+    for (item, block) in person.blocks_in_force(user, seen.from_us, seen.until_us) {
+        if !state.blocks.contains(item) {
+            seen.report(findings, "block lost", format!("{user} does not block {item} after {block}"));
+        }
+    }
+    for item in &state.blocks {
+        let Some(block) = person.calls(IdentityCall::Block { item: item.clone() }).next() else {
+            seen.report(findings, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
+            continue;
+        };
+        if let Some(erasure) = person.erasure_of(block, seen.from_us) {
+            seen.report(findings, "erased block kept", format!("{user} blocks {item} after {erasure}"));
+        }
+    }
+}
+
+fn check_links(person: &Person<'_>, user: &str, state: &UserState, seen: &Observation, findings: &mut Findings) {
+    for merge in person.merges().filter(|merge| merge.is_acked_before(seen.from_us)) {
+        let account = account_of(merge);
+        let lacks_account = merge.user == user && state.merged_into.as_deref() != account;
+        let lacks_alias = account == Some(user) && !state.merged.contains(&merge.user);
+        if (lacks_account || lacks_alias) && !person.may_be_erased(merge.called_us, seen.until_us) {
+            seen.report(findings, "merge lost", format!("{user} does not show {merge}"));
+        }
+    }
+    if let Some(account) = &state.merged_into {
+        check_link_is_explained(person, user, account, seen, findings);
+    }
+    for visitor in &state.merged {
+        check_link_is_explained(person, visitor, user, seen, findings);
+    }
+}
+
+/// Checks that a merge may have made the link, and that no erasure must have ended it since.
+fn check_link_is_explained(
+    person: &Person<'_>,
+    visitor: &str,
+    account: &str,
+    seen: &Observation,
+    findings: &mut Findings,
+) {
+    let last_merge = person
+        .calls(IdentityCall::Merge { account: account.to_owned() })
+        .filter(|merge| merge.user == visitor && merge.called_us <= seen.until_us)
+        .max_by_key(|merge| merge.settled_us());
+    let Some(last_merge) = last_merge else {
+        let what = format!("{visitor} is linked to {account}, but every such merge was refused or none was called");
+        return seen.report(findings, "link without merge", what);
+    };
+    if let Some(erasure) = person.erasure_of(last_merge, seen.from_us) {
+        seen.report(findings, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
+    }
+}
+
+/// Checks records that were read at rest or from one snapshot: both ends of a link agree, and no alias has aliases.
+pub(super) fn check_links_agree(states: &BTreeMap<String, UserState>, seen: &Observation, findings: &mut Findings) {
+    for (user, state) in states {
+        if let Some(account) = &state.merged_into {
+            if !state.merged.is_empty() {
+                let what = format!("{user} is an alias of {account} and has the aliases {:?}", state.merged);
+                seen.report(findings, "chain of merges", what);
+            }
+            if !states.get(account).is_some_and(|account| account.merged.contains(user)) {
+                seen.report(
+                    findings,
+                    "half a link",
+                    format!("{user} is an alias of {account}, which does not list it"),
+                );
+            }
+        }
+        for visitor in &state.merged {
+            let account = states.get(visitor).and_then(|visitor| visitor.merged_into.as_ref());
+            if account != Some(user) {
+                seen.report(findings, "half a link", format!("{user} lists {visitor}, which is not its alias"));
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Rules for a backup or an export: its records obey the rules for reads, its links are complete, and it has every
+//! acknowledged event once, under the right id.
+
+use super::person::{People, Person};
+use super::records::{self, Observation};
+use crate::check::{Findings, at};
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, UserSnapshot, UserState};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) fn check(people: &People<'_>, snapshot: &UserSnapshot, findings: &mut Findings) {
+    findings.judged += 1;
+    let seen = Observation {
+        name: format!("the {} from {} to {}", snapshot.source, at(snapshot.started_us), at(snapshot.finished_us)),
+        from_us: snapshot.started_us,
+        until_us: snapshot.finished_us,
+    };
+    records::check_links_agree(&snapshot.users, &seen, findings);
+    let mut owners: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for event in &snapshot.events {
+        owners.entry(&event.sent_as).or_default().push(&event.user);
+    }
+    for person in people.all() {
+        for user in &person.ids {
+            records::check(person, user, resolve_alias(snapshot, user).as_ref(), &seen, findings);
+        }
+        for event_id in sent_events(person) {
+            match owners.remove(event_id) {
+                Some(owners) => check_stored_event(person, event_id, &owners, snapshot, &seen, findings),
+                None => check_missing_event(person, event_id, &seen, findings),
+            }
+        }
+    }
+    for (event_id, owners) in owners {
+        let what = format!("{owners:?} has event {event_id}, which was refused or never sent");
+        seen.report(findings, "phantom event", what);
+    }
+}
+
+/// A user's record as a read would return it: an alias has the consent and the blocks of its account.
+fn resolve_alias(snapshot: &UserSnapshot, user: &str) -> Option<UserState> {
+    let mut state = snapshot.users.get(user)?.clone();
+    if let Some(account) = state.merged_into.as_ref().and_then(|account| snapshot.users.get(account)) {
+        state.consent = account.consent;
+        state.blocks = account.blocks.clone();
+    }
+    Some(state)
+}
+
+fn sent_events<'a>(person: &Person<'a>) -> BTreeSet<&'a str> {
+    let sends = person.operations.iter().copied().filter(|operation| operation.may_apply());
+    let event_ids = sends.filter_map(|operation| match &operation.call {
+        IdentityCall::Event { event_id } => Some(event_id.as_str()),
+        _ => None,
+    });
+    event_ids.collect()
+}
+
+fn check_stored_event(
+    person: &Person<'_>,
+    event_id: &str,
+    owners: &[&str],
+    snapshot: &UserSnapshot,
+    seen: &Observation,
+    findings: &mut Findings,
+) {
+    let Some(last_send) = person.sends(event_id).max_by_key(|send| send.settled_us()) else { return };
+    let sender = last_send.user.as_str();
+    let account = snapshot.users.get(sender).and_then(|state| state.merged_into.as_deref());
+    let rightful_owner = account.unwrap_or(sender);
+    if owners.len() > 1 {
+        seen.report(findings, "event duplicated", format!("event {event_id} is stored under {owners:?}"));
+    } else if owners != [rightful_owner] {
+        let what = format!("event {event_id} of {sender} is stored under {owners:?} instead of {rightful_owner}");
+        seen.report(findings, "event misplaced", what);
+    }
+    if let Some(erasure) = person.erasure_of(last_send, seen.from_us) {
+        seen.report(findings, "erased event kept", format!("event {event_id} is stored after {erasure}"));
+    }
+    for take_back in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
+        if last_send.is_acked_before(take_back.called_us) && take_back.is_acked_before(seen.from_us) {
+            seen.report(findings, "take-back lost", format!("event {event_id} is stored after {take_back}"));
+        }
+    }
+}
+
+fn check_missing_event(person: &Person<'_>, event_id: &str, seen: &Observation, findings: &mut Findings) {
+    let Some(send) = person.sends(event_id).find(|send| send.is_acked_before(seen.from_us)) else { return };
+    // The event has the timestamp of the first call that stored it.
+    let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
+    let may_be_taken_back = person
+        .calls(IdentityCall::TakeBack { event_id: event_id.to_owned() })
+        .any(|take_back| take_back.may_apply_within(first_sent_us, seen.until_us));
+    let may_be_erased = person.may_be_erased_by_timestamp(first_sent_us, seen.until_us);
+    if !may_be_taken_back && !may_be_erased && !may_be_refused_by_account(person, send) {
+        seen.report(findings, "event lost", format!("{send} was acknowledged and is missing"));
+    }
+}
+
+/// Returns true if the sender may have been merged into an account that had `collect` off. The sender's own opt-out
+/// does not count: it keeps the events from before it.
+fn may_be_refused_by_account(person: &Person<'_>, send: &IdentityOperation) -> bool {
+    person.merges().filter(|merge| merge.user == send.user).any(|merge| {
+        let mut opt_outs = person.calls(IdentityCall::OptOut { flag: ConsentFlag::Collect });
+        opt_outs.any(|opt_out| opt_out.user != send.user && opt_out.called_us <= merge.settled_us())
+    })
+}

@@ -1,0 +1,168 @@
+//! Records of the identity workload: calls under ids that may be merged, and copies of the users' state.
+//!
+//! They are kept apart from [`super::Operation`], because the checkers of those treat each user id as an independent
+//! object, which a merged id is not.
+
+use super::Consent;
+use crate::name::Member;
+use crate::text::named;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+named! {
+    /// One of the three flags of [`Consent`].
+    "consent flag" ConsentFlag {
+        Collect = "collect",
+        Recommend = "recommend",
+        Train = "train",
+    }
+}
+
+impl Consent {
+    /// Returns the value of one flag.
+    pub fn allows(self, flag: ConsentFlag) -> bool {
+        match flag {
+            ConsentFlag::Collect => self.collect,
+            ConsentFlag::Recommend => self.recommend,
+            ConsentFlag::Train => self.train,
+        }
+    }
+}
+
+/// A request under one user id. No call lifts a restriction, so only an erasure explains a missing block, and nothing
+/// explains a missing opt-out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+pub enum IdentityCall {
+    /// Sends an event. Its id is unique in the run, and is only ever sent under one user id.
+    Event { event_id: String },
+    /// Takes an event back, under the user id that sent it.
+    TakeBack { event_id: String },
+    /// Merges the user, as a visitor, into `account`.
+    Merge { account: String },
+    /// Turns one consent flag off.
+    OptOut { flag: ConsentFlag },
+    /// Blocks an item that no other call for this person blocks.
+    Block { item: String },
+    /// Writes an attribute. This creates the user's record, which reveals the opt-outs that an erasure left.
+    SetAttribute {},
+    /// Erases the person.
+    Erase {},
+    /// Asks for recommendations.
+    Recommend {},
+    /// Reads the user's record.
+    ReadUser {},
+    /// Reads the user's stored recommendations.
+    ReadAnswers {},
+}
+
+/// The result of an [`IdentityCall`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IdentityOutcome {
+    /// The write was acknowledged; an event is stored.
+    Done {},
+    /// There is no such user or event.
+    Absent {},
+    /// The cluster refused the call with status 409, so it must have no effect.
+    Conflict { message: String },
+    /// The call certainly had no effect, for another reason.
+    Rejected { message: String },
+    /// The call may take effect at any later time, or never.
+    Unknown { message: String },
+    /// The user's record.
+    User(UserState),
+    /// A list of recommendations. `has_user_state` is false if it reports that the user's shard did not answer.
+    Answer { recommendation_id: String, items: Vec<String>, is_personal: bool, has_user_state: bool },
+    /// The ids of the stored recommendations.
+    StoredAnswers(Vec<String>),
+}
+
+/// A finished call of the identity workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct IdentityOperation {
+    pub user: String,
+    pub call: IdentityCall,
+    pub gateway: Member,
+    pub called_us: u64,
+    /// The time of the response, or at which the client gave up.
+    pub returned_us: u64,
+    pub outcome: IdentityOutcome,
+}
+
+impl IdentityOperation {
+    /// Returns true unless the call certainly had no effect.
+    pub fn may_apply(&self) -> bool {
+        !matches!(self.outcome, IdentityOutcome::Conflict { .. } | IdentityOutcome::Rejected { .. })
+    }
+
+    /// The time by which the call has had all its effect; `u64::MAX` if its outcome is unknown.
+    pub fn settled_us(&self) -> u64 {
+        match self.outcome {
+            IdentityOutcome::Unknown { .. } => u64::MAX,
+            _ => self.returned_us,
+        }
+    }
+
+    /// Returns true if the cluster confirmed the call before `at_us`.
+    pub fn is_acked_before(&self, at_us: u64) -> bool {
+        self.may_apply() && self.settled_us() < at_us
+    }
+
+    /// Returns true if the call may have taken effect between the two times.
+    pub fn may_apply_within(&self, from_us: u64, until_us: u64) -> bool {
+        self.may_apply() && self.called_us <= until_us && self.settled_us() >= from_us
+    }
+}
+
+impl fmt::Display for IdentityOperation {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let IdentityOperation { user, call, gateway, called_us, returned_us, .. } = self;
+        write!(to, "{call:?} under {user} ({gateway}, {} to {} ms)", called_us / 1_000, returned_us / 1_000)
+    }
+}
+
+/// The parts of a user's record that merges and erasures change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UserState {
+    pub consent: Consent,
+    pub blocks: BTreeSet<String>,
+    /// The account of which this id is an alias.
+    pub merged_into: Option<String>,
+    /// The aliases of this account.
+    pub merged: BTreeSet<String>,
+}
+
+named! {
+    /// The way in which a [`UserSnapshot`] was read.
+    "source of a snapshot" SnapshotSource {
+        /// A backup of every user shard, restored into empty shards.
+        Backup = "backup",
+        /// An export of users and events.
+        Export = "export",
+    }
+}
+
+/// An event in a [`UserSnapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoredEvent {
+    /// The id under which the client sent it. A merge gives the event another one.
+    pub sent_as: String,
+    /// The user id under which it is stored.
+    pub user: String,
+}
+
+/// The identity workload's users and events in a backup or export that reported success.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UserSnapshot {
+    pub source: SnapshotSource,
+    pub started_us: u64,
+    pub finished_us: u64,
+    pub users: BTreeMap<String, UserState>,
+    pub events: Vec<StoredEvent>,
+}

@@ -1,6 +1,7 @@
 //! The end of a run: everything is read through the gateways, every event is exported, and the replicas of each shard are compared.
 
 use crate::cluster::{Cluster, group};
+use crate::identity;
 use crate::member::Errand;
 use docent_gateway::Gateway;
 use docent_trial::history::Observed;
@@ -24,7 +25,7 @@ impl<T> Default for Slot<T> {
 }
 
 impl<T> Slot<T> {
-    fn fill(&self, value: T) {
+    pub(crate) fn fill(&self, value: T) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
     }
 
@@ -80,10 +81,11 @@ async fn digests(gateway: Gateway) -> Compared {
 }
 
 impl Cluster {
-    /// Notes exported events.
+    /// Notes the exported events of the main workload. The identity workload takes an export of its own.
     pub fn note_exported(&mut self, events: &[Event]) {
         let at = self.now();
-        for event in events {
+        let events: Vec<&Event> = events.iter().filter(|event| !identity::owns(event.user_id.as_str())).collect();
+        for event in &events {
             let (event_id, user, item) =
                 (event.event_id.to_string(), event.user_id.to_string(), event.item_id.to_string());
             self.seen.push((at, Observed::Exported { event_id, user, item }));

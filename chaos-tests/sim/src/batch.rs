@@ -49,6 +49,11 @@ const WANTED: &[(Sight, u64)] = &[
     (Sight::Versions, 10),
     (Sight::FreshWrites, 100),
     (Sight::Digests, 20),
+    (Sight::Merges, 200),
+    (Sight::RefusedMerges, 50),
+    (Sight::InterruptedMerges, 5),
+    (Sight::StoredAnswers, 200),
+    (Sight::SnapshotsUnderLoad, 50),
 ];
 /// Minimum fault counts over a batch: a theme whose plot is skipped tests nothing.
 const WANTED_FAULTS: &[(Kind, u64)] =

@@ -17,6 +17,7 @@
 //! | [`space`], [`plots`] | the schedule of a seed |
 //! | [`rest`] | what still goes on in a cluster that nobody troubles |
 //! | [`http`], [`reading`], [`workload`], [`operator`] | clients |
+//! | [`identity`] | the client that merges ids and takes backups |
 //! | [`recorder`], [`audit`], [`run`] | one run and its history |
 //! | [`judge`] | its verdict |
 //! | [`batch`] | many runs, each in a process of its own; shrinking |
@@ -28,6 +29,7 @@ pub mod cluster;
 pub mod faults;
 pub mod ground;
 pub mod http;
+pub mod identity;
 pub mod judge;
 pub mod links;
 pub mod log;

@@ -13,7 +13,9 @@ use docent_runtime::threads::Threads;
 use docent_runtime::{Clock, Supervisor};
 use docent_trial::Member;
 use docent_types::catalog::Catalog;
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -225,17 +227,22 @@ async fn attend(
     groups: impl Fn() -> Vec<Group>,
     gateway: Option<&Gateway>,
 ) -> Option<String> {
+    // Errands run beside the sampling, because a backup may wait for seconds while leaders change.
+    let mut running = FuturesUnordered::new();
+    let mut next_look = tokio::time::Instant::now() + LOOK;
     loop {
         tokio::select! {
             biased;
             why = supervisor.wait_fatal() => return Some(why),
-            () = tokio::time::sleep(LOOK) => {} // simulated: how often the state of raft is sampled
+            Some(()) = running.next() => continue,
+            () = tokio::time::sleep_until(next_look) => {} // simulated: how often the state of raft is sampled
         }
+        next_look = tokio::time::Instant::now() + LOOK;
         body.note(groups());
         let errands: Vec<Errand> = body.shared().errands.drain(..).collect();
         for errand in errands {
             if let Some(gateway) = gateway {
-                errand(gateway.clone()).await;
+                running.push(errand(gateway.clone()));
             }
         }
         if body.shared().is_asked_to_end {

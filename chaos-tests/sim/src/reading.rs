@@ -82,11 +82,11 @@ fn unreadable(body: &Value) -> Outcome {
     Outcome::Unknown(Refusal::new("unreadable", body.to_string().chars().take(300).collect::<String>()))
 }
 
-fn texts(value: &Value) -> Option<BTreeSet<String>> {
+pub(crate) fn texts(value: &Value) -> Option<BTreeSet<String>> {
     value.as_array()?.iter().map(|text| text.as_str().map(str::to_owned)).collect()
 }
 
-fn consent(body: &Value) -> Option<Consent> {
+pub(crate) fn consent(body: &Value) -> Option<Consent> {
     let flag = |name: &str| body[name].as_bool();
     Some(Consent { collect: flag("collect")?, recommend: flag("recommend")?, train: flag("train")? })
 }
@@ -111,7 +111,7 @@ fn item(body: &Value) -> Option<Answer> {
     })
 }
 
-fn listing(body: &Value) -> Option<Listing> {
+pub(crate) fn listing(body: &Value) -> Option<Listing> {
     let scored = |item: &Value| {
         Some(Scored {
             id: item["id"].as_str()?.to_owned(),

@@ -3,7 +3,9 @@
 use crate::audit::{self, Slot};
 use crate::chance::Chance;
 use crate::cluster::{Cluster, TICK};
+use crate::identity::IdentityClient;
 use crate::log::Log;
+use crate::net::SimNet;
 use crate::operator::{Desk, Done, Order};
 use crate::recorder::{Recorder, us};
 use crate::shape::{ELECTION_TIMEOUT_MAX_MS, Shape};
@@ -17,7 +19,7 @@ use docent_trial::target::{Scene, Target};
 use docent_trial::world::{Applied, Phase, World, WorldKind};
 use docent_trial::{History, Schedule};
 use serde_json::json;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -72,6 +74,9 @@ struct Run {
     begin: Rc<Cell<bool>>,
     is_over: Rc<Cell<bool>>,
     left: Rc<Cell<u32>>,
+    /// Tells the identity client to begin its audit.
+    begin_identity_audit: Rc<Cell<bool>>,
+    identity_audit: Slot<Result<(), String>>,
     /// The cluster's roles when they were last written down, and when.
     scene: (Duration, Scene),
 }
@@ -93,9 +98,12 @@ pub fn run(plan: &Plan) -> Result<Ran> {
         begin: Rc::default(),
         is_over: Rc::default(),
         left: Rc::new(Cell::new(shape.clients)),
+        begin_identity_audit: Rc::default(),
+        identity_audit: Slot::default(),
         scene: Default::default(),
     };
     run.add_clients(plan.seed);
+    run.add_identity_client(plan.seed);
     let stuck = run.live(&plan.schedule)?;
     run.pass_on();
     for (what, count) in std::mem::take(&mut run.cluster.counts) {
@@ -143,6 +151,33 @@ impl Run {
                 left.set(left.get() - 1);
             });
         }
+    }
+
+    fn add_identity_client(&mut self, seed: u64) {
+        let name = "identity-client";
+        let client = IdentityClient {
+            net: SimNet::new(self.cluster.address(name), self.cluster.links.clone()),
+            gateways: self.cluster.gateways(),
+            nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].body.clone()).collect(),
+            recorder: self.recorder.clone(),
+            chance: RefCell::new(Chance::of(seed, name)),
+            // A slow line is sized for replication alone, and copies of whole shards would starve that.
+            takes_snapshots_under_load: self.cluster.shape.slow_line.is_none(),
+            ids: RefCell::default(),
+        };
+        let begin = self.begin.clone();
+        let is_over = self.is_over.clone();
+        let left = self.left.clone();
+        let begin_audit = self.begin_identity_audit.clone();
+        let audit = self.identity_audit.clone();
+        left.set(left.get() + 1);
+        self.cluster.client(name, async move {
+            wait_for(&begin).await;
+            client.run(&is_over).await;
+            left.set(left.get() - 1);
+            wait_for(&begin_audit).await;
+            audit.fill(client.audit().await);
+        });
     }
 
     fn new_client(&self, name: &str, number: u32, seed: u64) -> Client {
@@ -317,7 +352,13 @@ impl Run {
         if !self.until(AUDIT, |_| desk.rounds() > asked + 1 && desk.ready() == nodes)? {
             return Ok(Some(format!("{} of {nodes} nodes are ready long after everything was healed", desk.ready())));
         }
+        self.begin_identity_audit.set(true);
         self.read_everything()?;
+        match self.wait_within(AUDIT, &self.identity_audit.clone())? {
+            Some(Ok(())) => {}
+            Some(Err(why)) => return Ok(Some(why)),
+            None => return Ok(Some("the audit of merged users did not end".to_owned())),
+        }
         if let Some(why) = self.export()? {
             return Ok(Some(format!("the events cannot be exported: {why}")));
         }
@@ -380,7 +421,11 @@ impl Run {
     }
 
     fn wait<T>(&mut self, slot: &Slot<T>) -> Result<Option<T>> {
-        let end = self.cluster.now() + Duration::from_secs(12);
+        self.wait_within(Duration::from_secs(12), slot)
+    }
+
+    fn wait_within<T>(&mut self, timeout: Duration, slot: &Slot<T>) -> Result<Option<T>> {
+        let end = self.cluster.now() + timeout;
         while self.cluster.now() < end {
             self.tick()?;
             if let Some(found) = slot.take() {

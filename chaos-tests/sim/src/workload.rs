@@ -67,10 +67,11 @@ pub fn users() -> impl Iterator<Item = String> {
 }
 
 impl Client {
-    /// Puts the items there, once.
+    /// Turns the recommendation store on and puts the items there, once.
     pub async fn prepare(&mut self) {
-        for number in 0..ITEMS {
-            let call = Call::PutItem { item: item(number), title: format!("item {number} first") };
+        let items =
+            (0..ITEMS).map(|number| Call::PutItem { item: item(number), title: format!("item {number} first") });
+        for call in std::iter::once(Call::SetSchema { weight: 1 }).chain(items) {
             for _ in 0..20 {
                 if matches!(self.call(call.clone()).await, Outcome::Ok(_)) {
                     break;
@@ -277,7 +278,9 @@ fn request(call: &Call) -> (&'static str, String, Option<Value>) {
         Call::TakeBack { event_id, user } => ("DELETE", format!("/v1/users/{user}/events/{event_id}"), None),
         Call::SetSchema { weight } => {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
-            ("PUT", "/v1/schema".to_owned(), Some(json!({ "types": { "like": like } })))
+            // Fatigue is off, because the checkers expect the items of an answer in the order of their scores.
+            let store = json!({ "keep_days": 30, "fatigue": 0 });
+            ("PUT", "/v1/schema".to_owned(), Some(json!({ "types": { "like": like }, "recommendations": store })))
         }
         Call::ReadSchema {} => ("GET", "/v1/schema".to_owned(), None),
         Call::ReadConsent { user } => ("GET", format!("/v1/users/{user}/consent"), None),

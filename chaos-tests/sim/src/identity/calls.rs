@@ -1,0 +1,103 @@
+//! Encodes the identity workload's calls as HTTP requests, and decodes the responses.
+
+use crate::http::{self, NoAnswer};
+use crate::reading;
+use docent_trial::history::{Answer, IdentityCall, IdentityOutcome, Missing, Outcome, UserState};
+use serde_json::{Value, json};
+
+/// The item of every event. It is not one of the main workload's, whose checkers count the events of each item.
+const EVENT_ITEM: &str = "welcome";
+/// Items of an answer: most of the catalog, so that an ignored block shows.
+const ANSWER_ITEMS: u32 = 12;
+
+pub(super) struct HttpRequest {
+    pub(super) method: &'static str,
+    pub(super) path: String,
+    pub(super) body: Option<Value>,
+}
+
+pub(super) fn encode(user: &str, call: &IdentityCall) -> HttpRequest {
+    let request = |method, path, body| HttpRequest { method, path, body };
+    let user_path = format!("/v1/users/{user}");
+    match call {
+        IdentityCall::Event { event_id } => {
+            // A merge changes the event's id and keeps its session, so the session identifies the event.
+            let event = json!({
+                "event_id": event_id, "session_id": event_id, "user_id": user, "item_id": EVENT_ITEM, "type": "like",
+            });
+            request("POST", "/v1/events".to_owned(), Some(json!({ "events": [event] })))
+        }
+        IdentityCall::TakeBack { event_id } => request("DELETE", format!("{user_path}/events/{event_id}"), None),
+        IdentityCall::Merge { account } => {
+            request("POST", format!("/v1/users/{account}/merge"), Some(json!({ "from": user })))
+        }
+        IdentityCall::OptOut { flag } => {
+            request("PATCH", user_path, Some(json!({ "consent": { flag.to_string(): false } })))
+        }
+        IdentityCall::Block { item } => request("PATCH", user_path, Some(json!({ "block": [item] }))),
+        IdentityCall::SetAttribute {} => request("PATCH", user_path, Some(json!({ "attributes": { "mark": "1" } }))),
+        IdentityCall::Erase {} => request("DELETE", user_path, None),
+        IdentityCall::Recommend {} => {
+            request("POST", "/v1/recommend".to_owned(), Some(json!({ "user_id": user, "n": ANSWER_ITEMS })))
+        }
+        IdentityCall::ReadUser {} => request("GET", user_path, None),
+        IdentityCall::ReadAnswers {} => request("GET", format!("{user_path}/recommendations/history"), None),
+    }
+}
+
+pub(super) fn decode(call: &IdentityCall, response: &Result<http::Answer, NoAnswer>) -> IdentityOutcome {
+    let response = match response {
+        Ok(response) => response,
+        Err(failure) if failure.is_unsent => return IdentityOutcome::Rejected { message: failure.kind.to_owned() },
+        Err(failure) => return IdentityOutcome::Unknown { message: failure.kind.to_owned() },
+    };
+    let body = &response.body;
+    let message = body["error"]["message"].as_str().unwrap_or("the response cannot be decoded").to_owned();
+    let outcome = match (call, response.status) {
+        (_, 409) => return IdentityOutcome::Conflict { message },
+        (IdentityCall::Event { .. }, _) => Some(event_outcome(response)),
+        (IdentityCall::Erase {} | IdentityCall::TakeBack { .. } | IdentityCall::ReadUser {}, 404) => {
+            Some(IdentityOutcome::Absent {})
+        }
+        (IdentityCall::ReadUser {}, 200) => user_state(body).map(IdentityOutcome::User),
+        (IdentityCall::Recommend {}, 200) => answer(body),
+        (IdentityCall::ReadAnswers {}, 200) => stored_answers(body).map(IdentityOutcome::StoredAnswers),
+        (_, 200) => Some(IdentityOutcome::Done {}),
+        // Merges and erasures take several steps, so any other error may come after the first of them.
+        _ => None,
+    };
+    outcome.unwrap_or(IdentityOutcome::Unknown { message })
+}
+
+fn event_outcome(response: &http::Answer) -> IdentityOutcome {
+    match reading::event_outcomes(1, response).remove(0) {
+        Outcome::Ok(Answer::Event { outcome, .. }) if outcome.is_kept() => IdentityOutcome::Done {},
+        Outcome::Ok(answer) => IdentityOutcome::Rejected { message: format!("{answer:?}") },
+        Outcome::Rejected(refusal) => IdentityOutcome::Rejected { message: refusal.message },
+        Outcome::Unknown(refusal) => IdentityOutcome::Unknown { message: refusal.message },
+    }
+}
+
+fn user_state(body: &Value) -> Option<UserState> {
+    Some(UserState {
+        consent: reading::consent(&body["consent"])?,
+        blocks: reading::texts(&body["blocks"])?,
+        merged_into: body["merged_into"].as_str().map(str::to_owned),
+        merged: reading::texts(&body["merged"])?,
+    })
+}
+
+fn answer(body: &Value) -> Option<IdentityOutcome> {
+    let listing = reading::listing(body)?;
+    Some(IdentityOutcome::Answer {
+        recommendation_id: body["recommendation_id"].as_str()?.to_owned(),
+        is_personal: listing.is_personal(),
+        has_user_state: !listing.misses(Missing::UserState),
+        items: listing.items.into_iter().map(|item| item.id).collect(),
+    })
+}
+
+fn stored_answers(body: &Value) -> Option<Vec<String>> {
+    let answers = body["recommendations"].as_array()?;
+    answers.iter().map(|answer| answer["recommendation_id"].as_str().map(str::to_owned)).collect()
+}

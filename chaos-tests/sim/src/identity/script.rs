@@ -1,0 +1,204 @@
+//! Generates what one person does: a history under each id, merges with calls that race them, and calls afterwards.
+
+use crate::chance::Chance;
+use crate::workload;
+use docent_trial::history::{ConsentFlag, IdentityCall, SnapshotSource};
+
+/// The calls of a race start within this many milliseconds, which is about as long as a merge takes.
+const RACE_MS: u64 = 30;
+/// A gateway has written an answer to the recommendation store after this many milliseconds.
+const ANSWER_STORED_MS: u64 = 250;
+
+/// Merges as pairs of a visitor's and an account's index among the person's ids.
+const MERGE_PATTERNS: &[&[(usize, usize)]] = &[
+    &[(0, 1)],
+    &[(0, 1)],
+    // The same merge twice.
+    &[(0, 1), (0, 1)],
+    // Several visitors of one account.
+    &[(0, 1), (2, 1)],
+    &[(0, 1), (2, 1), (3, 1)],
+    // One visitor and two accounts.
+    &[(0, 1), (0, 2)],
+    // Chains.
+    &[(0, 1), (1, 2)],
+    &[(0, 1), (1, 2), (2, 3)],
+    // Cycles.
+    &[(0, 1), (1, 0)],
+    &[(0, 1), (1, 2), (2, 0)],
+];
+
+pub(super) enum Action {
+    Call { user: String, call: IdentityCall },
+    Snapshot(SnapshotSource),
+}
+
+pub(super) struct Step {
+    /// The time from the start of the stage.
+    pub(super) delay_ms: u64,
+    pub(super) action: Action,
+}
+
+/// The steps of a stage run concurrently. A stage starts when the one before it has ended.
+pub(super) struct PersonScript {
+    pub(super) ids: Vec<String>,
+    pub(super) stages: Vec<Vec<Step>>,
+}
+
+struct ScriptBuilder<'a> {
+    chance: &'a mut Chance,
+    ids: Vec<String>,
+    /// The events so far, each with the index of the id that sends it.
+    events: Vec<(usize, String)>,
+    /// The number of the next item to block.
+    next_block: u64,
+}
+
+impl PersonScript {
+    /// Generates the script of a person whose ids begin with `name`.
+    pub(super) fn generate(name: &str, chance: &mut Chance) -> PersonScript {
+        let merges = *chance.pick(MERGE_PATTERNS);
+        let last_index = merges.iter().map(|(visitor, account)| *visitor.max(account)).max().unwrap_or_default();
+        let ids = (0..=last_index).map(|index| format!("{name}-{index}")).collect();
+        let mut builder = ScriptBuilder { chance, ids, events: Vec::new(), next_block: 0 };
+        let stages = vec![
+            builder.first_events(),
+            builder.before_merges(),
+            builder.race(merges),
+            builder.after_merges(merges),
+            builder.reads(),
+        ];
+        PersonScript { ids: builder.ids, stages }
+    }
+}
+
+impl ScriptBuilder<'_> {
+    /// One id in five stays unknown to the cluster.
+    fn first_events(&mut self) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for index in 0..self.ids.len() {
+            if self.chance.percent(80) {
+                steps.push(self.new_event(index));
+            }
+        }
+        steps
+    }
+
+    /// Stores an answer for the first visitor, and sometimes restricts or erases an id.
+    fn before_merges(&mut self) -> Vec<Step> {
+        let mut steps = vec![
+            self.step(0, IdentityCall::Recommend {}),
+            Step { delay_ms: ANSWER_STORED_MS, ..self.step(0, IdentityCall::ReadAnswers {}) },
+        ];
+        let index = self.any_index();
+        if self.chance.percent(40) {
+            steps.push(self.new_block(index));
+        }
+        if self.chance.percent(25) {
+            steps.push(self.opt_out(index));
+        }
+        if self.chance.percent(15) {
+            steps.push(Step { delay_ms: 2 * RACE_MS, ..self.step(index, IdentityCall::Erase {}) });
+        }
+        steps
+    }
+
+    fn race(&mut self, merges: &[(usize, usize)]) -> Vec<Step> {
+        let mut steps: Vec<Step> = merges.iter().map(|merge| self.merge(*merge)).collect();
+        // Merges start early and close together, so that they meet each other and the other calls meet all their steps.
+        for step in &mut steps {
+            step.delay_ms /= 3;
+        }
+        steps.push(self.new_block(0));
+        steps.push(self.new_event(0));
+        for _ in 0..2 {
+            steps.push(self.any_call());
+        }
+        if self.chance.percent(20) {
+            let index = self.any_index();
+            steps.push(self.step(index, IdentityCall::Erase {}));
+        }
+        if self.chance.percent(40) {
+            steps.push(self.snapshot());
+        }
+        steps
+    }
+
+    fn after_merges(&mut self, merges: &[(usize, usize)]) -> Vec<Step> {
+        let mut steps = vec![self.any_call(), self.any_call()];
+        if self.chance.percent(20) {
+            let merge = *self.chance.pick(merges);
+            steps.push(self.merge(merge));
+        }
+        if self.chance.percent(25) {
+            let index = self.any_index();
+            steps.push(self.step(index, IdentityCall::Erase {}));
+            if self.chance.percent(40) {
+                steps.push(self.snapshot());
+            }
+        }
+        steps
+    }
+
+    fn reads(&mut self) -> Vec<Step> {
+        let index = self.any_index();
+        vec![self.step(0, IdentityCall::Recommend {}), self.step(index, IdentityCall::ReadUser {})]
+    }
+
+    fn any_call(&mut self) -> Step {
+        let index = self.any_index();
+        match self.chance.below(100) {
+            0..25 => self.opt_out(index),
+            25..40 => self.new_block(index),
+            40..50 => self.step(index, IdentityCall::Recommend {}),
+            50..65 => self.step(index, IdentityCall::ReadUser {}),
+            65..85 if !self.events.is_empty() => {
+                let (sender, event_id) = self.chance.pick(&self.events).clone();
+                if self.chance.percent(50) {
+                    self.step(sender, IdentityCall::Event { event_id })
+                } else {
+                    self.step(sender, IdentityCall::TakeBack { event_id })
+                }
+            }
+            _ => self.new_event(index),
+        }
+    }
+
+    fn any_index(&mut self) -> usize {
+        self.chance.below(self.ids.len() as u64) as usize
+    }
+
+    fn merge(&mut self, (visitor, account): (usize, usize)) -> Step {
+        self.step(visitor, IdentityCall::Merge { account: self.ids[account].clone() })
+    }
+
+    fn new_event(&mut self, index: usize) -> Step {
+        let event_id = format!("{}-event-{}", self.ids[index], self.events.len());
+        self.events.push((index, event_id.clone()));
+        self.step(index, IdentityCall::Event { event_id })
+    }
+
+    fn new_block(&mut self, index: usize) -> Step {
+        let item = workload::item(self.next_block);
+        self.next_block += 1;
+        self.step(index, IdentityCall::Block { item })
+    }
+
+    /// Prefers `train`, because the other two flags excuse missing events and stored answers.
+    fn opt_out(&mut self, index: usize) -> Step {
+        let flags = [ConsentFlag::Train, ConsentFlag::Train, ConsentFlag::Recommend, ConsentFlag::Collect];
+        let flag = *self.chance.pick(&flags);
+        self.step(index, IdentityCall::OptOut { flag })
+    }
+
+    fn snapshot(&mut self) -> Step {
+        let source = *self.chance.pick(SnapshotSource::ALL);
+        // It starts early, because a node takes up to 20 ms to pick it up.
+        Step { delay_ms: self.chance.below(RACE_MS / 3), action: Action::Snapshot(source) }
+    }
+
+    fn step(&mut self, index: usize, call: IdentityCall) -> Step {
+        let user = self.ids[index].clone();
+        Step { delay_ms: self.chance.below(RACE_MS), action: Action::Call { user, call } }
+    }
+}

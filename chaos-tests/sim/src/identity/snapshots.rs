@@ -1,0 +1,168 @@
+//! Takes a backup or an export through a node's gateway, and extracts the identity workload's users and events. A backup
+//! is restored into empty shards first, so the checkers see what a restored cluster would have.
+
+use crate::audit::Slot;
+use crate::member::Errand;
+use docent_gateway::Gateway;
+use docent_gateway::backup::StatePage;
+use docent_placement::SlotHasher;
+use docent_shard::{MemView, Tx, UserShard, View, key};
+use docent_trial::history::{Consent, SnapshotSource, StoredEvent, UserState};
+use docent_types::command::{BackupId, RestoreEnd, RestoreOutcome, RestorePart, UserCommand, UserOutcome};
+use docent_types::event::Event;
+use docent_types::user::User;
+use docent_types::{Error, Keyspace, Kind, Result, ShardId, TenantId, UserId};
+use futures::{FutureExt, TryStreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+/// The identity workload's part of a backup or an export.
+#[derive(Clone, Default)]
+pub(super) struct Contents {
+    pub(super) users: BTreeMap<String, UserState>,
+    pub(super) events: Vec<StoredEvent>,
+}
+
+#[derive(Clone)]
+pub(super) enum SnapshotError {
+    /// The cluster reported an error, which it may do while faults run.
+    Failed(String),
+    /// The cluster reported success, but the backup cannot be restored.
+    Unreadable(String),
+}
+
+impl From<Error> for SnapshotError {
+    fn from(error: Error) -> SnapshotError {
+        SnapshotError::Failed(error.to_string())
+    }
+}
+
+type SnapshotResult = std::result::Result<Contents, SnapshotError>;
+
+/// An errand that takes a backup or an export, and leaves `slot` empty if that takes longer than `timeout`.
+pub(super) fn errand(source: SnapshotSource, timeout: Duration, slot: Slot<SnapshotResult>) -> Errand {
+    Box::new(move |gateway| {
+        async move {
+            if let Ok(result) = tokio::time::timeout(timeout, take(&gateway, source)).await {
+                slot.fill(result);
+            }
+        }
+        .boxed()
+    })
+}
+
+async fn take(gateway: &Gateway, source: SnapshotSource) -> SnapshotResult {
+    match source {
+        SnapshotSource::Backup => backup(gateway).await,
+        SnapshotSource::Export => export(gateway).await,
+    }
+}
+
+async fn export(gateway: &Gateway) -> SnapshotResult {
+    let users: Vec<User> = gateway.export_users().await?.try_concat().await?;
+    let events: Vec<Event> = gateway.export_events(None).await?.try_concat().await?;
+    let mut contents = Contents::default();
+    users.into_iter().for_each(|user| contents.add_user(user));
+    events.iter().for_each(|event| contents.add_event(event));
+    Ok(contents)
+}
+
+async fn backup(gateway: &Gateway) -> SnapshotResult {
+    let catalog = gateway.placement().await?;
+    let cluster = catalog.cluster.as_ref().ok_or_else(|| Error::new(Kind::Unavailable, "there is no cluster yet"))?;
+    let machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
+    let mut contents = Contents::default();
+    let shards: Vec<ShardId> = catalog.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
+    for shard in shards {
+        let pages: Vec<StatePage> = gateway.backup_shard(shard).await?.try_collect().await?;
+        if !matches!(pages.last(), Some(StatePage::End(_))) {
+            return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
+        }
+        restore(machine, pages)
+            .and_then(|view| contents.add_shard(machine, &view))
+            .map_err(|error| SnapshotError::Unreadable(format!("{shard}: {error}")))?;
+    }
+    Ok(contents)
+}
+
+/// Applies the commands of a restore to an empty shard.
+fn restore(machine: UserShard, pages: Vec<StatePage>) -> Result<MemView> {
+    let backup = BackupId::default();
+    let mut view = MemView::default();
+    let mut last_outcome = UserOutcome::Done;
+    // An empty first part begins the restore, also of a shard without records.
+    let pages = std::iter::once(StatePage::Records(Vec::new())).chain(pages);
+    for (seq, page) in (0..).zip(pages) {
+        let command = match page {
+            StatePage::Records(records) => UserCommand::Restore(RestorePart { backup, seq, records }),
+            StatePage::End(end) => UserCommand::RestoreDone(RestoreEnd {
+                backup,
+                seq,
+                stamp: end.stamp,
+                records: end.digest.records,
+                content: end.digest.content,
+            }),
+        };
+        let mut tx = Tx::new(&view);
+        (last_outcome, _) = machine.apply(&mut tx, seq + 1, command)?;
+        let batch = tx.into_batch();
+        view.commit(batch);
+        if !matches!(last_outcome, UserOutcome::Restore(RestoreOutcome::Next(_))) {
+            break;
+        }
+    }
+    match last_outcome {
+        UserOutcome::Restore(RestoreOutcome::Whole) => Ok(view),
+        outcome => Err(Error::new(Kind::Corrupt, format!("the restore ended with {outcome:?}"))),
+    }
+}
+
+impl Contents {
+    fn add_shard(&mut self, machine: UserShard, view: &MemView) -> Result<()> {
+        // The keys of events count too, so that events without a user's record are not overlooked.
+        let mut user_ids = BTreeSet::new();
+        view.scan(b"", None, &mut |record_key, _| {
+            if let Some(parts) = key::parts(record_key)
+                && matches!(parts.kind, key::Kind::User | key::Kind::Event)
+            {
+                let (user_id, _) = key::split_id(parts.rest)?;
+                if super::owns(&user_id) {
+                    user_ids.insert(UserId::new(user_id.into_owned())?);
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let tenant = TenantId::default();
+        for user_id in user_ids {
+            if let Some(user) = machine.user(view, &tenant, &user_id)? {
+                self.add_user(user);
+            }
+            for kept in machine.user_events(view, &tenant, &user_id)? {
+                self.add_event(&kept.event);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_user(&mut self, user: User) {
+        if !super::owns(user.user_id.as_str()) {
+            return;
+        }
+        let docent_types::user::Consent { collect, recommend, train } = user.consent;
+        let state = UserState {
+            consent: Consent { collect, recommend, train },
+            blocks: user.blocks.iter().map(ToString::to_string).collect(),
+            merged_into: user.merged_into.as_ref().map(ToString::to_string),
+            merged: user.merged.iter().map(ToString::to_string).collect(),
+        };
+        self.users.insert(user.user_id.to_string(), state);
+    }
+
+    fn add_event(&mut self, event: &Event) {
+        if super::owns(event.user_id.as_str()) {
+            let sent_as = event.session_id.as_deref().unwrap_or_default().to_owned();
+            self.events.push(StoredEvent { sent_as, user: event.user_id.to_string() });
+        }
+    }
+}

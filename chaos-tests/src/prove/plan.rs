@@ -66,7 +66,7 @@ const fn theme(name: &'static str, seeds: u64) -> Attempt {
 
 /// One plan per planted bug.
 pub const PLANS: &[Plan] = {
-    use Checker::{Answers, Consent, Events, Linear, Liveness, Logs, Raft, Replicas, Sessions};
+    use Checker::{Answers, Backups, Consent, Events, Linear, Liveness, Logs, Merges, Raft, Replicas, Sessions};
     &[
         plan("ack-before-quorum", &[sim(16), probe("leader-killed", 3)], &[Events, Linear, Sessions]),
         plan("skipped-fsync", &[sim(16), probe("power-loss", 2)], &[Events, Liveness, Logs]),
@@ -104,6 +104,8 @@ pub const PLANS: &[Plan] = {
         plan("dead-target-blocks-moves", &[theme("dead-targets", 4)], &[Liveness]),
         plan("sole-replica-never-moves", &[theme("few-replicas", 4)], &[Liveness]),
         plan("catalog-goes-back", &[probe("lagging-coordinator", 3)], &[Sessions]),
+        plan("merge-without-freeze", &[sim(16)], &[Merges]),
+        plan("snapshot-ignores-merges", &[sim(16)], &[Backups]),
     ]
 };
 

@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, group};
 use crate::identity;
 use crate::member::Errand;
 use docent_gateway::Gateway;
+use docent_gateway::export::ReadAt;
 use docent_trial::history::Observed;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -54,7 +55,7 @@ pub fn export(into: Slot<Exported>) -> Errand {
 }
 
 async fn events(gateway: Gateway) -> Exported {
-    let pages = gateway.export_events(None).await.map_err(|error| error.to_string())?;
+    let pages = gateway.export_events(None, ReadAt::OwnSnapshot).await.map_err(|error| error.to_string())?;
     let pages: Vec<Vec<Event>> = pages.try_collect().await.map_err(|error| error.to_string())?;
     Ok(pages.into_iter().flatten().collect())
 }

@@ -5,6 +5,8 @@ use crate::audit::Slot;
 use crate::member::Errand;
 use docent_gateway::Gateway;
 use docent_gateway::backup::StatePage;
+use docent_gateway::export::ReadAt;
+use docent_gateway::snapshot::UserSnapshot;
 use docent_placement::SlotHasher;
 use docent_shard::{MemView, Tx, UserShard, View, key};
 use docent_trial::history::{Consent, SnapshotSource, StoredEvent, UserState};
@@ -53,29 +55,33 @@ pub(super) fn errand(source: SnapshotSource, timeout: Duration, slot: Slot<Snaps
 }
 
 async fn take(gateway: &Gateway, source: SnapshotSource) -> SnapshotResult {
-    match source {
-        SnapshotSource::Backup => backup(gateway).await,
-        SnapshotSource::Export => export(gateway).await,
-    }
+    let snapshot = gateway.create_snapshot().await?;
+    let contents = match source {
+        SnapshotSource::Backup => backup(gateway, &snapshot).await,
+        SnapshotSource::Export => export(gateway, &snapshot).await,
+    };
+    gateway.release_snapshot(snapshot.id).await?;
+    contents
 }
 
-async fn export(gateway: &Gateway) -> SnapshotResult {
-    let users: Vec<User> = gateway.export_users().await?.try_concat().await?;
-    let events: Vec<Event> = gateway.export_events(None).await?.try_concat().await?;
+async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
+    let users: Vec<User> = gateway.export_users(ReadAt::Snapshot(snapshot.clone())).await?.try_concat().await?;
+    let events: Vec<Event> =
+        gateway.export_events(None, ReadAt::Snapshot(snapshot.clone())).await?.try_concat().await?;
     let mut contents = Contents::default();
     users.into_iter().for_each(|user| contents.add_user(user));
     events.iter().for_each(|event| contents.add_event(event));
     Ok(contents)
 }
 
-async fn backup(gateway: &Gateway) -> SnapshotResult {
+async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let catalog = gateway.placement().await?;
     let cluster = catalog.cluster.as_ref().ok_or_else(|| Error::new(Kind::Unavailable, "there is no cluster yet"))?;
     let machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
     let mut contents = Contents::default();
     let shards: Vec<ShardId> = catalog.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
     for shard in shards {
-        let pages: Vec<StatePage> = gateway.backup_shard(shard).await?.try_collect().await?;
+        let pages: Vec<StatePage> = gateway.backup_shard(shard, Some(snapshot.clone())).await?.try_collect().await?;
         if !matches!(pages.last(), Some(StatePage::End(_))) {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }

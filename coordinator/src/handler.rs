@@ -260,6 +260,7 @@ impl Handler {
                 shorten(&mut step.progress.phase, NAME_BYTES_MAX);
                 Command::JobStep { attempt, step }
             }
+            JobUpdate::LowCpuShare { node, percent } => Command::SetLowCpuShare { attempt, node, percent },
             JobUpdate::Decided(algorithm) => Command::DecideJob { attempt, algorithm },
             JobUpdate::Failed { mut error, is_retryable } => {
                 shorten(&mut error, TEXT_BYTES_MAX);

@@ -505,3 +505,30 @@ fn a_removed_study_takes_its_trial_along() {
         !case.next(0).iter().any(|command| matches!(command, Command::BeginTrial { .. } | Command::EndTrial { .. }))
     );
 }
+
+#[test]
+fn a_job_that_waits_says_why() {
+    let mut case = Case::placed(2);
+    let reason = |case: &Case, job: u64| {
+        let catalog = case.log.state.catalog();
+        catalog.waiting_reason(&catalog.jobs[&job]).unwrap_or_default()
+    };
+    (0..3).for_each(|_| case.queue());
+    case.settle(0);
+    assert_eq!(reason(&case, 1), "");
+    assert!(reason(&case, 2).contains("job 1 is running"));
+    assert!(reason(&case, 3).contains("1 more ahead"));
+
+    let attempt = Attempt { job: 1, epoch: 1, driver: NodeId(101) };
+    let share = |percent| Command::SetLowCpuShare { attempt, node: NodeId(102), percent };
+    case.log.must(share(Some(12)));
+    assert!(reason(&case, 1).contains("node 102 are busy: training gets 12 %"));
+    case.log.must(share(None));
+    assert_eq!(reason(&case, 1), "");
+
+    case.log.must(share(Some(12)));
+    case.log.must(Command::JobFailed { attempt, error: "disk full".into(), is_retryable: true });
+    assert!(reason(&case, 1).contains("attempt 1 failed"));
+    case.log.must(Command::AssignJob { job: 1, epoch: 2, driver: NodeId(101) });
+    assert_eq!(reason(&case, 1), "", "a new attempt is measured anew");
+}

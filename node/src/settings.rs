@@ -108,8 +108,12 @@ impl Default for Serving {
 pub struct Train {
     /// Compute threads; 0 means one a core.
     pub threads: usize,
-    /// Niceness of the training threads, from 0 (same priority as serving) to 19; see nice(2). At 20 they run only on
-    /// an otherwise idle processor.
+    /// The percentage of a contended processor that a training thread keeps, 0 to 100. Above it, training yields to
+    /// whatever else wants to run. The scheduler grants no more than `niceness` allows.
+    pub cpu_share_percent: u8,
+    /// Niceness of the training threads, from 0 (same priority as serving) to 19; see nice(2). Beside one busy thread,
+    /// 0 allows 50 %, 2 allows 39 %, 5 allows 25 % and 10 allows 10 %. At 20 they run only on an otherwise idle
+    /// processor.
     pub niceness: u8,
     /// Least milliseconds between two checkpoints of a job; 0: one wherever there can be one.
     pub checkpoint_interval_ms: u64,
@@ -119,7 +123,13 @@ pub struct Train {
 
 impl Default for Train {
     fn default() -> Self {
-        Train { threads: 0, niceness: NICENESS_IDLE, checkpoint_interval_ms: 15_000, histories_bytes_max: 256 << 20 }
+        Train {
+            threads: 0,
+            cpu_share_percent: 30,
+            niceness: 2,
+            checkpoint_interval_ms: 15_000,
+            histories_bytes_max: 256 << 20,
+        }
     }
 }
 
@@ -166,6 +176,9 @@ impl Settings {
         if self.train.niceness > NICENESS_IDLE {
             return Err(Error::invalid("train.niceness", "train.niceness must be 0 to 20"));
         }
+        if self.train.cpu_share_percent > 100 {
+            return Err(Error::invalid("train.cpu_share_percent", "train.cpu_share_percent must be 0 to 100"));
+        }
         self.gateway.validate(self.serving.refuse_after_ms)?;
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
     }
@@ -197,6 +210,17 @@ mod tests {
         assert!(Settings { insecure: true, ..open }.validate().is_ok());
         let eager = Settings { train: Train { niceness: 21, ..Train::default() }, ..Settings::default() };
         assert_eq!(eager.validate().unwrap_err().field.as_deref(), Some("train.niceness"));
+        let greedy = Settings { train: Train { cpu_share_percent: 101, ..Train::default() }, ..Settings::default() };
+        assert_eq!(greedy.validate().unwrap_err().field.as_deref(), Some("train.cpu_share_percent"));
         assert!(Settings::default().validate().is_ok());
+    }
+
+    #[test]
+    fn the_default_niceness_allows_the_default_share_beside_a_busy_thread() {
+        let train = Train::default();
+        // Each step of niceness divides a thread's weight by 1.25; see sched(7).
+        let weight = 1.25_f64.powi(-i32::from(train.niceness));
+        assert!(100.0 * weight / (weight + 1.0) > f64::from(train.cpu_share_percent));
+        assert!(train.cpu_share_percent > 20, "a job may take at most five times as long on a busy machine");
     }
 }

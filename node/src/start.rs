@@ -18,6 +18,7 @@ use crate::shards::{Hosted, Shards};
 use crate::staging::Staging;
 use crate::tallies::Tallies;
 use crate::training::checkpoints::DiskCheckpoints;
+use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::cut::Cuts;
 use crate::training::drive::Drive;
 use crate::training::exchange::{TrainPeers, TrainService};
@@ -33,7 +34,7 @@ use docent_rpc::{Caller, Handler, Peers, RaftTransport, Server, guests};
 use docent_runtime::disk::Reserve;
 use docent_runtime::net::Listen;
 use docent_runtime::telemetry::Metrics;
-use docent_runtime::{Background, Engine, Hits, OnExit, Platform, Port, Supervisor};
+use docent_runtime::{Background, Engine, Hits, OnExit, Platform, Port, Supervisor, Threads};
 use docent_serving::models::Models;
 use docent_store::Store;
 use docent_train::Worker;
@@ -389,6 +390,15 @@ impl Ground {
             membership::Teller { node: id, every, coordinators, shards: shards.clone(), hits: self.hits.clone() };
         let beat = teller.beat(told, buried, catalog.clone());
         supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, beat);
+        if self.platform.threads == Threads::Os {
+            let monitor = CpuMonitor {
+                node: id,
+                worker: worker.clone(),
+                coordinators: self.coordinators.clone(),
+                guaranteed_percent: self.settings.train.cpu_share_percent,
+            };
+            supervisor.spawn_cancellable("training cpu monitor", OnExit::Log, monitor.run(catalog.clone()));
+        }
         let drive = Drive {
             families: trainables(),
             node: id,

@@ -31,6 +31,9 @@ pub struct Job {
     /// Progress of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
+    /// What the job is waiting for, such as another job or a busy processor. Only the list of jobs has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
     /// Error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -98,12 +101,6 @@ impl From<catalog::Step> for Step {
     }
 }
 
-impl From<(catalog::Job, Vec<catalog::Step>)> for Job {
-    fn from((job, course): (catalog::Job, Vec<catalog::Step>)) -> Job {
-        Job { course: course.into_iter().map(Into::into).collect(), ..job.into() }
-    }
-}
-
 impl From<catalog::Job> for Job {
     fn from(job: catalog::Job) -> Job {
         Job {
@@ -113,6 +110,7 @@ impl From<catalog::Job> for Job {
             attempt: job.epoch,
             driver: job.driver.map(|node| node.0),
             progress: job.progress.map(Into::into),
+            waiting: None,
             error: job.error,
             version: job.version,
             created_ms: job.created_ms,

@@ -1,4 +1,4 @@
-//! Async work that steps back: a runtime of its own, whose threads have a processor when nothing else wants it. What moves bytes in bulk
+//! Async work that steps back: a runtime of its own, whose threads have the niceness of training. What moves bytes in bulk
 //! would keep queries waiting on the runtime that serves them.
 
 use crate::threads::Threads;

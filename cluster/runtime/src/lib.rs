@@ -10,6 +10,7 @@
 //! | [`hits`] | the limits that this process has reached lately, and undeclared types of events |
 //! | [`net`] | streams between addresses |
 //! | [`port`] | the connections of a listener: how many, how long |
+//! | [`cpu_share`] | the processor time that a thread gets, and when it may yield |
 //! | [`threads`] | where blocking work is done |
 //! | [`platform`] | those four and the storage engines, as one value that a member is started with |
 //! | [`entropy`] | ambient randomness: identities, tokens, tie-breaks; never in `apply` or in training |
@@ -19,6 +20,7 @@
 
 pub mod background;
 pub mod clock;
+pub mod cpu_share;
 pub mod deadline;
 pub mod descriptors;
 pub mod disk;

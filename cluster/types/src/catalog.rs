@@ -234,6 +234,8 @@ pub struct Job {
     pub created_ms: i64,
     /// The revision of the schema when it was queued: all of its attempts read events by that one.
     pub schema: u64,
+    /// The nodes on which the current attempt is short of processor time, with the percentage that it gets of what it wants.
+    pub low_cpu_shares: BTreeMap<NodeId, u8>,
 }
 
 /// Progress of a running job.
@@ -302,6 +304,36 @@ impl Catalog {
     /// The schema of a revision, while it is the newest or a job needs it.
     pub fn schema_of(&self, revision: u64) -> Option<&Arc<Schema>> {
         if self.schema.revision == revision { Some(&self.schema) } else { self.earlier_schemas.get(&revision) }
+    }
+
+    /// Explains what a job is waiting for. Returns `None` if it is over, runs unhindered or is about to start.
+    pub fn waiting_reason(&self, job: &Job) -> Option<String> {
+        if job.state.is_over() {
+            return None;
+        }
+        if !self.nodes.values().any(|node| node.is_alive) {
+            return Some("the coordinators hear from no node; see `docent status`".to_owned());
+        }
+        if job.state == JobState::Running {
+            let (node, percent) = job.low_cpu_shares.iter().min_by_key(|(_, percent)| **percent)?;
+            return Some(format!(
+                "the processors of node {node} are busy: training gets {percent} % of the time that it asks for \
+                 (settings train.cpu_share_percent and train.niceness)"
+            ));
+        }
+        let running = self.jobs.values().find(|other| other.state == JobState::Running);
+        let earlier = self.jobs.range(..job.id).filter(|(_, other)| other.state == JobState::Queued).count();
+        match (running, earlier, &job.error) {
+            (Some(running), 0, _) => Some(format!("job {} is running, and one job runs at a time", running.id)),
+            (Some(running), _, _) => {
+                Some(format!("job {} is running, with {earlier} more ahead in the queue", running.id))
+            }
+            (None, _, Some(error)) => {
+                Some(format!("attempt {} failed and the next starts shortly: {error}", job.epoch))
+            }
+            (None, 0, None) => None,
+            (None, _, None) => Some(format!("{earlier} ahead in the queue, and one job runs at a time")),
+        }
     }
 
     /// The live model.

@@ -45,6 +45,12 @@ pub enum Command {
         attempt: Attempt,
         step: Step,
     },
+    /// Records that a running job is short of processor time on a node, or no longer is.
+    SetLowCpuShare {
+        attempt: Attempt,
+        node: NodeId,
+        percent: Option<u8>,
+    },
     /// The current attempt has counted its input, and what the job's settings left to the data is decided.
     DecideJob {
         attempt: Attempt,

@@ -44,6 +44,7 @@ impl State {
             version: None,
             created_ms: now_ms,
             schema: self.catalog.schema.revision,
+            low_cpu_shares: Default::default(),
         };
         self.catalog_mut().jobs.insert(job.id, job.clone());
         self.forget_finished();
@@ -100,6 +101,7 @@ impl State {
         self.catalog_mut().courses.remove(&id);
         let job = self.job_mut(id)?;
         job.progress = None;
+        job.low_cpu_shares.clear();
         if epoch > EPOCHS_MAX {
             job.state = JobState::Failed;
             job.driver = None;
@@ -122,6 +124,19 @@ impl State {
         while courses.len() > COURSES_MAX {
             courses.pop_first();
         }
+        Ok(Step::Changed(Answer::Done))
+    }
+
+    pub(super) fn set_low_cpu_share(&mut self, attempt: Attempt, node: NodeId, percent: Option<u8>) -> Applied {
+        self.current(attempt)?;
+        if !self.catalog.nodes.contains_key(&node) {
+            return Err(not_found(format!("node {node} does not exist")));
+        }
+        let shares = &mut self.job_mut(attempt.job)?.low_cpu_shares;
+        match percent {
+            Some(percent) => shares.insert(node, percent),
+            None => shares.remove(&node),
+        };
         Ok(Step::Changed(Answer::Done))
     }
 

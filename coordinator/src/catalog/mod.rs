@@ -110,6 +110,7 @@ impl State {
             Command::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
             Command::AssignJob { job, epoch, driver } => self.assign_job(job, epoch, driver),
             Command::JobStep { attempt, step } => self.job_step(attempt, step),
+            Command::SetLowCpuShare { attempt, node, percent } => self.set_low_cpu_share(attempt, node, percent),
             Command::DecideJob { attempt, algorithm } => self.decide_job(attempt, algorithm),
             Command::JobFailed { attempt, error, is_retryable } => self.job_failed(attempt, error, is_retryable),
             Command::CancelJob(job) => self.cancel_job(job),

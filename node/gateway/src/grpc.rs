@@ -347,7 +347,10 @@ impl Docent for Grpc {
     }
 
     async fn list_jobs(&self, _request: Request<v1::ListJobsRequest>) -> Answer<v1::ListJobsResponse> {
-        answer(self.0.jobs().await, |jobs| v1::ListJobsResponse { jobs: jobs.iter().map(catalog::job).collect() })
+        answer(self.0.jobs().await, |statuses| {
+            let jobs = statuses.into_iter().map(|listed| catalog::job(&listed.job, &listed.course, listed.waiting));
+            v1::ListJobsResponse { jobs: jobs.collect() }
+        })
     }
 
     async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Answer<v1::Job> {

@@ -9,16 +9,30 @@ use docent_types::study::{Studied, Study};
 use docent_types::training::GivenSettings;
 use docent_types::{Error, Kind, Result};
 
+/// A job as clients list it.
+#[derive(Clone, Debug)]
+pub struct JobStatus {
+    pub job: Job,
+    /// The progress history, which only the latest jobs have.
+    pub course: Vec<Step>,
+    /// What the job is waiting for, if anything.
+    pub waiting: Option<String>,
+}
+
 impl Gateway {
     /// All jobs, by id, the latest with their course.
     ///
     /// # Errors
     /// `Overloaded` when too many requests are at work.
-    pub async fn jobs(&self) -> Result<Vec<(Job, Vec<Step>)>> {
+    pub async fn jobs(&self) -> Result<Vec<JobStatus>> {
         let work = async {
             let catalog = self.shared.route.catalog.borrow().clone();
-            let course = |job: &Job| catalog.courses.get(&job.id).cloned().unwrap_or_default();
-            Ok(catalog.jobs.values().map(|job| (job.clone(), course(job))).collect())
+            let statuses = catalog.jobs.values().map(|job| JobStatus {
+                job: job.clone(),
+                course: catalog.courses.get(&job.id).cloned().unwrap_or_default(),
+                waiting: catalog.waiting_reason(job),
+            });
+            Ok(statuses.collect())
         };
         self.admit("list_jobs", work).await
     }

@@ -1,5 +1,9 @@
 //! Independent tasks on a given number of threads.
 use crossbeam::{channel, queue::ArrayQueue};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// See [`set_yielding`].
+static IS_YIELDING: AtomicBool = AtomicBool::new(false);
 
 /// Runs `work` on every task, on up to `threads` threads, each with scratch memory of its own. Which thread takes which task is
 /// left to chance, so `work` must write only to its task.
@@ -44,10 +48,19 @@ pub fn for_each<T: Send, S>(
     }
 }
 
-/// Lets others have the processor, if there are any. Linux takes it from a thread that steps back (SCHED_IDLE) only at the next tick, up to 4 ms later, where
-/// who wakes up has just had more than its share; it weighs both again whenever a thread offers it (decision 0029).
+/// Sets whether the threads of this process yield their processor after each task; at first they do not. It changes no
+/// result.
+///
+/// A yield lets a waiting query run now and not at the end of the time slice. Beside a busy process it costs nearly all
+/// of the thread's time, so the node allows it only while training has its guaranteed share (decision 0057).
+pub fn set_yielding(is_yielding: bool) {
+    IS_YIELDING.store(is_yielding, Ordering::Relaxed);
+}
+
 fn step_aside() {
-    std::thread::yield_now();
+    if IS_YIELDING.load(Ordering::Relaxed) {
+        std::thread::yield_now();
+    }
 }
 
 /// Applies `work` to every task and returns the results in task order; see [`for_each`].

@@ -383,6 +383,7 @@ mod tests {
                 error: None,
                 created_ms: 0,
                 schema: 1,
+                low_cpu_shares: BTreeMap::new(),
             };
             Catalog { jobs: BTreeMap::from([(1, job)]), ..Catalog::default() }
         };

@@ -8,10 +8,12 @@
 //! | [`items`] | items as the last job read them |
 //! | [`checkpoints`] | what a job has done so far, on disk while the process lives |
 //! | [`exchange`] | the trainer's messages over the members' calls |
+//! | [`cpu_monitor`] | the guaranteed share of the processors |
 //! | [`drive`] | runs the jobs that the catalog gives to this node |
 
 mod ask;
 pub mod checkpoints;
+pub mod cpu_monitor;
 pub mod cut;
 pub mod drive;
 pub mod exchange;

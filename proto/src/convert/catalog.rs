@@ -204,13 +204,14 @@ impl From<&Job> for v1::Job {
             created_ms: job.created_ms,
             schema: job.schema,
             course: Vec::new(),
+            waiting: String::new(),
         }
     }
 }
 
-/// A job with its course.
-pub fn job((job, course): &(Job, Vec<Step>)) -> v1::Job {
-    v1::Job { course: course.iter().map(Into::into).collect(), ..job.into() }
+/// A job with its course and what it is waiting for.
+pub fn job(job: &Job, course: &[Step], waiting: Option<String>) -> v1::Job {
+    v1::Job { course: course.iter().map(Into::into).collect(), waiting: waiting.unwrap_or_default(), ..job.into() }
 }
 
 impl From<&Step> for v1::JobStep {

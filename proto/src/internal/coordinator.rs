@@ -165,6 +165,9 @@ pub enum JobUpdate {
     },
     /// It made a model.
     Finished(TrainedModel),
+    /// A node gets only `percent` of the processor time that the job wants there, or enough again (`None`). Any node may
+    /// report this for the current attempt.
+    LowCpuShare { node: NodeId, percent: Option<u8> },
 }
 
 /// The output of a successful training job.

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod beside;
+mod busy;
 mod kills;
 mod live;
 mod long;
@@ -54,6 +55,9 @@ struct Args {
     /// Measure pass time from 5 to 50 million events, with a million users and 200,000 items on three nodes
     #[arg(long, conflicts_with_all = ["live", "scaling", "kills", "long"])]
     size: bool,
+    /// Time plain `docent train` on this MovieLens directory, on an idle machine and beside a busy process on each core
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["live", "scaling", "kills", "long", "size"])]
+    busy: Option<PathBuf>,
     /// With --size: millions of events
     #[arg(long, value_delimiter = ',', default_value = "5,15,50", requires = "size")]
     millions: Vec<u32>,
@@ -70,7 +74,7 @@ struct Args {
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// With --live: how far training steps back behind serving, one cluster each
-    #[arg(long, value_delimiter = ',', default_value = "10,20", requires = "live")]
+    #[arg(long, value_delimiter = ',', default_value = "20,2", requires = "live")]
     niceness: Vec<u8>,
     /// Precision to which Docent rounds rows between half passes: bf16 or f32
     #[arg(long, default_value = "bf16")]
@@ -94,6 +98,9 @@ fn main() -> Result<()> {
         "--families goes with --kills, --long or --scaling"
     );
     ensure!(args.repeats > 0 && !args.dims.is_empty(), "name at least one repeat and one dimension");
+    if let Some(movielens) = &args.busy {
+        return busy::run(&args, movielens);
+    }
     if args.size {
         return size::run(&args);
     }

@@ -9,6 +9,7 @@ use crate::json;
 use crate::show::{self, Progress};
 use docent_proto::v1;
 use docent_types::{Error, Kind};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -135,7 +136,8 @@ pub async fn wait(cluster: &Cluster, id: u64, to_live: bool) -> Result<(v1::Job,
 
 /// Shows a job's progress until it has succeeded.
 async fn follow(cluster: &Cluster, id: u64) -> Result<v1::Job> {
-    let mut lines = Lines { progress: Progress::new("training", 0), said: String::new() };
+    let mut lines =
+        Lines { progress: Progress::new("training", 0), said: String::new(), waiting_reasons: BTreeSet::new() };
     let mut heard = Instant::now();
     loop {
         match all_jobs(cluster).await {
@@ -170,10 +172,16 @@ pub fn bear(error: Error, heard: Instant) -> Result<()> {
 struct Lines {
     progress: Progress,
     said: String,
+    /// The reasons for waiting that were printed, without their numbers, so that a changing figure adds no line.
+    waiting_reasons: BTreeSet<String>,
 }
 
 impl Lines {
     fn show(&mut self, job: &v1::Job) {
+        let reason = job.waiting.replace(|character: char| character.is_ascii_digit(), "");
+        if !reason.is_empty() && self.waiting_reasons.insert(reason) {
+            self.progress.note(format!("  job {} is waiting: {}", job.id, job.waiting));
+        }
         let Some(p) = &job.progress else {
             self.progress.at(0, format!("job {} is {}", job.id, job.state));
             return;
@@ -226,6 +234,9 @@ pub async fn jobs(shared: &Shared) -> Result<()> {
     });
     let header = ["job", "state", "phase", "loss", "seconds", "bytes", "version", "created", "error"];
     show::say(show::table(&header, &["job", "loss", "seconds", "version"], rows).to_string());
+    for job in jobs.iter().filter(|job| !job.waiting.is_empty()) {
+        show::say(format!("job {} is waiting: {}", job.id, job.waiting));
+    }
     Ok(())
 }
 

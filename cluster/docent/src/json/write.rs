@@ -191,7 +191,7 @@ pub fn job(job: &v1::Job) -> Value {
     json!({
         "id": job.id, "state": job.state, "settings": settings(job.settings.as_ref()), "attempt": job.attempt,
         "driver": job.driver, "progress": progress, "error": job.error, "version": job.version,
-        "created_ms": job.created_ms, "schema": job.schema,
+        "created_ms": job.created_ms, "schema": job.schema, "waiting": job.waiting,
     })
 }
 

@@ -4,8 +4,10 @@ use crate::admin::{ClusterStatus, Listed};
 use crate::events::{self, Ingested};
 use crate::merge;
 use crate::schema;
+use crate::training::JobStatus;
 use docent_api::cluster::{Cluster, Shard};
 use docent_api::events::{EventResult, EventResults, Outcome, Warning};
+use docent_api::jobs::Job;
 use docent_api::models::Model;
 use docent_api::schema::{SchemaChange, SchemaEffect};
 use docent_api::users::Merged;
@@ -82,5 +84,11 @@ impl From<ClusterStatus> for Cluster {
 impl From<Listed> for Model {
     fn from(Listed { model, held_back, compared, split_percent }: Listed) -> Model {
         Model { held_back, compared, split_percent, ..model.into() }
+    }
+}
+
+impl From<JobStatus> for Job {
+    fn from(JobStatus { job, course, waiting }: JobStatus) -> Job {
+        Job { course: course.into_iter().map(Into::into).collect(), waiting, ..job.into() }
     }
 }

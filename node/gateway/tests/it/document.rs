@@ -127,6 +127,7 @@ fn job() -> Job {
         version: None,
         created_ms: 1,
         schema: 1,
+        low_cpu_shares: [(NodeId(1), 30)].into(),
     }
 }
 

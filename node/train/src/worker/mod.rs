@@ -29,6 +29,7 @@ use crate::{
 use checkpoint::Kept;
 use compute::Compute;
 use docent_model::Kernel;
+use docent_runtime::cpu_share::SchedulerStats;
 use docent_runtime::{Clock, Threads};
 use histories::Histories;
 use registry::Registry;
@@ -97,6 +98,15 @@ impl Worker {
         let context =
             Context { options, parts, kernel, compute, kept: Kept::default(), histories: Histories::default() };
         Ok(Self { context: Arc::new(context), registry })
+    }
+
+    /// Opens the scheduler statistics of the compute thread, which takes part in all of a job's arithmetic.
+    ///
+    /// # Errors
+    /// [`Error::Internal`] when the kernel keeps no such statistics.
+    pub async fn scheduler_stats(&self) -> Result<SchedulerStats, Error> {
+        let opened = self.context.compute.run(SchedulerStats::of_current_thread).await?;
+        opened.map_err(|error| Error::Internal(format!("no scheduler statistics: {error}")))
     }
 
     /// Answers a request. Any request may be repeated, also while its first copy is still being worked on.

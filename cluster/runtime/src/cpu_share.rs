@@ -1,0 +1,142 @@
+//! Measures how much processor time a thread gets, and decides when it can afford to give some away.
+//!
+//! Training yields its processor between tasks so that queries do not wait for the end of a time slice. Linux charges a
+//! yield as a whole slice, however, so beside a process that is always busy a yielding thread gets a few percent
+//! whatever its niceness. A [`YieldBudget`] allows yields only while the thread is ahead of its guaranteed share.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+/// The most credit that a budget saves up, in seconds. It is small so that an idle hour does not pay for starvation.
+const MAX_CREDIT_SECONDS: f64 = 0.01;
+/// The most debt that a budget remembers, in seconds, so that yields resume soon after a busy period.
+const MAX_DEBT_SECONDS: f64 = 0.25;
+
+/// How long a thread ran, and how long it was ready to run but waited for a processor. Sleeping counts as neither.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SchedulerTimes {
+    pub running: Duration,
+    pub waiting: Duration,
+}
+
+impl SchedulerTimes {
+    /// Returns the times that have passed since an `earlier` reading of the same thread.
+    #[must_use]
+    pub fn since(self, earlier: SchedulerTimes) -> SchedulerTimes {
+        SchedulerTimes {
+            running: self.running.saturating_sub(earlier.running),
+            waiting: self.waiting.saturating_sub(earlier.waiting),
+        }
+    }
+
+    /// Returns the time for which the thread wanted a processor.
+    pub fn wanted(self) -> Duration {
+        self.running + self.waiting
+    }
+
+    /// Returns the percentage of the wanted time that the thread got; 100 if it wanted none.
+    pub fn share_percent(self) -> u8 {
+        let percent = (100 * self.running.as_nanos()).checked_div(self.wanted().as_nanos());
+        percent.map_or(100, |percent| percent as u8)
+    }
+}
+
+/// The kernel's scheduler statistics of one thread, which any other thread may read.
+#[derive(Debug)]
+pub struct SchedulerStats(File);
+
+impl SchedulerStats {
+    /// Opens the statistics of the calling thread.
+    ///
+    /// # Errors
+    /// The operating system's, if the kernel keeps no such statistics.
+    pub fn of_current_thread() -> io::Result<SchedulerStats> {
+        File::open("/proc/thread-self/schedstat").map(SchedulerStats)
+    }
+
+    /// Reads the thread's times since it started.
+    ///
+    /// # Errors
+    /// The operating system's, if the thread has ended.
+    pub fn read(&self) -> io::Result<SchedulerTimes> {
+        let mut buffer = [0; 128];
+        let length = self.0.read_at(&mut buffer, 0)?;
+        let text = String::from_utf8_lossy(&buffer[..length]);
+        let mut fields = text.split_whitespace().map(|field| field.parse().map(Duration::from_nanos));
+        match (fields.next(), fields.next()) {
+            (Some(Ok(running)), Some(Ok(waiting))) => Ok(SchedulerTimes { running, waiting }),
+            _ => Err(io::Error::other(format!("unexpected scheduler statistics: {text:?}"))),
+        }
+    }
+}
+
+/// Tracks whether a thread is ahead of its guaranteed share of a processor or behind it.
+#[derive(Clone, Copy, Debug)]
+pub struct YieldBudget {
+    guaranteed_share: f64,
+    credit_seconds: f64,
+}
+
+impl YieldBudget {
+    /// Creates a budget for a thread that is to get at least `guaranteed_percent` (0 to 100) of the time that it wants.
+    pub fn new(guaranteed_percent: u8) -> YieldBudget {
+        YieldBudget { guaranteed_share: f64::from(guaranteed_percent) / 100.0, credit_seconds: 0.0 }
+    }
+
+    /// Accounts for the times since the previous call.
+    pub fn record(&mut self, times: SchedulerTimes) {
+        let surplus = times.running.as_secs_f64() - self.guaranteed_share * times.wanted().as_secs_f64();
+        self.credit_seconds = (self.credit_seconds + surplus).clamp(-MAX_DEBT_SECONDS, MAX_CREDIT_SECONDS);
+    }
+
+    /// Returns true while the thread has had at least its share.
+    pub fn allows_yielding(&self) -> bool {
+        self.credit_seconds >= 0.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interval_with_share(percent: u64) -> SchedulerTimes {
+        SchedulerTimes {
+            running: Duration::from_micros(500 * percent),
+            waiting: Duration::from_micros(500 * (100 - percent)),
+        }
+    }
+
+    #[test]
+    fn a_thread_keeps_its_share_beside_a_busy_process_even_after_a_long_idle_time() {
+        let mut budget = YieldBudget::new(30);
+        for _ in 0..10_000 {
+            budget.record(interval_with_share(100));
+            assert!(budget.allows_yielding());
+        }
+        // Beside a busy process, a thread of niceness 2 gets 39 %, or 3 % if it yields.
+        let mut sum_of_shares = 0;
+        for _ in 0..100 {
+            let percent = if budget.allows_yielding() { 3 } else { 39 };
+            budget.record(interval_with_share(percent));
+            sum_of_shares += percent;
+        }
+        assert!((29..=31).contains(&(sum_of_shares / 100)), "{sum_of_shares}");
+    }
+
+    #[test]
+    fn yields_resume_soon_after_a_long_busy_time() {
+        let mut budget = YieldBudget::new(30);
+        (0..10_000).for_each(|_| budget.record(interval_with_share(5)));
+        assert!(!budget.allows_yielding());
+        (0..10).for_each(|_| budget.record(interval_with_share(100)));
+        assert!(budget.allows_yielding());
+    }
+
+    #[test]
+    fn the_share_of_a_sleeping_thread_is_not_low() {
+        assert_eq!(SchedulerTimes::default().share_percent(), 100);
+        assert_eq!(interval_with_share(30).share_percent(), 30);
+    }
+}

@@ -1,0 +1,137 @@
+//! Keeps training at its guaranteed share of the processors, and reports when a job is short of processor time.
+//!
+//! The monitor runs on the serving runtime, so it is not itself held up by the niceness of training.
+
+use crate::membership::Coordinators;
+use docent_model::parallel;
+use docent_proto::internal::coordinator::{JobReport, JobUpdate, Request};
+use docent_runtime::Deadline;
+use docent_runtime::cpu_share::{SchedulerStats, SchedulerTimes, YieldBudget};
+use docent_train::Worker;
+use docent_types::catalog::{Catalog, Job, JobState};
+use docent_types::{NodeId, Result};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often the decision to yield is revised.
+const CONTROL_INTERVAL: Duration = Duration::from_millis(50);
+/// The period over which the reported share is measured.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// A job counts as waiting for the processor when it gets less than this percentage of the time that it wants.
+const LOW_SHARE_PERCENT: u8 = 50;
+/// A share is reported again only when it has moved by this many points, because every report is a log entry.
+const REPORTED_CHANGE_POINTS: u8 = 10;
+
+/// Watches the compute thread of this node while a job is running.
+pub struct CpuMonitor {
+    pub node: NodeId,
+    pub worker: Arc<Worker>,
+    pub coordinators: Coordinators,
+    /// The setting `train.cpu_share_percent`.
+    pub guaranteed_percent: u8,
+}
+
+impl CpuMonitor {
+    /// Runs for the life of the node. Without scheduler statistics training never yields, and so keeps its share.
+    pub async fn run(self, catalog: watch::Receiver<Arc<Catalog>>) -> Result<()> {
+        let reason = match self.worker.scheduler_stats().await {
+            Err(error) => error.to_string(),
+            Ok(stats) => {
+                let control = self.control_yielding(&stats, catalog.clone());
+                let report = self.report_shortages(&stats, catalog.clone());
+                match tokio::try_join!(control, report) {
+                    Ok(_) => return Ok(()),
+                    Err(error) => error.to_string(),
+                }
+            }
+        };
+        parallel::set_yielding(false);
+        tracing::info!(
+            reason,
+            "train.cpu_share_percent has no effect; train.niceness alone sets the share of training"
+        );
+        Ok(())
+    }
+
+    async fn control_yielding(
+        &self,
+        stats: &SchedulerStats,
+        mut catalog: watch::Receiver<Arc<Catalog>>,
+    ) -> io::Result<()> {
+        let mut budget = YieldBudget::new(self.guaranteed_percent);
+        let mut previous = stats.read()?;
+        while wait_for_running_job(&mut catalog).await {
+            parallel::set_yielding(budget.allows_yielding());
+            tokio::time::sleep(CONTROL_INTERVAL).await; // the sampling interval
+            let current = stats.read()?;
+            budget.record(current.since(previous));
+            previous = current;
+            // Index builds use the same kernels between jobs, when nothing would end their yielding.
+            parallel::set_yielding(false);
+        }
+        Ok(())
+    }
+
+    async fn report_shortages(
+        &self,
+        stats: &SchedulerStats,
+        mut catalog: watch::Receiver<Arc<Catalog>>,
+    ) -> io::Result<()> {
+        while wait_for_running_job(&mut catalog).await {
+            let before = stats.read()?;
+            tokio::time::sleep(REPORT_INTERVAL).await; // the sampling interval
+            let percent = low_share(stats.read()?.since(before));
+            let Some(report) = self.report_if_changed(&catalog.borrow(), percent) else { continue };
+            let request = Request::ReportJob(report);
+            if let Err(error) = self.coordinators.call(&request, Deadline::after(REPORT_INTERVAL)).await {
+                tracing::debug!(%error, "the processor share of training was not reported");
+            }
+        }
+        Ok(())
+    }
+
+    fn report_if_changed(&self, catalog: &Catalog, percent: Option<u8>) -> Option<JobReport> {
+        let job = running_job(catalog)?;
+        let has_changed = match (job.low_cpu_shares.get(&self.node), percent) {
+            (Some(reported), Some(measured)) => reported.abs_diff(measured) >= REPORTED_CHANGE_POINTS,
+            (reported, measured) => reported.is_some() != measured.is_some(),
+        };
+        let update = JobUpdate::LowCpuShare { node: self.node, percent };
+        has_changed.then_some(JobReport { job: job.id, epoch: job.epoch, driver: job.driver?, update })
+    }
+}
+
+/// Returns the share of one report interval if it is low. A thread that mostly slept was not held up by the processor.
+fn low_share(times: SchedulerTimes) -> Option<u8> {
+    let is_low = times.waiting >= REPORT_INTERVAL / 4 && times.share_percent() < LOW_SHARE_PERCENT;
+    is_low.then(|| times.share_percent())
+}
+
+fn running_job(catalog: &Catalog) -> Option<&Job> {
+    catalog.jobs.values().find(|job| job.state == JobState::Running)
+}
+
+/// Returns false when the node is stopping.
+async fn wait_for_running_job(catalog: &mut watch::Receiver<Arc<Catalog>>) -> bool {
+    catalog.wait_for(|catalog| running_job(catalog).is_some()).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_thread_that_really_waited_is_reported() {
+        let share = |running, waiting| {
+            low_share(SchedulerTimes {
+                running: Duration::from_millis(running),
+                waiting: Duration::from_millis(waiting),
+            })
+        };
+        assert_eq!(share(600, 1_400), Some(30));
+        assert_eq!(share(1_400, 600), None);
+        assert_eq!(share(1, 20), None);
+    }
+}

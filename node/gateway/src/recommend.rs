@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`draft`] | pure: a query's state, from its request to its answer |
 //! | [`subject`] | the search for a user, a basket or an item, and its reasons |
+//! | `basket` | pure: what the events of a basket mean |
 //! | [`fill`] | pins and rounds of candidates, until the page is full |
 //! | [`vary`] | a round under the dials, or of onboarding |
 //! | [`profile`] | the time of each stage |
@@ -16,6 +17,7 @@
 //! | `shown` | the record of an answer, and fatigue |
 //! | [`hydrate`] | metadata |
 
+mod basket;
 pub(crate) mod coverage;
 mod draft;
 mod fill;

@@ -345,7 +345,10 @@ impl Gathered {
         rows.sort_by(|a, b| item(a).cmp(item(b)));
         let mut history = History::default();
         for rows in rows.chunk_by(|a, b| item(a) == item(b)) {
-            let hidden_until_ms = rows.iter().filter_map(|row| row.hidden_until_ms).max();
+            let newest_like_ms = rows.iter().filter(|row| row.word > 0.0).map(|row| row.timestamp_ms).max();
+            // A later like takes back a dislike, and with it the dislike's hiding.
+            let in_force = rows.iter().filter(|row| row.word >= 0.0 || Some(row.timestamp_ms) >= newest_like_ms);
+            let hidden_until_ms = in_force.filter_map(|row| row.hidden_until_ms).max();
             let words = || rows.iter().map(|row| (row.word, row.timestamp_ms));
             let (liked, disliked) = (confidence(words()), refusal(words()));
             if hidden_until_ms.is_none() && liked.is_none() && disliked.is_none() {

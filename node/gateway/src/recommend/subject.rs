@@ -1,7 +1,7 @@
 //! The search that a user, a basket or an item stands for, and the reasons for what it finds.
 
 use super::draft::{Channel, Draft, Person};
-use super::{Detail, hydrate, share};
+use super::{Detail, basket, hydrate, share};
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use crate::merge::{MERGES_MAX, merged_too_often};
@@ -149,12 +149,7 @@ impl Gateway {
         for name in types.into_iter().filter(|name| !schema.types.contains_key(*name)) {
             draft.warn(format!("events of the type {name} were ignored: the schema does not declare it"));
         }
-        let hides = |event: &&BasketEvent| {
-            let until =
-                |name| schema.types.get(name)?.hidden_until(event.value, event.timestamp_ms.unwrap_or(now_ms), now_ms);
-            event.event_type.as_ref().is_none_or(|name| draft.rules.include_seen != Some(true) && until(name).is_some())
-        };
-        let hidden = events.iter().filter(hides).map(|event| event.item_id.clone());
+        let hidden = basket::hidden_items(events, &schema, now_ms, draft.rules.include_seen == Some(true));
         draft.excluded.add(&draft.view, &self.tenant(), hidden)?;
         let Some(first) = events.first().filter(|_| is_personal) else { return Ok(None) };
         draft.note_basket(events);
@@ -172,12 +167,9 @@ impl Gateway {
     async fn fold_in(&self, draft: &Draft<'_>, events: &[BasketEvent], candidates: Vec<ItemId>) -> Result<Folded> {
         let Some(first) = events.first() else { return Ok(Folded::default()) };
         let (view, tenant) = (&draft.view, self.tenant());
-        let word = |(event, seconds_ago): (&BasketEvent, i64)| {
-            let word = event.event_type.as_ref().map_or(1.0, |name| view.catalog.schema.word(name, event.value));
-            (event.item_id.clone(), word, event.timestamp_ms.unwrap_or(draft.now_ms - 1_000 * seconds_ago))
-        };
-        let (shard, words) =
-            (view.item_shard(&tenant, &first.item_id)?, events.iter().rev().zip(0..).map(word).collect());
+        let shard = view.item_shard(&tenant, &first.item_id)?;
+        let signals = basket::signals(events, &view.catalog.schema, draft.now_ms);
+        let words = signals.map(|signal| (signal.event.item_id.clone(), signal.weight, signal.timestamp_ms)).collect();
         let (context, reasons) = (draft.request.context.clone(), self.settings().reasons);
         let basket = FoldIn { tenant, version: view.version(), words, context, candidates, reasons };
         let parts = |response| if let Response::Folded(parts) = response { Some(parts) } else { None };

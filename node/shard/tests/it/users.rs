@@ -122,9 +122,14 @@ fn assert_same(state: &MemView, model: &Model) {
 }
 
 /// The default rules, said again: ratings hide their item for good if they have a value, purchases for 90 days, views never.
+/// A low rating hides nothing once the item is liked again.
 fn hidden(user: &ModelUser) -> Vec<ItemId> {
+    let liked = positives(user);
     let hides = |event: &Event| match &*event.event_type {
-        "rating" => event.value.is_some(),
+        "rating" => {
+            let is_liked = liked.iter().any(|opinion| opinion.item_id == event.item_id);
+            event.value.is_some_and(|value| value >= 3.5 || !is_liked)
+        }
         "purchase" => event.timestamp_ms > 4,
         _ => false,
     };
@@ -478,4 +483,23 @@ fn a_guarded_change_counts_only_while_the_user_is_as_it_was_seen() {
     assert_eq!(done[0].0, UserOutcome::Done);
     assert!(matches!(&done[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::Kind::Conflict));
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.train);
+}
+
+#[test]
+fn a_later_like_undoes_the_hiding_by_a_dislike() {
+    let is_hidden = |history: &[(&str, i64)]| {
+        let mut events = Vec::new();
+        for (id, (event_type, timestamp_ms)) in (0..).zip(history) {
+            events.push(Event { event_type: (*event_type).into(), ..event(0, id, 1, 0, None, *timestamp_ms) });
+        }
+        let mut state = MemView::default();
+        apply_users(&mut state, 1, &[append(events)], 1);
+        !history_of(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
+    };
+    assert!(!is_hidden(&[("play", 1), ("skip", 2), ("play", 3)]));
+    assert!(!is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]), "the times count, not the order of arrival");
+    assert!(is_hidden(&[("skip", 1), ("play", 2), ("skip", 3)]));
+    assert!(is_hidden(&[("skip", 2), ("play", 2)]), "at the same moment the dislike wins");
+    assert!(is_hidden(&[("skip", 1), ("impression", 2)]));
+    assert!(is_hidden(&[("skip", 1), ("like", 2)]), "this like hides its item itself");
 }

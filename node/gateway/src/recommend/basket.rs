@@ -1,0 +1,73 @@
+//! Interprets the events of a basket by the same rules as a user's stored events.
+
+use docent_types::ItemId;
+use docent_types::query::BasketEvent;
+use docent_types::schema::Schema;
+use std::collections::BTreeMap;
+
+/// An event of a basket with its meaning and its time filled in.
+pub(super) struct BasketSignal<'a> {
+    pub(super) event: &'a BasketEvent,
+    /// Positive for a like, negative for a dislike, otherwise 0.
+    pub(super) weight: f32,
+    pub(super) timestamp_ms: i64,
+}
+
+/// Returns the signals of a basket, the last first. Events without a time are a second apart, and end now.
+pub(super) fn signals<'a>(
+    events: &'a [BasketEvent],
+    schema: &Schema,
+    now_ms: i64,
+) -> impl Iterator<Item = BasketSignal<'a>> {
+    events.iter().rev().zip(0_i64..).map(move |(event, seconds_ago)| BasketSignal {
+        event,
+        weight: event.event_type.as_ref().map_or(1.0, |name| schema.word(name, event.value)),
+        timestamp_ms: event.timestamp_ms.unwrap_or(now_ms - 1_000 * seconds_ago),
+    })
+}
+
+/// Returns the items that a basket keeps out of its answer: those without an event type and, unless `include_seen` is
+/// set, those that their events hide. A later like takes back the hiding by a dislike.
+pub(super) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64, include_seen: bool) -> Vec<ItemId> {
+    let mut newest_like_ms: BTreeMap<&ItemId, i64> = BTreeMap::new();
+    for like in signals(events, schema, now_ms).filter(|signal| signal.weight > 0.0) {
+        let newest = newest_like_ms.entry(&like.event.item_id).or_insert(like.timestamp_ms);
+        *newest = like.timestamp_ms.max(*newest);
+    }
+    let mut hidden = Vec::new();
+    for BasketSignal { event, weight, timestamp_ms } in signals(events, schema, now_ms) {
+        let Some(event_type) = &event.event_type else {
+            hidden.push(event.item_id.clone());
+            continue;
+        };
+        let is_taken_back = weight < 0.0 && newest_like_ms.get(&event.item_id) > Some(&timestamp_ms);
+        let declared = schema.types.get(event_type);
+        let hidden_until = declared.and_then(|declared| declared.hidden_until(event.value, timestamp_ms, now_ms));
+        if hidden_until.is_some() && !is_taken_back && !include_seen {
+            hidden.push(event.item_id.clone());
+        }
+    }
+    hidden
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_hidden(event_types: &[&str]) -> bool {
+        let events = event_types.iter().map(|name| BasketEvent {
+            item_id: ItemId::new("lamp").unwrap(),
+            event_type: Some((*name).to_owned()),
+            value: None,
+            timestamp_ms: None,
+        });
+        !hidden_items(&events.collect::<Vec<_>>(), &Schema::default(), 1_000_000, false).is_empty()
+    }
+
+    #[test]
+    fn a_later_like_undoes_the_hiding_by_a_dislike() {
+        assert!(!is_hidden(&["add_to_cart", "remove_from_cart", "add_to_cart"]));
+        assert!(is_hidden(&["add_to_cart", "remove_from_cart"]));
+        assert!(is_hidden(&["remove_from_cart", "purchase"]));
+    }
+}

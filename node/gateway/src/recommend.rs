@@ -155,12 +155,12 @@ impl Gateway {
     /// Pins the catalog, and with it the version, the scenarios and the map. A node that has not heard of a session's
     /// activation waits for a while. It does not refuse to answer, because without a coordinator quorum it may never hear.
     async fn view_for(&self, requests: &[&Recommend], deadline: Deadline) -> Result<CatalogView> {
+        let view = self.view()?;
         let sessions = requests.iter().filter_map(|request| Session::parse(request.session.as_deref()).ok());
-        let epoch = sessions.map(|session| session.epoch).max().unwrap_or(0);
+        let epoch = sessions.map(|session| session.in_cluster(&view).epoch).max().unwrap_or(0);
         let has_scenarios = |catalog: &Catalog| {
             requests.iter().flat_map(|request| &request.scenario).all(|name| catalog.scenarios.contains_key(name))
         };
-        let view = self.view()?;
         if epoch > view.epoch() {
             self.wait_catalog(session_wait(deadline), |catalog| catalog.live.is_some_and(|live| live.epoch >= epoch))
                 .await;

@@ -101,6 +101,12 @@ impl<'r> Draft<'r> {
         if std::mem::replace(&mut cursor.revision, revision) != revision && request.cursor.is_some() {
             rules.warnings.push("the scenario has changed since the previous page".to_owned());
         }
+        let session = Session::parse(request.session.as_deref())?;
+        if session.is_foreign(&view) {
+            let warning =
+                "the session is of another cluster, or from before a restore; go on with this answer's session";
+            rules.warnings.push(warning.to_owned());
+        }
         Ok(Draft {
             request,
             detail,
@@ -119,7 +125,7 @@ impl<'r> Draft<'r> {
             backfill: BTreeSet::new(),
             is_exhausted: false,
             scenario: request.scenario.clone().map(|name| (name, revision)),
-            session: Session::parse(request.session.as_deref())?,
+            session: session.in_cluster(&view),
             started,
             view,
         })

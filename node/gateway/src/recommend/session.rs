@@ -1,5 +1,6 @@
 //! The session token: what a client has seen, so that no later answer goes back behind it.
 
+use crate::catalog::CatalogView;
 use docent_types::{Error, Position, Result, codec};
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +13,11 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Session {
     /// The newest state of the user that went into an answer.
     pub(crate) user: Option<Position>,
-    /// The newest activation.
+    /// The activation that the previous answer was made with.
     pub(crate) epoch: u64,
+    /// The low bits of the id of the cluster that issued the token; 0 without a token. A restored cluster has a new id,
+    /// and counts its positions and epochs anew.
+    cluster: u32,
 }
 
 /// Far above any token of ours.
@@ -32,7 +36,21 @@ impl Session {
         codec::decode("session", &bytes.ok_or_else(bad)?).map_err(|_| bad())
     }
 
+    /// Returns true if another cluster issued the token, so that its position and epoch mean nothing here.
+    pub(crate) fn is_foreign(self, view: &CatalogView) -> bool {
+        self != Session::default() && self.cluster != cluster_tag(view)
+    }
+
+    /// Returns this session, or a new one if this cluster did not issue it.
+    pub(crate) fn in_cluster(self, view: &CatalogView) -> Session {
+        let cluster = cluster_tag(view);
+        if self.cluster == cluster { self } else { Session { cluster, ..Session::default() } }
+    }
+
     /// Advances the session past an answer served at this position and epoch.
+    ///
+    /// A higher epoch that the answer has waited for in vain is dropped. It may never come, as after the coordinators were
+    /// recovered from an older state, and every later query would wait for it.
     pub(crate) fn after(self, user: Option<Position>, epoch: u64) -> Session {
         let user = match (self.user, user) {
             (Some(old), Some(new)) if old.shard == new.shard => {
@@ -40,13 +58,17 @@ impl Session {
             }
             (old, new) => new.or(old),
         };
-        Session { user, epoch: self.epoch.max(epoch) }
+        Session { user, epoch, ..self }
     }
 
     /// Encodes the session as a hex token.
     pub(crate) fn token(self) -> String {
         codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()
     }
+}
+
+fn cluster_tag(view: &CatalogView) -> u32 {
+    view.catalog.cluster.as_ref().map_or(0, |cluster| cluster.id.0 as u32)
 }
 
 #[cfg(test)]
@@ -60,11 +82,11 @@ mod tests {
     }
 
     #[test]
-    fn a_session_never_goes_back() {
-        let session = Session { user: at(1, 9), epoch: 4 };
-        assert_eq!(session.after(at(1, 7), 3), session);
-        assert_eq!(session.after(at(2, 7), 5), Session { user: at(2, 7), epoch: 5 });
-        assert_eq!(session.after(None, 0), session);
+    fn a_session_keeps_its_newest_position_and_takes_the_epoch_of_the_answer() {
+        let session = Session { user: at(1, 9), epoch: 4, cluster: 7 };
+        assert_eq!(session.after(at(1, 7), 4), session);
+        assert_eq!(session.after(at(2, 7), 5), Session { user: at(2, 7), epoch: 5, ..session });
+        assert_eq!(session.after(None, 3), Session { epoch: 3, ..session });
         assert_eq!(Session::parse(Some(&session.token())).unwrap(), session);
     }
 

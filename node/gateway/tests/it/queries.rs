@@ -254,3 +254,19 @@ async fn a_missing_shard_is_neither_the_end_of_the_pages_nor_an_endless_one() {
     let last = fake.gateway().recommend(next).await.unwrap();
     assert_eq!((first.items.len() + last.items.len(), last.cursor), (60, None));
 }
+
+#[tokio::test]
+async fn a_session_whose_activation_never_comes_is_replaced() {
+    let earlier = Fake::new();
+    earlier.world().catalog.live.as_mut().unwrap().epoch += 5;
+    let ahead = earlier.gateway().recommend(ask("ann", 1)).await.unwrap().session;
+    earlier.world().catalog.cluster.as_mut().unwrap().id.0 += 1;
+    let foreign = earlier.gateway().recommend(ask("ann", 1)).await.unwrap().session;
+
+    let gateway = Fake::new().gateway();
+    let fresh = gateway.recommend(ask("ann", 1)).await.unwrap().session;
+    for (session, warnings) in [(ahead, 0), (foreign, 1)] {
+        let answer = gateway.recommend(Recommend { session: Some(session), ..ask("ann", 1) }).await.unwrap();
+        assert_eq!((&answer.session, answer.warnings.len()), (&fresh, warnings));
+    }
+}

@@ -532,3 +532,37 @@ fn a_job_that_waits_says_why() {
     case.log.must(Command::AssignJob { job: 1, epoch: 2, driver: NodeId(101) });
     assert_eq!(reason(&case, 1), "", "a new attempt is measured anew");
 }
+
+#[test]
+fn trials_and_measurements_do_not_retire_a_version_that_waits_for_a_person() {
+    use docent_types::study::{Dimension, Study, Values};
+    let mut case = Case::placed(2);
+    let mut staged_version = |refit| {
+        let version = case.log.train(TrainSettings { activate: false, refit, ..TrainSettings::default() });
+        case.log.stage_everywhere(version);
+        case.settle(0);
+        version
+    };
+    let waiting = staged_version(true);
+    let measured = [false; 3].map(&mut staged_version);
+
+    let space = vec![Dimension { setting: "history_max".into(), values: Values::OneOf(vec![16.0, 32.0]) }];
+    let study =
+        Study { name: "s".into(), settings: TrainSettings::default(), space, trials: 5, metric: "ndcg@20".into() };
+    case.log.must(Command::SetStudy { study, now_ms: 0 });
+    let mut trials = Vec::new();
+    for _ in 0..4 {
+        case.settle(0);
+        let job = *case.log.state.catalog().jobs.keys().last().unwrap();
+        let attempt = Attempt { job, epoch: 1, driver: NodeId(101) };
+        case.log.must(Command::RegisterModel { attempt, trained: crate::catalog::properties::trained(), now_ms: 0 });
+        let version = case.log.state.catalog().jobs[&job].version.unwrap();
+        case.log.stage_everywhere(version);
+        trials.push(version);
+    }
+    case.settle(0);
+    let models = case.log.state.catalog().models.values();
+    let staged: Vec<u64> =
+        models.filter(|model| model.state == ModelState::Staged).map(|model| model.version).collect();
+    assert_eq!(staged, [waiting, measured[1], measured[2], trials[2], trials[3]]);
+}

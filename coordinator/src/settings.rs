@@ -53,6 +53,7 @@ pub struct Settings {
     /// The interval between the leader's checks for pending work.
     pub reconcile_interval_ms: u64,
     /// Staged versions that stay beside the live one; older ones are retired.
+    /// A version counts only against those that are kept for the same reason or a weaker one.
     pub staged_models_max: u32,
     /// Records of retired and failed versions that stay.
     pub model_records_max: u32,

@@ -220,7 +220,49 @@ impl Old {
     }
 }
 
-/// Staged versions beyond `staged_max` and records beyond `records_max`, oldest first.
+/// Why a staged version is kept, from the weakest reason to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RetentionClass {
+    StudyTrial,
+    /// It was trained only to be measured, as `docent evaluate` does.
+    Measurement,
+    /// It was meant to go live by itself, and was held back or overtaken.
+    Automatic,
+    /// It waits for a person to activate it.
+    Manual,
+}
+
+impl RetentionClass {
+    fn of(model: &Model, catalog: &Catalog) -> RetentionClass {
+        let mut trials = catalog.studies.values().flat_map(|studied| &studied.trials);
+        if trials.any(|trial| trial.job == model.job) {
+            RetentionClass::StudyTrial
+        } else if model.activate {
+            RetentionClass::Automatic
+        } else if model.settings.refit || model.settings.activate {
+            RetentionClass::Manual
+        } else {
+            RetentionClass::Measurement
+        }
+    }
+}
+
+/// Returns the versions among `staged` that have `staged_max` newer ones of their own class or a stronger one. So trials
+/// and scheduled jobs, however many, never push out a version that waits for a person.
+fn displaced(catalog: &Catalog, staged: &[u64], staged_max: u32) -> Vec<u64> {
+    let mut newer_classes = Vec::new();
+    let mut displaced = Vec::new();
+    for model in staged.iter().rev().filter_map(|version| catalog.models.get(version)) {
+        let class = RetentionClass::of(model, catalog);
+        if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
+            displaced.push(model.version);
+        }
+        newer_classes.push(class);
+    }
+    displaced
+}
+
+/// Staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
 pub(crate) fn old(catalog: &Catalog, staged_max: u32, records_max: u32) -> Old {
     let needed = [catalog.live.and_then(|live| live.previous), catalog.split.map(|split| split.version)];
     let of = |states: &[ModelState]| -> Vec<u64> {
@@ -235,7 +277,7 @@ pub(crate) fn old(catalog: &Catalog, staged_max: u32, records_max: u32) -> Old {
         versions
     };
     Old {
-        retire: beyond(of(&[ModelState::Staged]), staged_max),
+        retire: displaced(catalog, &of(&[ModelState::Staged]), staged_max),
         forget: beyond(of(&[ModelState::Retired, ModelState::Failed]), records_max),
     }
 }

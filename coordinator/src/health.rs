@@ -13,6 +13,8 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     leading_since: Duration,
+    /// When this process was last known to be running.
+    last_running: Duration,
     heard: BTreeMap<NodeId, Duration>,
     jobs: BTreeMap<u64, (Stage, Duration)>,
     validated: BTreeMap<u64, Duration>,
@@ -43,7 +45,28 @@ struct Stage {
 impl Health {
     /// Nothing seen yet by a leader since `now`.
     pub fn new(now: Duration) -> Health {
-        Health { leading_since: now, ..Health::default() }
+        Health { leading_since: now, last_running: now, ..Health::default() }
+    }
+
+    /// Notes that this process is running, as it does at least every `interval`. After a much longer gap the process was
+    /// stopped and could hear nobody, so that time counts against no member, job, version or move. Returns such a pause.
+    pub(crate) fn note_running(&mut self, now: Duration, interval: Duration) -> Option<Duration> {
+        let pause = now.saturating_sub(self.last_running + interval);
+        self.last_running = now;
+        if pause < interval {
+            return None;
+        }
+        let timers = std::iter::once(&mut self.leading_since)
+            .chain(self.heard.values_mut())
+            .chain(self.jobs.values_mut().map(|(_, since)| since))
+            .chain(self.validated.values_mut())
+            .chain(self.dead.values_mut())
+            .chain(self.moving.values_mut())
+            .chain(self.behind.values_mut().map(|(_, since)| since));
+        for since in timers {
+            *since = now.min(*since + pause);
+        }
+        Some(pause)
     }
 
     /// A member spoke.

@@ -566,3 +566,21 @@ fn trials_and_measurements_do_not_retire_a_version_that_waits_for_a_person() {
         models.filter(|model| model.state == ModelState::Staged).map(|model| model.version).collect();
     assert_eq!(staged, [waiting, measured[1], measured[2], trials[2], trials[3]]);
 }
+
+#[test]
+fn a_pause_of_the_coordinator_counts_against_nobody() {
+    let interval = MS(100);
+    let mut case = Case::placed(3);
+    case.log.train(TrainSettings::default());
+    case.queue();
+    case.settle(0);
+    assert_eq!(case.health.note_running(MS(100), interval), None);
+    assert_eq!(case.health.note_running(MS(100_200), interval), Some(MS(100_000)));
+    assert_eq!(case.next(100_200), [], "no node is dead, no job has stalled and no version has failed");
+
+    // A node that stays silent is found when the rest of its timeout has passed.
+    for member in [2, 101, 102] {
+        case.health.hear(NodeId(member), MS(100_500));
+    }
+    assert_eq!(case.next(101_001), [Command::SetAlive(vec![(NodeId(103), false)])]);
+}

@@ -60,6 +60,7 @@ impl Reconcile {
                 tokio::select! {
                     () = supervisor.cancelled() => return Ok(()),
                     () = self.step() => {}
+                    () = self.keep_noting_running() => {}
                 }
             }
             observe(&catalog.borrow(), term.is_some());
@@ -69,6 +70,7 @@ impl Reconcile {
     /// One plan. Its commands stand on each other, so that the first that fails ends it; the next plan starts from what came of it.
     async fn step(&self) {
         let now = self.clock.monotonic();
+        self.note_running(now);
         let due = self.insight.weigh(|state, health| {
             health.observe(state.catalog(), now);
             plan::next(&self.policy, state, health, Moment { monotonic: now, wall_ms: self.clock.now_ms() })
@@ -79,6 +81,20 @@ impl Reconcile {
                 tracing::debug!(%error, ?command, "a planned change did not happen");
                 return;
             }
+        }
+    }
+
+    fn note_running(&self, now: Duration) {
+        if let Some(pause) = self.insight.weigh(|_, health| health.note_running(now, self.interval)) {
+            tracing::info!(?pause, "this coordinator was paused; that time does not count towards any timeout");
+        }
+    }
+
+    /// Never ends. Heartbeats are heard while a slow proposal is awaited, so that wait must not look like a pause.
+    async fn keep_noting_running(&self) {
+        loop {
+            tokio::time::sleep(self.interval).await; // the interval
+            self.note_running(self.clock.monotonic());
         }
     }
 

@@ -238,7 +238,7 @@ impl Health {
         led.max_by_key(|membership| (membership.term, membership.index))
     }
 
-    /// All kept events, once the leader of every user shard has said its own.
+    /// All events ever accepted, once the leader of every user shard has said its own.
     pub(crate) fn events(&self, catalog: &Catalog) -> Option<u64> {
         catalog.shards_of(Keyspace::Users).map(|shard| self.events.get(&shard.id)).sum()
     }

@@ -5,7 +5,7 @@ use crate::shards::{Role, Users};
 use bytes::Bytes;
 use docent_raft::{Applied, Command, LogMark, Machine, MachineError, SnapshotSource};
 use docent_shard::view::{Tx, View};
-use docent_shard::{Effects, ItemShard, UserShard};
+use docent_shard::{Effects, ItemShard, UserShard, ingest_count};
 use docent_store::{ShardStore, ShardView, Snapshot};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::sabotage::{Bug, is};
@@ -98,7 +98,13 @@ struct Applying {
 fn apply_users(machine: &UserShard, tx: &mut Tx<'_>, index: u64, payload: &[u8]) -> Done<Applying> {
     let command: UserCommand = codec::decode("a command of a user shard", payload).map_err(machine_error)?;
     let is_digest = command == UserCommand::Digest;
+    let restored_records = if let UserCommand::RestoreDone(end) = &command { end.records } else { 0 };
     let (outcome, effects) = machine.apply(tx, index, command).map_err(machine_error)?;
+    ingest_count::record(tx, &outcome).map_err(machine_error)?;
+    if effects.is_restored {
+        // A restored cluster has no model, so its data is new to every schedule. Nearly all records are events.
+        ingest_count::add(tx, restored_records).map_err(machine_error)?;
+    }
     Ok(Applying { response: codec::encode(&outcome), effects, is_digest })
 }
 

@@ -336,11 +336,11 @@ impl Shards {
         hosted.chain(lost).collect()
     }
 
-    /// The kept events of each user shard that this node leads and has counted.
+    /// The number of events that each user shard led by this node has ever accepted.
     pub fn events(&self) -> Vec<(ShardId, u64)> {
         let led = self.all().into_iter().filter(|hosted| hosted.group.status().is_leader());
         led.filter_map(|hosted| match &hosted.role {
-            Role::Users(users) => Some((hosted.id, users.counted.events()?)),
+            Role::Users(_) => Some((hosted.id, docent_shard::ingest_count::read(&*hosted.view().ok()?).ok()?)),
             Role::Items(_) => None,
         })
         .collect()

@@ -37,7 +37,6 @@ struct Last {
     at: Option<(u64, u64)>,
     /// The log index at the last look, counted or not.
     seen: u64,
-    events: u64,
     /// By virtual worker of the items; none for those without events.
     parts: Arc<Vec<TallyPart>>,
 }
@@ -49,12 +48,6 @@ impl Counted {
 
     fn set(&self, last: Last) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = last;
-    }
-
-    /// Kept events of the shard; `None` while they were not counted here.
-    pub fn events(&self) -> Option<u64> {
-        let last = self.last();
-        last.at.map(|_| last.events)
     }
 
     /// Whether there is something to count: right away where nothing changed since the last look, else when there `is_time`.
@@ -108,10 +101,10 @@ impl Tallies {
             let (counting, counted, slots) = (self.clone(), counted.clone(), hosted.slots);
             let work = move || {
                 // Finished also where whoever asked has given up by then: the next one finds the result.
-                let (events, parts) = counting.count(&*view, slots, &schema, day_of(counting.clock.now_ms()))?;
+                let parts = counting.count(&*view, slots, &schema, day_of(counting.clock.now_ms()))?;
                 let took = counting.clock.monotonic().saturating_sub(started);
                 *used = started.max(*used) + took * REST;
-                counted.set(Last { at: Some((index, schema.revision)), seen: index, events, parts: Arc::new(parts) });
+                counted.set(Last { at: Some((index, schema.revision)), seen: index, parts: Arc::new(parts) });
                 Ok(())
             };
             let count = async { self.threads.blocking(work).await.map_err(|_| stopping())? };
@@ -120,8 +113,8 @@ impl Tallies {
         Ok(differing(&counted.last().parts, known))
     }
 
-    /// All events of a shard, and its tallies.
-    fn count(&self, view: &dyn View, slots: SlotRange, schema: &Schema, today: i32) -> Result<(u64, Vec<TallyPart>)> {
+    /// The tallies of a shard.
+    fn count(&self, view: &dyn View, slots: SlotRange, schema: &Schema, today: i32) -> Result<Vec<TallyPart>> {
         let tenant = TenantId::default();
         let mut numbers: HashMap<Arc<str>, u32> = HashMap::new();
         let mut ids: Vec<Arc<str>> = Vec::new();
@@ -147,7 +140,6 @@ impl Tallies {
         };
         words(view, &tenant, slots, schema, &mut number, &mut add)?;
         metrics::counter!("docent_popularity_counts_total").increment(1);
-        let events = tallies.iter().map(|tally| tally.events).sum();
         let placed = ids.into_iter().zip(tallies);
         let placed = placed.map(|(id, tally)| (self.hasher.slot(&tenant, &id).0 / WORKER_SLOTS, id, tally));
         let mut placed: Vec<(u16, Arc<str>, Tally)> = placed.collect();
@@ -157,7 +149,7 @@ impl Tallies {
             let items_of = encode(&items_of).to_vec();
             TallyPart { worker: items[0].0, digest: digest(&items_of), items: items_of }
         };
-        Ok((events, placed.chunk_by(|a, b| a.0 == b.0).map(part).collect()))
+        Ok(placed.chunk_by(|a, b| a.0 == b.0).map(part).collect())
     }
 }
 

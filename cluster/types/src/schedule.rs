@@ -22,7 +22,7 @@ pub struct Schedule {
     pub settings: TrainSettings,
     /// Time from one job's queueing to the next, in milliseconds: a second to a year.
     pub every_ms: Option<u64>,
-    /// Events that the items have more than when the last job was queued, at least 1. Those of erased users and of deleted items count no more.
+    /// Events accepted since the last job was queued, at least 1. Removing events does not lower the count.
     pub after_events: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ pub struct Scheduled {
     /// The time at which the last job was queued or, before the first job, the schedule was set; by the proposer's
     /// clock.
     pub since_ms: i64,
-    /// The items' events then, 0 before the first job.
+    /// The events that the cluster had accepted by then, 0 before the first job.
     pub since_events: u64,
     /// The last job.
     pub last_job: Option<u64>,
@@ -79,7 +79,7 @@ pub fn check_name(name: &str) -> Result<()> {
 }
 
 impl Scheduled {
-    /// Whether the next job is due at `now_ms` with `events` events on the items, where that is known.
+    /// Whether the next job is due at `now_ms` with `events` events ever accepted, where that is known.
     pub fn is_due(&self, now_ms: i64, events: Option<u64>) -> bool {
         let passed = u64::try_from(now_ms.saturating_sub(self.since_ms)).unwrap_or(0);
         let new = events.map_or(0, |events| events.saturating_sub(self.since_events));
@@ -133,7 +133,7 @@ mod tests {
             (60_000, None, true),
             (50_000, Some(1_500), true),
             (59_999, None, false),
-            // A clock that was set back, and events that were erased.
+            // A clock that was set back, and a shard that was recovered from an older replica.
             (0, Some(0), false),
         ] {
             assert_eq!(scheduled.is_due(now_ms, events), is_due, "{now_ms} {events:?}");

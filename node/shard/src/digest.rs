@@ -45,7 +45,7 @@ impl Chain {
             }
             Kind::UserLineage | Kind::ItemLineage => {}
             // Not in backups.
-            Kind::Served | Kind::ServedWindow => {}
+            Kind::Served | Kind::ServedWindow | Kind::IngestCount => {}
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => {}
         }
         Ok(())

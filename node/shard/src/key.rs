@@ -48,6 +48,8 @@ pub enum Kind {
     Served = 32,
     /// The range of a user's stored answers.
     ServedWindow = 33,
+    /// Shard-wide: the number of events that a user shard has ever accepted.
+    IngestCount = 48,
 }
 
 impl Kind {
@@ -76,6 +78,7 @@ impl Kind {
             ItemWrittenAt,
             Served,
             ServedWindow,
+            IngestCount,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -107,6 +110,11 @@ pub(crate) fn written_at(keyspace: Keyspace, place: u64) -> Vec<u8> {
         Keyspace::Items => Kind::ItemWrittenAt,
     };
     numbered(kind, place)
+}
+
+/// The key of a user shard's count of accepted events. It is of no tenant.
+pub(crate) fn ingest_count() -> Vec<u8> {
+    numbered(Kind::IngestCount, 0)
 }
 
 fn numbered(kind: Kind, number: u64) -> Vec<u8> {

@@ -11,6 +11,7 @@
 //! | [`record`] | the layout of values; versioned |
 //! | [`user`] | [`UserShard`]: profiles, consent, blocks, events, dedupe |
 //! | [`history`] | reads of a user shard: users, histories, exports |
+//! | [`ingest_count`] | the number of events that a user shard has ever accepted |
 //! | [`tally`] | reads of a user shard: how many users like each item, by day |
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
@@ -29,6 +30,7 @@ pub mod digest;
 mod features;
 mod guard;
 pub mod history;
+pub mod ingest_count;
 pub mod item;
 pub mod key;
 mod merge;

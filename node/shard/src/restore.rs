@@ -114,7 +114,7 @@ fn stays(kind: Kind) -> bool {
     use Kind::*;
     // Stored answers must not outlive their retention, and name model versions that a backup lacks.
     matches!(kind, Served | ServedWindow)
-        || matches!(kind, UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
+        || matches!(kind, IngestCount | UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
 }
 
 /// Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
@@ -259,6 +259,7 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
                     && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }
             Kind::UserLineage | Kind::ItemLineage | Kind::Served | Kind::ServedWindow => false,
+            Kind::IngestCount => false,
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => false,
         }
 }

@@ -41,7 +41,7 @@ pub enum Request {
     SetSchedule(Schedule),
     /// It no longer does.
     RemoveSchedule(String),
-    /// The kept events of the user shards that a node leads, told while a schedule waits for events.
+    /// The events ever accepted by the user shards that a node leads, told while a schedule waits for events.
     TellEvents {
         node: NodeId,
         /// By user shard.

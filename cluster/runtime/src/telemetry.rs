@@ -81,10 +81,20 @@ impl Metrics {
     }
 }
 
+/// Libraries that log a warning when a peer breaks the protocol. Any client could fill the log through them.
+const PROTOCOL_LIBRARIES: [&str; 2] = ["h2", "hyper"];
+
+/// Builds the filter of the setting `telemetry.log`. Protocol libraries are silent unless the setting names them.
+fn log_filter(setting: &str) -> Result<EnvFilter, String> {
+    // Of two directives for one target the later counts.
+    let mut directives = PROTOCOL_LIBRARIES.map(|library| format!("{library}=off")).to_vec();
+    directives.push(setting.to_owned());
+    EnvFilter::try_new(directives.join(",")).map_err(|error| format!("telemetry.log {setting:?}: {error}"))
+}
+
 /// Starts logs (to standard error) and metrics of this process; once per process.
 pub fn start(settings: &Settings) -> Result<Metrics, String> {
-    let filter =
-        EnvFilter::try_new(&settings.log).map_err(|error| format!("telemetry.log {:?}: {error}", settings.log))?;
+    let filter = log_filter(&settings.log)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(true);
     let started = match settings.format {
         Format::Text => builder.with_ansi(false).try_init(),
@@ -99,4 +109,24 @@ pub fn start(settings: &Settings) -> Result<Metrics, String> {
     let recorded = builder.install_recorder().map_err(|error| format!("metrics were started twice: {error}"))?;
     described::describe();
     Ok(Metrics { recorded, started_ms: SystemClock::default().now_ms() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn logs_http2_warnings(setting: &str) -> bool {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(log_filter(setting).unwrap()).finish();
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(tracing::enabled!(target: "docent_node", tracing::Level::WARN));
+            tracing::enabled!(target: "h2::proto::ping_pong", tracing::Level::WARN)
+        })
+    }
+
+    #[test]
+    fn the_http2_library_logs_only_when_the_setting_names_it() {
+        assert!(!logs_http2_warnings(&Settings::default().log));
+        assert!(!logs_http2_warnings("debug"));
+        assert!(logs_http2_warnings("info,h2=warn"));
+    }
 }

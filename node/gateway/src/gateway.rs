@@ -252,7 +252,7 @@ impl Gateway {
     fn count(&self, method: &'static str, started: Duration, error: Option<&Error>) {
         let code = error.map_or("ok", |error| error.kind.name());
         let seconds = self.shared.clock.monotonic().saturating_sub(started).as_secs_f64();
-        metrics::counter!("docent_requests_total", "method" => method, "code" => code).increment(1);
+        crate::request_count::count(method, code);
         metrics::histogram!("docent_request_seconds", "method" => method).record(seconds);
         if let Some(error) = error
             && matches!(error.kind, Kind::Internal | Kind::Corrupt)

@@ -22,6 +22,7 @@
 //! | `catalog` | one request's view of the catalog |
 //! | [`service`] | the port: gRPC (`grpc`) and HTTP/JSON (`http`) over one router |
 //! | `exchange`, `memory` | bytes of requests and answers, counted while they are there |
+//! | `request_count` | the counter of requests, malformed ones included |
 //! | `queue` | large bodies, read one after the other |
 //! | [`origin`] | what a page on the web may not send |
 //! | `cors` | the queries that pages of named origins may send |
@@ -59,6 +60,7 @@ mod queue;
 pub mod recommend;
 pub mod recovery;
 mod reflection;
+mod request_count;
 mod route;
 pub mod scenarios;
 pub mod schema;

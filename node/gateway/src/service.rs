@@ -8,6 +8,7 @@ use crate::http::{self, RenderMetrics};
 use crate::origin::{self, Hosts};
 use crate::queue::Queue;
 use crate::reflection;
+use crate::request_count;
 use crate::settings::GatewaySettings;
 use axum::middleware;
 use docent_proto::v1::docent_server::DocentServer;
@@ -121,7 +122,7 @@ async fn client(
 ) -> docent_types::Result<()> {
     let service = hyper::service::service_fn(move |request| {
         let exchange = exchange.clone();
-        async { Ok::<_, Infallible>(exchange.serve(request).await) }
+        async { Ok::<_, Infallible>(request_count::counting_refusals(exchange.serve(request)).await) }
     });
     let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
     let ended = tokio::select! {
@@ -132,6 +133,10 @@ async fn client(
         }
     };
     if let Err(error) = ended {
+        // The library answers a request whose head it cannot parse by itself.
+        if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
+            request_count::count_unparsed(docent_types::Kind::Invalid);
+        }
         tracing::trace!(%error, "a client's connection broke");
     }
     Ok(())

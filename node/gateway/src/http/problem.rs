@@ -39,7 +39,9 @@ impl From<Problem> for Error {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let retry_after_ms = self.error.retry_after_ms;
+        let kind = self.error.kind;
         let mut response = (self.status, axum::Json(Refusal { error: self.error.into() })).into_response();
+        response.extensions_mut().insert(kind);
         if let Some(ms) = retry_after_ms {
             // The header counts whole seconds.
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));

@@ -12,6 +12,7 @@
 //! | [`machine`] | a shard as raft's state machine |
 //! | [`service`] | requests of gateways to shards |
 //! | [`personal`] | answers about users |
+//! | `replica_blocks` | a user's blocks while the shard has no leader |
 //! | [`histories`] | users' histories as queries need them |
 //! | [`rows`] | item rows from anywhere |
 //! | [`export`] | exports of a shard |
@@ -42,6 +43,7 @@ pub mod parts;
 pub mod personal;
 mod popular;
 mod ready;
+mod replica_blocks;
 mod replicas;
 pub mod rows;
 mod sabotage;

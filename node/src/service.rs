@@ -4,6 +4,7 @@ use crate::backup::{check_whole, restoring, standing};
 use crate::digest::Taker;
 use crate::outcomes;
 use crate::personal::Personal;
+use crate::replica_blocks;
 use crate::sabotage;
 use crate::served;
 use crate::shards::{Hosted, ItemsRole, Shards};
@@ -121,6 +122,11 @@ impl ShardService {
                 let state =
                     self.personal.state(&hosted, &users, &tenant, &user_id, opinions, By { schema, version }, deadline);
                 Ok(Response::UserState(self.personal.situated(state.await?, version, &context)))
+            }
+            Request::ReplicaBlocks { shard, tenant, user_id } => {
+                let (hosted, users) = self.shards.users(shard)?;
+                let read = move || replica_blocks::read(&hosted, &users, &tenant, &user_id);
+                Ok(Response::ReplicaBlocks(self.pool.run(Priority::Usual, read).await??))
             }
             Request::Tallies { shard, known } => {
                 let (hosted, users) = self.shards.users(shard)?;

@@ -232,6 +232,11 @@ impl Group {
         log::last_entry(&self.shared.room.log)
     }
 
+    /// This group's part of the node's journal.
+    pub(crate) fn journal(&self) -> &GroupLog {
+        &self.shared.room.log
+    }
+
     /// The status and its changes. Only the last one is kept. The sender ends with the group.
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.shared.status.clone()

@@ -5,6 +5,7 @@
 //! | [`draft`] | pure: a query's state, from its request to its answer |
 //! | [`subject`] | the search for a user, a basket or an item, and its reasons |
 //! | `basket` | pure: what the events of a basket mean |
+//! | `quorum_blocks` | a user's blocks while the shard has no leader |
 //! | [`fill`] | pins and rounds of candidates, until the page is full |
 //! | [`vary`] | a round under the dials, or of onboarding |
 //! | [`profile`] | the time of each stage |
@@ -25,6 +26,7 @@ pub(crate) mod hydrate;
 pub(crate) mod merge;
 pub(crate) mod plan;
 mod profile;
+mod quorum_blocks;
 pub(crate) mod scan;
 pub(crate) mod session;
 mod shown;

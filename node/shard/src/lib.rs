@@ -12,6 +12,7 @@
 //! | [`user`] | [`UserShard`]: profiles, consent, blocks, events, dedupe |
 //! | [`history`] | reads of a user shard: users, histories, exports |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
+//! | [`possible_blocks`] | reads of a user shard: blocks, while it has no leader |
 //! | [`tally`] | reads of a user shard: how many users like each item, by day |
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
@@ -36,6 +37,7 @@ pub mod key;
 mod merge;
 mod once;
 mod outcomes;
+pub mod possible_blocks;
 pub mod record;
 pub mod restore;
 pub mod served;

@@ -52,6 +52,8 @@ pub enum Request {
         schema: u64,
         context: Context,
     },
+    /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
+    ReplicaBlocks { shard: ShardId, tenant: TenantId, user_id: UserId },
     /// Finds the history items that contributed to each candidate's score; leader only.
     Explain {
         shard: ShardId,
@@ -255,6 +257,7 @@ pub enum Response {
     /// To `UserEvents`, with the last id where more follow.
     UserEvents(Vec<Event>, Option<EventId>),
     UserState(UserState),
+    ReplicaBlocks(ReplicaBlocks),
     /// To `Explain`: for each candidate its strongest history items and their contributions.
     Explained(Vec<Vec<(ItemId, f32)>>),
     /// The answer to [`What::Features`].
@@ -328,6 +331,18 @@ pub struct StateEnd {
     pub stamp: u64,
     /// Of all records sent.
     pub digest: StateDigest,
+}
+
+/// Everything that a user may have blocked by one replica's state and log, committed or not.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReplicaBlocks {
+    /// The replica that answers.
+    pub replica: ReplicaId,
+    /// The shard's voters by this replica's log, ascending.
+    pub voters: Vec<ReplicaId>,
+    pub items: Vec<ItemId>,
+    /// The users into whom this one may have been merged.
+    pub merged_into: Vec<UserId>,
 }
 
 /// The user data needed to answer a query.

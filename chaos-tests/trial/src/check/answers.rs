@@ -139,7 +139,9 @@ fn judge_coverage(
         let what = format!("{answered} of {asked} shards answered and {} are told as missing", missing.len());
         tell("coverage does not add up", what);
     }
-    let asks_all = matches!(operation.call, Call::Recommend { .. } | Call::Popular { .. });
+    // An answer that cannot know the user's blocks is empty, and asks no item shard.
+    let is_withheld = listing.items.is_empty() && listing.misses(Missing::UserState);
+    let asks_all = matches!(operation.call, Call::Recommend { .. } | Call::Popular { .. }) && !is_withheld;
     if asks_all && asked < u64::from(history.header.item_shards) {
         tell("shard not asked", format!("{asked} of {} item shards were asked", history.header.item_shards));
     }

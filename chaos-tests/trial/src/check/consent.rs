@@ -3,7 +3,7 @@
 
 use super::writers::{Write, Writers};
 use super::{Findings, Verdict, at};
-use crate::history::{Answer, Call, History, Listing, Missing, Operation, Outcome};
+use crate::history::{Answer, Call, History, Listing, Operation, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every write that answers must obey, by its key.
@@ -135,9 +135,9 @@ impl Judge<'_> {
         }
     }
 
-    /// An answer that could not read the user's state says so and cannot know of blocks.
+    /// Blocks hold in every answer, also in one that could not reach the leader of the user's shard.
     fn blocked(&self, operation: &Operation, user: &str, listing: &Listing, findings: &mut Findings) {
-        let Some(writers) = self.blocks.get(user).filter(|_| !listing.misses(Missing::UserState)) else { return };
+        let Some(writers) = self.blocks.get(user) else { return };
         if !matches!(operation.call, Call::Recommend { .. }) {
             return;
         }
@@ -250,9 +250,13 @@ mod tests {
         assert_eq!(kinds(&shown), ["blocked item shown"]);
         let unread = judged(|story| {
             block(story);
-            story.listing((6, 9), "u1", degraded(answer(Source::Popular, &["i1"]), Missing::UserState, "users/0"));
+            story.listing(
+                (6, 9),
+                "u1",
+                degraded(answer(Source::Popular, &["i1"]), crate::history::Missing::UserState, "users/0"),
+            );
         });
-        assert!(!unread.is_fail(), "{unread}");
+        assert_eq!(kinds(&unread), ["blocked item shown"]);
         let unblocked = judged(|story| {
             block(story);
             story.unknown((6, 7), blocks(&[])).listing((8, 9), "u1", personal());

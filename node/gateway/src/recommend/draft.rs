@@ -36,6 +36,8 @@ pub(super) struct Draft<'r> {
     /// Rankings to draw from, each once the one before has run out.
     pub(super) channels: Vec<Channel>,
     pub(super) user: Option<Person>,
+    /// The items that the user has blocked, sorted. `None` if they could not be read, so that no item may be shown.
+    pub(super) blocks: Option<Vec<ItemId>>,
     pub(super) excluded: Excluded,
     /// Allows what the user does not own.
     pub(super) not_own: Filter,
@@ -64,8 +66,6 @@ pub(super) struct Person {
     pub(super) shard: ShardId,
     pub(super) id: UserId,
     pub(super) position: Position,
-    /// Sorted.
-    pub(super) blocks: Vec<ItemId>,
     /// The user is known, and consents to having answers stored.
     pub(super) is_recorded: bool,
     /// Items that step back, with their impressions.
@@ -117,6 +117,7 @@ impl<'r> Draft<'r> {
             cursor,
             channels: Vec::new(),
             user: None,
+            blocks: Some(Vec::new()),
             excluded: Excluded::default(),
             not_own: Filter::default(),
             tally: Tally::default(),
@@ -144,7 +145,7 @@ impl<'r> Draft<'r> {
     }
 
     pub(super) fn is_blocked(&self, id: &ItemId) -> bool {
-        self.user.as_ref().is_some_and(|user| user.blocks.binary_search(id).is_ok())
+        self.blocks.as_ref().is_none_or(|blocks| blocks.binary_search(id).is_ok())
     }
 
     pub(super) fn finish(mut self, items: Vec<RecommendedItem>, next: Cursor, id: String, clock: &dyn Clock) -> Answer {

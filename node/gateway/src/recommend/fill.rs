@@ -54,6 +54,9 @@ impl Gateway {
         if draft.channels.is_empty() && !draft.tally.is_whole() {
             return Err(Error::new(Kind::Unavailable, "the history could not be read and back-fill is off; try again"));
         }
+        if draft.blocks.is_none() {
+            return Ok(Page::new(draft.n as usize, draft.cursor.clone(), &draft.rules.caps, BTreeMap::new()));
+        }
         let patience = share(draft.deadline, 70);
         let pins = self.pins(draft).await?;
         let mut skipped: Vec<ItemId> = pins.values().map(|pin| pin.item_id.clone()).collect();

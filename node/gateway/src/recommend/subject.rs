@@ -76,19 +76,32 @@ impl Gateway {
         }
         let Ok(mut state) = state.inspect_err(|error| tracing::debug!(%shard, %error, "an answer is not personal"))
         else {
-            // Consent and blocks cannot be read: nothing personal is used, and the answer says so.
+            // Consent cannot be read: nothing personal is used, and the answer says so. Blocks must hold all the same.
             draft.tally.without_user_state(shard);
+            match self.blocks_from_quorum(&draft.view, user_id, share(draft.deadline, 60)).await {
+                Ok(blocks) => {
+                    draft.excluded.add(&draft.view, &self.tenant(), blocks.iter().cloned())?;
+                    draft.blocks = Some(blocks.into_iter().collect());
+                }
+                Err(error) => {
+                    draft.blocks = None;
+                    draft.warn(format!(
+                        "the list is empty because the user's blocks could not be read: {}; try again",
+                        error.message
+                    ));
+                }
+            }
             return Ok(None);
         };
         if is(Bug::BlocksNotFiltered) && self.shared.route.leaders.get(shard) != Some(self.shared.route.me) {
             state.blocks.clear();
         }
         draft.excluded.add(&draft.view, &self.tenant(), state.blocks.iter().cloned())?;
+        draft.blocks = Some(std::mem::take(&mut state.blocks));
         draft.user = Some(Person {
             shard,
             id,
             position: state.position,
-            blocks: std::mem::take(&mut state.blocks),
             is_recorded: state.is_known && state.consent.collect && state.consent.recommend,
             fatigued: std::mem::take(&mut state.fatigued),
         });

@@ -26,6 +26,9 @@ impl Gateway {
             let _turn = self.turn(ANSWER_ITEMS_MAX, draft.deadline).await?;
             let state = self.find_item(&draft.view, &item_id, share(draft.deadline, 40)).await?;
             self.aim(&mut draft).await?;
+            if draft.blocks.is_none() {
+                return Err(Error::new(Kind::Unavailable, "the user's blocks could not be read; try again"));
+            }
             let popularity = self.popularity(&mut draft, &item_id).await?;
             let mut explanation = match ruled_out(&draft, &state, popularity) {
                 Some(explanation) => explanation,

@@ -10,6 +10,7 @@ mod export;
 mod grpc;
 mod http;
 mod items;
+mod leaderless;
 mod queries;
 mod routing;
 mod stock;

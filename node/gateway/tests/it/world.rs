@@ -12,8 +12,8 @@ use docent_proto::internal::Service;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::{
-    Export, ExportPage, ExportWhat, Read, Request, Response, Search, ShardFilter, ShardHits, StateDigest, UserState,
-    Wanted, What,
+    Export, ExportPage, ExportWhat, Read, ReplicaBlocks, Request, Response, Search, ShardFilter, ShardHits,
+    StateDigest, UserState, Wanted, What,
 };
 use docent_rpc::Caller;
 use docent_rpc::caller::{Bulk, Chunks};
@@ -394,6 +394,16 @@ impl World {
                 let unknown = UserState { is_known: false, ..user(user_id.as_str(), None).1 };
                 let state = self.users.get(&user_id).cloned().unwrap_or(unknown);
                 Response::UserState(state)
+            }
+            Request::ReplicaBlocks { shard, user_id, .. } => {
+                let replicas = &self.catalog.shards[&shard].replicas;
+                let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
+                Response::ReplicaBlocks(ReplicaBlocks {
+                    replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
+                    voters: replicas.iter().map(|replica| replica.id).collect(),
+                    items: state.map(|state| state.blocks.clone()).unwrap_or_default(),
+                    merged_into: state.and_then(|state| state.merged_into.clone()).into_iter().collect(),
+                })
             }
             Request::Explain { candidates, .. } => Response::Explained(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),

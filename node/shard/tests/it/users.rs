@@ -503,3 +503,15 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
     assert!(is_hidden(&[("skip", 1), ("impression", 2)]));
     assert!(is_hidden(&[("skip", 1), ("like", 2)]), "this like hides its item itself");
 }
+
+#[test]
+fn without_a_leader_a_pending_block_holds_and_a_pending_unblock_does_not() {
+    let set_blocks =
+        |user, item| UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks: vec![item_id(item)] };
+    let mut state = MemView::default();
+    apply_users(&mut state, 1, &[set_blocks(0, 1)], 1);
+    let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 0 };
+    let pending = vec![(2, set_blocks(0, 2)), (3, set_blocks(1, 3)), (4, erase)];
+    let possible = user_shard().possible_blocks(&state, &tenant(), &user_id(0), pending).unwrap();
+    assert_eq!(possible.items, [item_id(1), item_id(2)].into());
+}

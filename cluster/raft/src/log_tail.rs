@@ -1,0 +1,60 @@
+//! Reads the entries that a replica has in its log and has not applied yet. This needs no leader.
+//!
+//! Every acknowledged write is in the log or the state of a majority. A reader that asks enough replicas to meet every
+//! majority therefore sees it, though it cannot tell it from an entry that will never be committed.
+
+use openraft::EntryPayload;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::log::{self, Log};
+use crate::{Command, Group, record};
+
+/// A replica that has more entries to apply than this is too far behind to be worth reading.
+const MAX_TAIL_ENTRIES: u64 = 1_024;
+/// The same limit in bytes of entries.
+const MAX_TAIL_BYTES: usize = 16 << 20;
+
+/// The end of one replica's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogTail {
+    /// The entries in order, committed or not.
+    pub commands: Vec<Command>,
+    /// The ids of the voting replicas by the newest membership in the log, ascending.
+    pub voters: Vec<u64>,
+}
+
+impl Group {
+    /// Reads all entries after the log index `applied`.
+    ///
+    /// Returns `None` if the replica cannot vouch for them: they are too many, they are being replaced by a snapshot or
+    /// by a new leader's, or the voters are changing, in which case no single majority exists.
+    pub fn log_tail(&self, applied: u64) -> Option<LogTail> {
+        let journal = self.journal();
+        let last = log::last_entry(journal)?.index;
+        if last.saturating_sub(applied) > MAX_TAIL_ENTRIES {
+            return None;
+        }
+        let mut commands = Vec::new();
+        let mut bytes = 0;
+        let mut newest_membership = None;
+        for index in applied + 1..=last {
+            let position = Log::position(index);
+            let stored = journal.read(position..position + 1).ok()?.pop()?;
+            bytes += stored.payload.len();
+            if bytes > MAX_TAIL_BYTES {
+                return None;
+            }
+            match record::decode_entry(index, stored.term, &stored.payload).ok()?.payload {
+                EntryPayload::Normal(payload) => {
+                    commands.push(Command { index, term: stored.term, payload: Some(payload.0) })
+                }
+                EntryPayload::Membership(membership) => newest_membership = Some(membership),
+                EntryPayload::Blank => {}
+            }
+        }
+        let membership = newest_membership
+            .unwrap_or_else(|| self.raft().metrics().borrow_watched().membership_config.membership().clone());
+        let [voters] = membership.get_joint_config().as_slice() else { return None };
+        Some(LogTail { commands, voters: voters.iter().copied().collect() })
+    }
+}

@@ -1,0 +1,56 @@
+//! Finds every item that a user may have blocked, from a replica's state and the commands that it has not applied yet.
+//!
+//! Without a leader nobody knows which of those commands are committed. So an item counts as blocked if it is blocked
+//! before or after any of them: a pending block holds, and a pending unblock or erasure does not.
+
+use crate::user::UserShard;
+use crate::view::{Tx, View};
+use docent_types::command::UserCommand;
+use docent_types::{ItemId, Result, TenantId, UserId};
+use std::collections::BTreeSet;
+
+/// An upper bound on the blocks of one user id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PossibleBlocks {
+    pub items: BTreeSet<ItemId>,
+    /// The users into whom this one may have been merged. Their blocks hold as well.
+    pub merged_into: BTreeSet<UserId>,
+}
+
+impl UserShard {
+    /// Tries the `pending` commands, each with its log index, on top of `view`. Nothing is written.
+    pub fn possible_blocks(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        user_id: &UserId,
+        pending: Vec<(u64, UserCommand)>,
+    ) -> Result<PossibleBlocks> {
+        let mut possible = PossibleBlocks::default();
+        self.add_current_blocks(view, tenant, user_id, &mut possible)?;
+        let mut tx = Tx::new(view);
+        for (index, command) in pending {
+            // These are most of the log, and change neither blocks nor merges.
+            if matches!(command, UserCommand::Append { .. } | UserCommand::StoreAnswers { .. }) {
+                continue;
+            }
+            self.apply(&mut tx, index, command)?;
+            self.add_current_blocks(&tx, tenant, user_id, &mut possible)?;
+        }
+        Ok(possible)
+    }
+
+    fn add_current_blocks(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        user_id: &UserId,
+        possible: &mut PossibleBlocks,
+    ) -> Result<()> {
+        if let Some(user) = self.profile(view, tenant, user_id)? {
+            possible.items.extend(user.blocks);
+            possible.merged_into.extend(user.merged_into);
+        }
+        Ok(())
+    }
+}

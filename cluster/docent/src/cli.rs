@@ -7,8 +7,9 @@ use crate::commands::{
 };
 use crate::failure::{Exit, Failure, Result};
 use crate::json;
+use crate::local_path;
 use crate::show::{self, Output};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -164,7 +165,8 @@ enum Command {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = local_path::refuse_urls(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.shared.is_json();
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -242,7 +244,6 @@ const _: () = assert!(Exit::Usage as u8 == 2);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -9,6 +9,7 @@
 //! | [`failure`] | what a command that fails says, and its exit code |
 //! | [`client`] | calls to any node of the cluster, with fail-over |
 //! | [`show`] | tables for people, JSON for scripts, progress |
+//! | `local_path` | paths on the command line, which must not be URLs |
 //! | [`target`] | files that are complete or absent |
 //! | [`schema`] | what events mean, as a file |
 //! | [`scenarios`] | stored steering, as a file |
@@ -29,6 +30,7 @@ pub mod generate;
 pub mod import;
 pub mod json;
 pub mod local;
+mod local_path;
 pub mod report;
 pub mod scenarios;
 pub mod schema;

@@ -129,3 +129,30 @@ fn up_leaves_a_foreign_directory_alone() {
     assert!(stderr(&output).contains("--data-dir"), "{}", stderr(&output));
     assert_eq!(std::fs::read_dir(dir.path().join("d")).unwrap().count(), 1);
 }
+
+#[test]
+fn a_url_is_refused_wherever_a_path_is_expected() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = nobody();
+    for command in [
+        "backup create",
+        "backup restore",
+        "backup list",
+        "export all --out",
+        "export events --out",
+        "import all",
+        "import csv local.csv",
+        "import csv local.csv --rejects",
+        "report 1 --out",
+        "generate --out",
+        "up --from-backup",
+        "schema apply",
+    ] {
+        let mut args: Vec<&str> = command.split(' ').collect();
+        args.extend(["s3://bucket/docent", "--node", &node]);
+        let output = docent(dir.path(), &args);
+        assert!(stderr(&output).contains("URLs are not supported"), "{command}: {}", stderr(&output));
+        assert_eq!(output.status.code(), Some(2), "{command}");
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}

@@ -13,6 +13,8 @@
 //! | [`target`] | files that are complete or absent |
 //! | [`schema`] | what events mean, as a file |
 //! | [`scenarios`] | stored steering, as a file |
+//! | [`schedules`] | training schedules, as a file |
+//! | [`omissions`] | what backups and exports leave out |
 //! | [`json`] | events, items, profiles and answers as JSON |
 //! | [`import`] | readers of every source format, and the pipeline into the cluster |
 //! | [`backup`] | backups: their files, creation, restoration |
@@ -31,8 +33,10 @@ pub mod import;
 pub mod json;
 pub mod local;
 mod local_path;
+pub mod omissions;
 pub mod report;
 pub mod scenarios;
+pub mod schedules;
 pub mod schema;
 pub mod show;
 pub mod target;

@@ -222,7 +222,8 @@ impl From<&Step> for v1::JobStep {
 
 /// A schedule; `Invalid` for settings that none of `families` takes.
 pub fn schedule(given: v1::Schedule, families: &Families) -> Result<Schedule> {
-    let settings = families.settings(settings(given.settings.as_ref()))?;
+    let mut settings = families.settings(settings(given.settings.as_ref()))?;
+    settings.algorithm.is_provisional |= given.is_default_algorithm;
     Ok(Schedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
 }
 
@@ -237,6 +238,7 @@ impl From<&Scheduled> for v1::Schedule {
             runs: scheduled.runs,
             last_job: scheduled.last_job.unwrap_or_default(),
             since_ms: scheduled.since_ms,
+            is_default_algorithm: schedule.settings.algorithm.is_provisional,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::commands::flags;
 use crate::failure::{Failure, Result};
 use crate::import::register;
 use crate::show::{self, Progress};
-use crate::{scenarios, schema};
+use crate::{omissions, scenarios, schedules, schema};
 use docent_proto::v1;
 use docent_types::{Error, Kind};
 use futures::{StreamExt, TryStreamExt};
@@ -54,7 +54,9 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
     };
     let placement = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     let scenarios = scenarios::text(&scenarios::fetch(cluster).await?)?;
-    let schema = schema::text(&schema::fetch(cluster).await.map_err(client::failure)?);
+    let schedules = schedules::fetch_text(cluster).await?;
+    let schema = schema::fetch(cluster).await.map_err(client::failure)?;
+    let omissions = omissions::describe(cluster, &schema).await?;
     let mut partial = Partial(Some(dir.join(format!(".{name}.{}.partial", std::process::id()))));
     let beside = partial.0.clone().unwrap_or_default();
     DirBuilder::new().mode(0o700).create(&beside).map_err(|error| Failure::io("create", &beside, &error))?;
@@ -80,8 +82,10 @@ pub async fn create(cluster: &Cluster, dir: &Path, name: &str, created_ms: i64) 
         placement_key: placement.placement_key,
         placement_proof: placement.placement_proof,
         live_model: placement.live_model.map(model),
-        schema,
+        schema: schema::text(&schema),
         scenarios,
+        schedules,
+        omissions,
         imports,
         shards,
     };

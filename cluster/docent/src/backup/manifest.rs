@@ -15,8 +15,9 @@ pub const FILE: &str = "manifest.json";
 pub const HASH_FILE: &str = "manifest.blake3";
 /// Of the manifest and of the records beside it.
 pub const FORMAT: u32 = VERSION as u32;
-/// A manifest has a few hundred bytes a shard.
-const BYTES_MAX: u64 = 16 << 20;
+/// A manifest has a few hundred bytes a shard. The most scenarios of the largest size have 4 MB, and seven times as many
+/// when every character is escaped.
+const BYTES_MAX: u64 = 64 << 20;
 
 /// A backup's metadata and list of parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,10 @@ pub struct Manifest {
     pub schema: String,
     /// The scenarios, as `docent scenario show` prints them.
     pub scenarios: String,
+    /// The training schedules, as JSON.
+    pub schedules: String,
+    /// What the cluster had that the backup lacks, one sentence each.
+    pub omissions: Vec<String>,
     /// The register of imports: events have their numbers.
     pub imports: Vec<Import>,
     /// One part per shard.
@@ -114,6 +119,10 @@ impl Manifest {
     pub fn encode(&self) -> Result<(String, BackupId)> {
         let text = serde_json::to_string_pretty(self).map_err(|error| Failure::failed(error.to_string()))?;
         let text = format!("{text}\n");
+        if text.len() as u64 > BYTES_MAX {
+            let message = format!("the manifest has {} bytes, and a restore reads at most {BYTES_MAX}", text.len());
+            return Err(Failure::failed(message).advise("nothing was kept; remove large scenarios and try again"));
+        }
         let id = identity(text.as_bytes());
         Ok((text, id))
     }
@@ -257,6 +266,8 @@ pub(crate) mod tests {
             placement_proof: "p".into(),
             live_model: None,
             scenarios: String::new(),
+            schedules: "[]".into(),
+            omissions: Vec::new(),
             schema: "[types]\n".into(),
             imports: Vec::new(),
             shards: vec![shard],
@@ -288,6 +299,16 @@ pub(crate) mod tests {
         escaping.shards[0].file = "../secret".into();
         write(dir.path(), &escaping);
         assert!(read(dir.path()).unwrap_err().to_string().contains("wrong file"));
+    }
+
+    #[test]
+    fn a_manifest_with_the_largest_scenarios_is_read_back() {
+        use docent_types::steering::{BOOSTS_MAX, FILTER_BYTES_MAX, PINS_MAX, SCENARIOS_MAX};
+        let scenario_bytes = (1 + BOOSTS_MAX) * FILTER_BYTES_MAX + PINS_MAX * docent_types::limits::ID_BYTES_MAX;
+        let manifest = Manifest { scenarios: r"\u0001".repeat(SCENARIOS_MAX * scenario_bytes), ..sample() };
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), &manifest);
+        assert!(read(dir.path()).unwrap().0 == manifest);
     }
 
     #[test]

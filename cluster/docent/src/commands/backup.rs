@@ -4,7 +4,7 @@ use crate::backup::restore::Restored;
 use crate::backup::{create, hex, manifest, restore};
 use crate::cli::Shared;
 use crate::failure::{Failure, Result};
-use crate::show;
+use crate::{schedules, show};
 use docent_runtime::{Clock, SystemClock};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -67,9 +67,7 @@ async fn create(shared: &Shared, dir: &Path, name: Option<&str>) -> Result<()> {
                 path.display(),
                 show::bytes(manifest.bytes())
             ));
-            if let Some(model) = &manifest.live_model {
-                show::note(format!("model version {} is not in it: train after a restore", model.version));
-            }
+            manifest.omissions.iter().for_each(show::note);
         }
     }
     Ok(())
@@ -83,6 +81,7 @@ fn describe(path: &Path, manifest: &manifest::Manifest, damage: Option<&Failure>
         "path": path.display().to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
         "created_ms": manifest.created_ms, "records": manifest.records(), "bytes": manifest.bytes(),
         "live_model": manifest.live_model.as_ref().map(|model| model.version),
+        "omissions": manifest.omissions,
         "shards": parts.collect::<Vec<_>>(), "error": damage.map(ToString::to_string),
     })
 }
@@ -146,7 +145,10 @@ async fn restore(shared: &Shared, dir: &Path) -> Result<()> {
     let path = manifest::locate(dir)?;
     let (manifest, backup) = manifest::read(&path)?;
     let cluster = shared.cluster()?;
+    let saved_schedules = schedules::parse(&path.join(manifest::FILE), &manifest.schedules)?;
     let done = restore::restore(&cluster, &path, &manifest, backup).await?;
+    // Also when the shards were whole already: an earlier run may have ended just before this step.
+    schedules::restore(&cluster, saved_schedules).await?.iter().for_each(show::note);
     if shared.is_json() {
         let mut value = describe(&path, &manifest, None);
         value["restored"] = Value::from(match done {
@@ -164,15 +166,10 @@ async fn restore(shared: &Shared, dir: &Path) -> Result<()> {
     match done {
         Restored::Now => {
             show::say(format!("restored {what} from {}; every digest matches the backup", path.display()));
-            if let Some(model) = &manifest.live_model {
-                show::note(format!(
-                    "model version {} was live and is not in the backup: `docent train --wait`",
-                    model.version
-                ));
-            }
+            manifest.omissions.iter().for_each(show::note);
         }
         Restored::Before => {
-            show::say(format!("this cluster was restored from {} before; nothing was done", path.display()));
+            show::say(format!("this cluster was restored from {} before; nothing was done to its shards", path.display()));
         }
     }
     Ok(())

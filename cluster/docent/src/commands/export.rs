@@ -7,7 +7,7 @@ use crate::generate::write::{EventLines, Format};
 use crate::json;
 use crate::show::{self, Progress};
 use crate::target::Target;
-use crate::{scenarios, schema};
+use crate::{omissions, scenarios, schedules, schema};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,6 +26,8 @@ pub const EVENTS: &str = "events.jsonl";
 pub const SCHEMA: &str = "schema.toml";
 /// The scenarios in a full export.
 pub const SCENARIOS: &str = "scenarios.toml";
+/// The training schedules in a full export.
+pub const SCHEDULES: &str = "schedules.json";
 
 /// Flags of `docent export`.
 #[derive(Debug, clap::Args)]
@@ -39,7 +41,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Export users, items, events and the schema, one file each, for `docent import all`
+    /// Export users, items, events, the schema, scenarios and schedules, one file each, for `docent import all`
     All,
     /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {
@@ -113,8 +115,11 @@ async fn all(cluster: &Cluster, dir: &Path) -> Result<()> {
         Failure::io("make", dir, &error)
             .advise("name a directory that does not exist yet: an export is never mixed with another")
     })?;
-    let schema = schema::text(&schema::fetch(cluster).await.map_err(client::failure)?);
-    for (name, text) in [(SCHEMA, schema), (SCENARIOS, scenarios::text(&scenarios::fetch(cluster).await?)?)] {
+    let schema = schema::fetch(cluster).await.map_err(client::failure)?;
+    omissions::describe(cluster, &schema).await?.iter().for_each(show::note);
+    let scenarios = scenarios::text(&scenarios::fetch(cluster).await?)?;
+    let schedules = schedules::fetch_text(cluster).await?;
+    for (name, text) in [(SCHEMA, schema::text(&schema)), (SCENARIOS, scenarios), (SCHEDULES, schedules)] {
         std::fs::write(dir.join(name), text).map_err(|error| Failure::io("write", &dir.join(name), &error))?;
     }
     let open = |name: &str| Target::open(Some(&dir.join(name)));

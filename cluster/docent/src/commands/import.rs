@@ -24,7 +24,7 @@ use crate::import::several::Several;
 use crate::import::table::{Csv, Dialect};
 use crate::import::things::{self, Reading};
 use crate::import::time::{self, Times, Unit};
-use crate::{scenarios, schema, show};
+use crate::{scenarios, schedules, schema, show};
 use clap::Parser;
 use docent_proto::v1::Event;
 use docent_runtime::{Clock, SystemClock};
@@ -476,6 +476,7 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
         })
     };
     let (users, items, events) = (open(export::USERS)?, open(export::ITEMS)?, open(export::EVENTS)?);
+    let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES))?;
     take_schema(to, &dir.join(export::SCHEMA), report).await?;
     let file = dir.join(export::SCENARIOS);
     if file.exists() && !to.is_dry_run {
@@ -489,7 +490,11 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
     let times = Times { unit: Unit::Ms, ..Times::default() };
     let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
     // Its own schema says what they mean: no scale is guessed.
-    pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await
+    pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await?;
+    if !to.is_dry_run {
+        report.plan(schedules::restore(to.cluster, saved_schedules).await?);
+    }
+    Ok(())
 }
 
 /// Gives the cluster the schema of an export, before the events that it is about.

@@ -8,6 +8,9 @@ use docent_types::steering;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+/// A restore sends this many at a time. All of a cluster's scenarios may be larger than one log entry of the coordinators.
+const SCENARIOS_PER_REQUEST: usize = 20;
+
 /// Scenarios by name.
 pub type Scenarios = BTreeMap<String, Scenario>;
 
@@ -53,5 +56,10 @@ pub fn text(scenarios: &Scenarios) -> Result<String> {
 
 /// Sets the scenarios of an export or a backup.
 pub async fn restore(cluster: &Cluster, file: &Path, text: &str) -> Result<()> {
-    change(cluster, &v1::ChangeScenariosRequest { is_restore: true, ..parse(file, text)? }).await.map(drop)
+    let scenarios: Vec<_> = parse(file, text)?.set.into_iter().collect();
+    for chunk in scenarios.chunks(SCENARIOS_PER_REQUEST) {
+        let set = chunk.iter().cloned().collect();
+        change(cluster, &v1::ChangeScenariosRequest { set, is_restore: true, ..Default::default() }).await?;
+    }
+    Ok(())
 }

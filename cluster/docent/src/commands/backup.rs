@@ -169,7 +169,10 @@ async fn restore(shared: &Shared, dir: &Path) -> Result<()> {
             manifest.omissions.iter().for_each(show::note);
         }
         Restored::Before => {
-            show::say(format!("this cluster was restored from {} before; nothing was done to its shards", path.display()));
+            show::say(format!(
+                "this cluster was restored from {} before; nothing was done to its shards",
+                path.display()
+            ));
         }
     }
     Ok(())

@@ -471,7 +471,12 @@ fn is_jsonl(input: &Input) -> bool {
 /// down is so when it comes in.
 async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Report) -> Result<()> {
     let open = |name: &str| {
-        Input::open(&dir.join(name)).map_err(|failure| {
+        // The export of a cluster without users, items or events has an empty file for them.
+        if std::fs::metadata(dir.join(name)).is_ok_and(|file| file.len() == 0) {
+            show::note(format!("{} is empty", dir.join(name).display()));
+            return Ok(None);
+        }
+        Input::open(&dir.join(name)).map(Some).map_err(|failure| {
             failure.advise("name a directory that `docent export all` has finished; nothing was sent")
         })
     };
@@ -484,13 +489,19 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
         scenarios::restore(to.cluster, &file, &text).await?;
     }
     let reading = Reading::default();
-    pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
-    pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
-    // As an export writes them.
-    let times = Times { unit: Unit::Ms, ..Times::default() };
-    let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
-    // Its own schema says what they mean: no scale is guessed.
-    pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await?;
+    if let Some(users) = users {
+        pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
+    }
+    if let Some(items) = items {
+        pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
+    }
+    if let Some(events) = events {
+        // As an export writes them.
+        let times = Times { unit: Unit::Ms, ..Times::default() };
+        let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
+        // Its own schema says what they mean: no scale is guessed.
+        pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await?;
+    }
     if !to.is_dry_run {
         report.plan(schedules::restore(to.cluster, saved_schedules).await?);
     }

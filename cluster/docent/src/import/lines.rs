@@ -4,8 +4,9 @@ use crate::import::row::Reason;
 use std::collections::VecDeque;
 use std::io::{BufRead, Read};
 
-/// Bytes of one line: an adjacency list of half a million items still fits; a binary file does not fill the memory.
-pub const LINE_BYTES_MAX: usize = 8 << 20;
+/// Bytes of one line, so that a binary file does not fill the memory. The longest line of an export fits: a user with the
+/// most blocks, attributes and merged ids, every character escaped, has 18 MB.
+pub const LINE_BYTES_MAX: usize = 20 << 20;
 
 /// One line without its end.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -70,6 +70,7 @@ impl Gateway {
         let work = async {
             batch::check("users", users.len())?;
             let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
+            let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
             let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
             for (i, user) in users.into_iter().enumerate() {
                 user.validate().map_err(|error| error.at(&format!("users[{i}]")))?;
@@ -82,8 +83,10 @@ impl Gateway {
                     for users in batch::split(users) {
                         let ids: Vec<UserId> = users.iter().map(|user| user.user_id.clone()).collect();
                         let command = UserCommand::ImportUsers { tenant: tenant.clone(), users, restore_deleted };
-                        if let UserOutcome::LeftOut(places) = self.write_user_shard(shard, command, deadline).await? {
-                            left_out.extend(batch::at(&ids, &places));
+                        match self.write_user_shard(shard, command, deadline).await? {
+                            UserOutcome::LeftOut(places) => left_out.extend(batch::at(&ids, &places)),
+                            UserOutcome::Rejected(error) => return Err(at_place_in_batch(error, &ids, batch_ids)),
+                            _ => {}
                         }
                     }
                     Ok(left_out)
@@ -280,6 +283,16 @@ impl Gateway {
             _ => Err(unfitting(shard)),
         }
     }
+}
+
+/// Renumbers the field `users[place]...` of a shard's error, from the shard's command to the client's batch.
+fn at_place_in_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
+    let field = error.field.as_deref().and_then(|field| {
+        let (place, rest) = field.strip_prefix("users[")?.split_once(']')?;
+        let user_id = command_ids.get(place.parse::<usize>().ok()?)?;
+        Some(format!("users[{}]{rest}", batch_ids.iter().rposition(|id| id == user_id)?))
+    });
+    Error { field, ..error }
 }
 
 /// The id is not repeated: errors end in logs.

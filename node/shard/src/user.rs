@@ -6,8 +6,9 @@ use crate::view::{Tx, View};
 use crate::{Effects, once, record, restore};
 use docent_placement::SlotHasher;
 use docent_types::command::{UserCommand, UserOutcome, Which};
-use docent_types::error::Result;
+use docent_types::error::{Error, Result};
 use docent_types::event::{Event, EventOutcome, attributes};
+use docent_types::limits::BLOCKS_MAX;
 use docent_types::sabotage::{Bug, is};
 use docent_types::user::{Profile, User, UserChange, validate_blocks};
 use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
@@ -265,6 +266,9 @@ impl UserShard {
         users: Vec<User>,
         restore_deleted: bool,
     ) -> Result<(UserOutcome, Effects)> {
+        if let Some(error) = self.too_many_imported_blocks(tx, &tenant, &users)? {
+            return Ok((UserOutcome::Rejected(error), Effects::of(tenant)));
+        }
         let (mut users_changed, mut left_out) = (Vec::with_capacity(users.len()), Vec::new());
         for (place, User { user_id, attributes, consent, mut blocks, merged_into, merged, .. }) in (0..).zip(users) {
             let is_erased = !restore_deleted
@@ -293,6 +297,25 @@ impl UserShard {
         users_changed.dedup();
         let outcome = if left_out.is_empty() { UserOutcome::Done } else { UserOutcome::LeftOut(left_out) };
         Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+    }
+
+    /// Returns an error, with the field `users[place].blocks`, if an import would take a user beyond the limit of blocks.
+    /// Such a list could be neither backed up nor imported again.
+    fn too_many_imported_blocks(&self, view: &dyn View, tenant: &TenantId, users: &[User]) -> Result<Option<Error>> {
+        let mut unions: BTreeMap<&UserId, BTreeSet<ItemId>> = BTreeMap::new();
+        for (place, user) in users.iter().enumerate().filter(|(_, user)| !user.blocks.is_empty()) {
+            let union = match unions.entry(&user.user_id) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.blocks(view, tenant, &user.user_id)?.into_iter().collect()),
+            };
+            union.extend(user.blocks.iter().cloned());
+            if union.len() > BLOCKS_MAX {
+                let message =
+                    format!("{} blocked items with those that the user has; at most {BLOCKS_MAX}", union.len());
+                return Ok(Some(Error::invalid(format!("users[{place}].blocks"), message)));
+            }
+        }
+        Ok(None)
     }
 
     fn set_blocks(

@@ -118,3 +118,22 @@ fn a_study_goes_on_through_coordinators_that_die_and_ends_with_the_best_settings
     lab.docent(&["tune", "remove", "s"]).unwrap();
     assert_eq!(lab.client(0).delete("/v1/studies/s").unwrap().0, 404);
 }
+
+#[test]
+fn erased_events_do_not_cancel_out_new_ones() {
+    let options =
+        Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 1, item_shards: 1, ..Options::default() };
+    let lab = Lab::start(&options).unwrap();
+    let client = lab.client(0);
+    let like_ten_items = |user: &str| {
+        let events = (0..10).map(|item| json!({ "user_id": user, "item_id": format!("i{item}"), "type": "like" }));
+        client.ingest(&events.collect::<Vec<_>>()).unwrap();
+    };
+    like_ten_items("ann");
+    let body = json!({ "after_events": 10, "settings": { "algorithm": "graph", "holdout": 0 } });
+    assert_eq!(client.put("/v1/schedules/fresh", &body).unwrap().0, 200);
+    jobs::finished(&client, job_of(&lab, "fresh", 1), GUARD).unwrap();
+    assert_eq!(client.delete("/v1/users/ann").unwrap().0, 200);
+    like_ten_items("ben");
+    job_of(&lab, "fresh", 2);
+}

@@ -1,0 +1,51 @@
+//! Whatever a backup or an export writes is read again, schedules included.
+
+use docent_chaos::client::{Client, Reply};
+use docent_chaos::lab::{Lab, Options};
+use serde_json::{Value, json};
+
+fn must(reply: anyhow::Result<Reply>) -> Value {
+    let (status, body) = reply.unwrap();
+    assert_eq!(status, 200, "{body}");
+    body
+}
+
+/// Returns the schedules without the times at which they were set.
+fn schedules(client: &Client) -> Value {
+    let mut listed = must(client.get("/v1/schedules"));
+    for schedule in listed["schedules"].as_array_mut().unwrap() {
+        schedule["since_ms"].take();
+    }
+    listed
+}
+
+#[test]
+fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_imported() {
+    let options =
+        Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 2, item_shards: 1, ..Options::default() };
+    let lab = Lab::start(&options).unwrap();
+    let client = lab.client(0);
+    let path = |name: &str| lab.dir().join(name).to_str().unwrap().to_owned();
+    must(client.put("/v1/schedules/nightly", &json!({ "every": "24h" })));
+    let settings = json!({ "algorithm": "graph", "seed": u64::MAX });
+    must(client.put("/v1/schedules/busy", &json!({ "after_events": 500, "settings": settings })));
+    // JSON writes each of these characters as six bytes.
+    let blocks: Vec<String> = (0..10_000).map(|number| format!("{number:\u{1}>256}")).collect();
+    for chunk in blocks.chunks(5_000) {
+        must(client.patch("/v1/users/picky", &json!({ "block": chunk })));
+    }
+
+    let lines = [r#"{"user_id":"a"}"#, r#"{"user_id":"b"}"#, r#"{"user_id":"picky","blocks":["one more"]}"#];
+    std::fs::write(path("more.jsonl"), lines.join("\n")).unwrap();
+    let refused = lab.docent(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
+    assert!(refused.contains("more.jsonl:3: blocks: 10001 blocked items"), "{refused}");
+
+    lab.docent(&["backup", "create", &path("backups")]).unwrap();
+    lab.docent(&["export", "all", "--out", &path("export")]).unwrap();
+    for command in [["backup", "restore", &path("backups")], ["import", "all", &path("export")]] {
+        let next = lab.beside(&options).unwrap();
+        next.docent(&command).unwrap();
+        assert_eq!(schedules(&next.client(0)), schedules(&client), "{command:?}");
+        assert!(must(next.client(0).get("/v1/users/picky"))["blocks"] == json!(blocks), "{command:?}");
+    }
+}

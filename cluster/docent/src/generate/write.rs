@@ -56,6 +56,13 @@ impl EventLines {
 }
 
 fn record(event: &Event) -> std::io::Result<String> {
+    // The import trims cells, so it would take two ids that differ in white space for one.
+    let texts =
+        [&event.event_id, &event.user_id, &event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];
+    if texts.iter().any(|text| text.trim() != text.as_str()) {
+        let message = "an id or a type begins or ends with white space, which CSV does not keep; use --format jsonl";
+        return Err(std::io::Error::other(message));
+    }
     // Times as text: a number below 100,000,000,000 would be read back as seconds.
     let time = |ms| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string());
     let context = if event.context.is_empty() { String::new() } else { serde_json::to_string(&event.context)? };
@@ -163,5 +170,12 @@ mod tests {
         let (_, line) = std::str::from_utf8(&out).unwrap().split_once('\n').unwrap();
         let fields = crate::import::records::split(line.trim_end(), ",", Quotes::default()).unwrap();
         assert_eq!((fields[1].as_str(), fields[2].as_str(), fields[6].as_str()), ("a,b", "say \"hi\"", "two\nlines"));
+    }
+
+    #[test]
+    fn an_id_that_csv_would_not_give_back_is_refused() {
+        let event = Event { user_id: "ann ".to_owned(), ..Event::default() };
+        assert!(EventLines::new(Format::Csv).write(&mut Vec::new(), &event).is_err());
+        assert!(EventLines::new(Format::Jsonl).write(&mut Vec::new(), &event).is_ok());
     }
 }

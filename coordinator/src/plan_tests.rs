@@ -505,3 +505,82 @@ fn a_removed_study_takes_its_trial_along() {
         !case.next(0).iter().any(|command| matches!(command, Command::BeginTrial { .. } | Command::EndTrial { .. }))
     );
 }
+
+#[test]
+fn a_job_that_waits_says_why() {
+    let mut case = Case::placed(2);
+    let reason = |case: &Case, job: u64| {
+        let catalog = case.log.state.catalog();
+        catalog.waiting_reason(&catalog.jobs[&job]).unwrap_or_default()
+    };
+    (0..3).for_each(|_| case.queue());
+    case.settle(0);
+    assert_eq!(reason(&case, 1), "");
+    assert!(reason(&case, 2).contains("job 1 is running"));
+    assert!(reason(&case, 3).contains("1 more ahead"));
+
+    let attempt = Attempt { job: 1, epoch: 1, driver: NodeId(101) };
+    let share = |percent| Command::SetLowCpuShare { attempt, node: NodeId(102), percent };
+    case.log.must(share(Some(12)));
+    assert!(reason(&case, 1).contains("node 102 are busy: training gets 12 %"));
+    case.log.must(share(None));
+    assert_eq!(reason(&case, 1), "");
+
+    case.log.must(share(Some(12)));
+    case.log.must(Command::JobFailed { attempt, error: "disk full".into(), is_retryable: true });
+    assert!(reason(&case, 1).contains("attempt 1 failed"));
+    case.log.must(Command::AssignJob { job: 1, epoch: 2, driver: NodeId(101) });
+    assert_eq!(reason(&case, 1), "", "a new attempt is measured anew");
+}
+
+#[test]
+fn trials_and_measurements_do_not_retire_a_version_that_waits_for_a_person() {
+    use docent_types::study::{Dimension, Study, Values};
+    let mut case = Case::placed(2);
+    let mut staged_version = |refit| {
+        let version = case.log.train(TrainSettings { activate: false, refit, ..TrainSettings::default() });
+        case.log.stage_everywhere(version);
+        case.settle(0);
+        version
+    };
+    let waiting = staged_version(true);
+    let measured = [false; 3].map(&mut staged_version);
+
+    let space = vec![Dimension { setting: "history_max".into(), values: Values::OneOf(vec![16.0, 32.0]) }];
+    let study =
+        Study { name: "s".into(), settings: TrainSettings::default(), space, trials: 5, metric: "ndcg@20".into() };
+    case.log.must(Command::SetStudy { study, now_ms: 0 });
+    let mut trials = Vec::new();
+    for _ in 0..4 {
+        case.settle(0);
+        let job = *case.log.state.catalog().jobs.keys().last().unwrap();
+        let attempt = Attempt { job, epoch: 1, driver: NodeId(101) };
+        case.log.must(Command::RegisterModel { attempt, trained: crate::catalog::properties::trained(), now_ms: 0 });
+        let version = case.log.state.catalog().jobs[&job].version.unwrap();
+        case.log.stage_everywhere(version);
+        trials.push(version);
+    }
+    case.settle(0);
+    let models = case.log.state.catalog().models.values();
+    let staged: Vec<u64> =
+        models.filter(|model| model.state == ModelState::Staged).map(|model| model.version).collect();
+    assert_eq!(staged, [waiting, measured[1], measured[2], trials[2], trials[3]]);
+}
+
+#[test]
+fn a_pause_of_the_coordinator_counts_against_nobody() {
+    let interval = MS(100);
+    let mut case = Case::placed(3);
+    case.log.train(TrainSettings::default());
+    case.queue();
+    case.settle(0);
+    assert_eq!(case.health.note_running(MS(100), interval), None);
+    assert_eq!(case.health.note_running(MS(100_200), interval), Some(MS(100_000)));
+    assert_eq!(case.next(100_200), [], "no node is dead, no job has stalled and no version has failed");
+
+    // A node that stays silent is found when the rest of its timeout has passed.
+    for member in [2, 101, 102] {
+        case.health.hear(NodeId(member), MS(100_500));
+    }
+    assert_eq!(case.next(101_001), [Command::SetAlive(vec![(NodeId(103), false)])]);
+}

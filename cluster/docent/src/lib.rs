@@ -9,9 +9,12 @@
 //! | [`failure`] | what a command that fails says, and its exit code |
 //! | [`client`] | calls to any node of the cluster, with fail-over |
 //! | [`show`] | tables for people, JSON for scripts, progress |
+//! | `local_path` | paths on the command line, which must not be URLs |
 //! | [`target`] | files that are complete or absent |
 //! | [`schema`] | what events mean, as a file |
 //! | [`scenarios`] | stored steering, as a file |
+//! | [`schedules`] | training schedules, as a file |
+//! | [`omissions`] | what backups and exports leave out |
 //! | [`json`] | events, items, profiles and answers as JSON |
 //! | [`import`] | readers of every source format, and the pipeline into the cluster |
 //! | [`backup`] | backups: their files, creation, restoration |
@@ -30,8 +33,11 @@ pub mod generate;
 pub mod import;
 pub mod json;
 pub mod local;
+mod local_path;
+pub mod omissions;
 pub mod report;
 pub mod scenarios;
+pub mod schedules;
 pub mod schema;
 pub mod show;
 pub mod snapshot;

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`draft`] | pure: a query's state, from its request to its answer |
 //! | [`subject`] | the search for a user, a basket or an item, and its reasons |
+//! | `basket` | pure: what the events of a basket mean |
+//! | `quorum_blocks` | a user's blocks while the shard has no leader |
 //! | [`fill`] | pins and rounds of candidates, until the page is full |
 //! | [`vary`] | a round under the dials, or of onboarding |
 //! | [`profile`] | the time of each stage |
@@ -16,6 +18,7 @@
 //! | `shown` | the record of an answer, and fatigue |
 //! | [`hydrate`] | metadata |
 
+mod basket;
 pub(crate) mod coverage;
 mod draft;
 mod fill;
@@ -23,6 +26,7 @@ pub(crate) mod hydrate;
 pub(crate) mod merge;
 pub(crate) mod plan;
 mod profile;
+mod quorum_blocks;
 pub(crate) mod scan;
 pub(crate) mod session;
 mod shown;
@@ -153,12 +157,12 @@ impl Gateway {
     /// Pins the catalog, and with it the version, the scenarios and the map. A node that has not heard of a session's
     /// activation waits for a while. It does not refuse to answer, because without a coordinator quorum it may never hear.
     async fn view_for(&self, requests: &[&Recommend], deadline: Deadline) -> Result<CatalogView> {
+        let view = self.view()?;
         let sessions = requests.iter().filter_map(|request| Session::parse(request.session.as_deref()).ok());
-        let epoch = sessions.map(|session| session.epoch).max().unwrap_or(0);
+        let epoch = sessions.map(|session| session.in_cluster(&view).epoch).max().unwrap_or(0);
         let has_scenarios = |catalog: &Catalog| {
             requests.iter().flat_map(|request| &request.scenario).all(|name| catalog.scenarios.contains_key(name))
         };
-        let view = self.view()?;
         if epoch > view.epoch() {
             self.wait_catalog(session_wait(deadline), |catalog| catalog.live.is_some_and(|live| live.epoch >= epoch))
                 .await;

@@ -84,6 +84,7 @@ impl Gateway {
         let work = async {
             batch::check("users", users.len())?;
             let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
+            let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
             let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
             let mut accounts_by_alias = BTreeMap::new();
             for (i, user) in users.into_iter().enumerate() {
@@ -95,7 +96,7 @@ impl Gateway {
             }
 
             let writes =
-                groups.into_iter().map(|(shard, users)| self.import_into(shard, users, restore_deleted, deadline));
+                groups.into_iter().map(|(shard, users)| self.import_into(shard, users, batch_ids, restore_deleted, deadline));
             let mut left_out = Vec::new();
             for result in join_all(writes).await {
                 left_out.extend(result?);
@@ -113,20 +114,25 @@ impl Gateway {
         self.admit_write("import_users", work).await
     }
 
-    /// Imports the users of one shard and returns those that were left out.
+    /// Imports the users of one shard and returns those that were left out. `batch_ids` are those of the whole request.
     async fn import_into(
         &self,
         shard: ShardId,
         users: Vec<User>,
+        batch_ids: &[UserId],
         restore_deleted: bool,
         deadline: Deadline,
     ) -> Result<Vec<UserId>> {
         let mut left_out = Vec::new();
         for users in batch::split(users) {
             let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
-            let UserOutcome::Partial { erased, redirected } = self.write_user_shard(shard, command, deadline).await?
-            else {
-                continue;
+            let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
+                UserOutcome::Partial { erased, redirected } => (erased, redirected),
+                UserOutcome::Rejected(error) => {
+                    let ids: Vec<UserId> = users.into_iter().map(|user| user.user_id).collect();
+                    return Err(at_place_in_batch(error, &ids, batch_ids));
+                }
+                _ => continue,
             };
             left_out.extend(batch::at(&users, &erased).into_iter().map(|user| user.user_id));
             for users in batch::at(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
@@ -368,6 +374,16 @@ impl Gateway {
             _ => Err(unfitting(shard)),
         }
     }
+}
+
+/// Renumbers the field `users[place]...` of a shard's error, from the shard's command to the client's batch.
+fn at_place_in_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
+    let field = error.field.as_deref().and_then(|field| {
+        let (place, rest) = field.strip_prefix("users[")?.split_once(']')?;
+        let user_id = command_ids.get(place.parse::<usize>().ok()?)?;
+        Some(format!("users[{}]{rest}", batch_ids.iter().rposition(|id| id == user_id)?))
+    });
+    Error { field, ..error }
 }
 
 /// The id is not repeated: errors end in logs.

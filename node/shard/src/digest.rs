@@ -46,7 +46,7 @@ impl Chain {
             }
             Kind::UserLineage | Kind::ItemLineage => {}
             // Not in backups.
-            Kind::Served | Kind::ServedWindow | Kind::MergeActivity | Kind::PendingErasures => {}
+            Kind::Served | Kind::ServedWindow | Kind::IngestCount | Kind::MergeActivity | Kind::PendingErasures => {}
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => {}
         }
         Ok(())

@@ -11,6 +11,8 @@
 //! | [`record`] | the layout of values; versioned |
 //! | [`user`] | [`UserShard`]: profiles, consent, blocks, events, dedupe |
 //! | [`history`] | reads of a user shard: users, histories, exports |
+//! | [`ingest_count`] | the number of events that a user shard has ever accepted |
+//! | [`possible_blocks`] | reads of a user shard: blocks, while it has no leader |
 //! | [`tally`] | reads of a user shard: how many users like each item, by day |
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
@@ -33,11 +35,13 @@ mod features;
 mod forwarded;
 mod guard;
 pub mod history;
+pub mod ingest_count;
 pub mod item;
 pub mod key;
 pub mod merge;
 mod once;
 mod outcomes;
+pub mod possible_blocks;
 pub mod record;
 pub mod restore;
 pub mod served;

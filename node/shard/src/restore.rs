@@ -116,7 +116,7 @@ fn stays(kind: Kind) -> bool {
     matches!(kind, Served | ServedWindow)
         // A backup is taken when no merge or erasure is half done.
         || matches!(kind, MergeActivity | PendingErasures)
-        || matches!(kind, UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
+        || matches!(kind, IngestCount | UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
 }
 
 /// Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
@@ -272,6 +272,7 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
             }
             Kind::ImportedErasureKeys | Kind::MergeActivity | Kind::PendingErasures => false,
             Kind::UserLineage | Kind::ItemLineage | Kind::Served | Kind::ServedWindow => false,
+            Kind::IngestCount => false,
             Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => false,
         }
 }

@@ -204,13 +204,14 @@ impl From<&Job> for v1::Job {
             created_ms: job.created_ms,
             schema: job.schema,
             course: Vec::new(),
+            waiting: String::new(),
         }
     }
 }
 
-/// A job with its course.
-pub fn job((job, course): &(Job, Vec<Step>)) -> v1::Job {
-    v1::Job { course: course.iter().map(Into::into).collect(), ..job.into() }
+/// A job with its course and what it is waiting for.
+pub fn job(job: &Job, course: &[Step], waiting: Option<String>) -> v1::Job {
+    v1::Job { course: course.iter().map(Into::into).collect(), waiting: waiting.unwrap_or_default(), ..job.into() }
 }
 
 impl From<&Step> for v1::JobStep {
@@ -221,7 +222,8 @@ impl From<&Step> for v1::JobStep {
 
 /// A schedule; `Invalid` for settings that none of `families` takes.
 pub fn schedule(given: v1::Schedule, families: &Families) -> Result<Schedule> {
-    let settings = families.settings(settings(given.settings.as_ref()))?;
+    let mut settings = families.settings(settings(given.settings.as_ref()))?;
+    settings.algorithm.is_provisional |= given.is_default_algorithm;
     Ok(Schedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
 }
 
@@ -236,6 +238,7 @@ impl From<&Scheduled> for v1::Schedule {
             runs: scheduled.runs,
             last_job: scheduled.last_job.unwrap_or_default(),
             since_ms: scheduled.since_ms,
+            is_default_algorithm: schedule.settings.algorithm.is_provisional,
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::import::several::Several;
 use crate::import::table::{Csv, Dialect};
 use crate::import::things::{self, Reading};
 use crate::import::time::{self, Times, Unit};
-use crate::{scenarios, schema, show};
+use crate::{scenarios, schedules, schema, show};
 use clap::Parser;
 use docent_proto::v1::Event;
 use docent_runtime::{Clock, SystemClock};
@@ -471,11 +471,17 @@ fn is_jsonl(input: &Input) -> bool {
 /// down is so when it comes in.
 async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Report) -> Result<()> {
     let open = |name: &str| {
-        Input::open(&dir.join(name)).map_err(|failure| {
+        // The export of a cluster without users, items or events has an empty file for them.
+        if std::fs::metadata(dir.join(name)).is_ok_and(|file| file.len() == 0) {
+            show::note(format!("{} is empty", dir.join(name).display()));
+            return Ok(None);
+        }
+        Input::open(&dir.join(name)).map(Some).map_err(|failure| {
             failure.advise("name a directory that `docent export all` has finished; nothing was sent")
         })
     };
     let (users, items, events) = (open(export::USERS)?, open(export::ITEMS)?, open(export::EVENTS)?);
+    let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES))?;
     take_schema(to, &dir.join(export::SCHEMA), report).await?;
     let file = dir.join(export::SCENARIOS);
     if file.exists() && !to.is_dry_run {
@@ -484,13 +490,23 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
     }
     take_erasures(to, &dir.join(export::ERASURES), report).await?;
     let reading = Reading::default();
-    pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
-    pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
-    // As an export writes them.
-    let times = Times { unit: Unit::Ms, ..Times::default() };
-    let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
-    // Its own schema says what they mean: no scale is guessed.
-    pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await
+    if let Some(users) = users {
+        pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
+    }
+    if let Some(items) = items {
+        pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
+    }
+    if let Some(events) = events {
+        // As an export writes them.
+        let times = Times { unit: Unit::Ms, ..Times::default() };
+        let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
+        // Its own schema says what they mean: no scale is guessed.
+        pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await?;
+    }
+    if !to.is_dry_run {
+        report.plan(schedules::restore(to.cluster, saved_schedules).await?);
+    }
+    Ok(())
 }
 
 /// Gives the cluster the erasures of an export, before the users and events that they must keep out.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 /// Import of files by `docent import`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Import {
-    /// Number, from 1. `docent imports undo NUMBER` takes its events back.
+    /// Number, from 1. `docent imports undo NUMBER` undoes it.
     pub number: u32,
     /// The command and its files.
     pub source: String,
@@ -17,13 +17,13 @@ pub struct Import {
     /// Milliseconds since 1970 when it ended; absent while it runs, and for ever where it broke off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_ms: Option<i64>,
-    /// Number of events that were kept.
+    /// Number of events and items that were kept.
     pub accepted: u64,
     /// Number of events that were there before.
     pub duplicate: u64,
-    /// Number of events that were refused.
+    /// Number of events and items that were refused.
     pub rejected: u64,
-    /// Milliseconds since 1970 when its events were taken back.
+    /// Milliseconds since 1970 when it was undone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undone_ms: Option<i64>,
 }

@@ -5,8 +5,10 @@
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::id::{EventId, ItemId, TenantId, UserId};
+use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
 use crate::served::Served;
+use crate::shard::SlotRange;
 use crate::user::{Consent, Profile, User, UserChange};
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +81,8 @@ pub enum UserCommand {
         /// Whether those who were erased here come back; else they are left out.
         restore_deleted: bool,
     },
+    /// Lines of a user import: as [`UserCommand::ImportUsers`], but attributes that a line does not mention are kept.
+    ImportUpdates { tenant: TenantId, updates: Vec<UserUpdate>, options: UpdateOptions },
     /// Events as an export has them, kept although the user's consent to collect may be off by now: it was on when they came in. Those of unknown
     /// users are `NotCollected`: an export that lacks the user was overtaken by an erasure.
     ImportEvents {
@@ -137,6 +141,8 @@ pub enum UserOutcome {
     NotFound,
     /// To `TakeBack` and `ExpireAnswers`: so many events or answers are gone.
     TookBack(u64),
+    /// To `ImportUpdates`.
+    Updated(UpdateOutcome),
     /// To `Restore` and `RestoreDone`.
     Restore(RestoreOutcome),
     /// The shard is being restored from a backup and takes no other writes; nothing was done.
@@ -191,6 +197,17 @@ pub enum ItemCommand {
         /// Whether those that were deleted here come back; else they are left out.
         restore_deleted: bool,
     },
+    /// Lines of an item import. Each is applied or refused by itself.
+    ImportUpdates {
+        tenant: TenantId,
+        /// At most 10,000.
+        updates: Vec<ItemUpdate>,
+        options: UpdateOptions,
+        /// The import's number, under which the overwritten values are kept for `UndoImport`.
+        import: Option<u32>,
+    },
+    /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
+    UndoImport { tenant: TenantId, import: u32, slots: SlotRange, is_dry_run: bool },
     /// Remember items as deleted that are not there; leaves others alone.
     EnsureDeleted {
         tenant: TenantId,
@@ -227,6 +244,10 @@ pub enum ItemOutcome {
     LeftOut(Vec<u32>),
     /// To `Change` and `If`: nothing was done, because the item at this place would not be valid, or was changed before.
     Rejected(u32, Error),
+    /// To `ImportUpdates`.
+    Updated(UpdateOutcome),
+    /// To `UndoImport`.
+    Undone(UndoProgress),
 }
 
 /// The field of the error of a guarded write whose object was changed.

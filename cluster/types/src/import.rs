@@ -1,12 +1,20 @@
 //! The register of imports: a file that came in by mistake is taken back by its number, long after it is gone itself.
+//! Also the updates that an import makes to items and users, and their outcomes.
 
 use crate::error::{Error, Result};
+use crate::id::ItemId;
+use crate::item::ItemChange;
+use crate::user::User;
 use serde::{Deserialize, Serialize};
 
 /// Imports that a cluster remembers, the newest. Events keep the numbers of older ones, and can still be taken back by them.
 pub const IMPORTS_MAX: usize = 100;
 /// Bytes of [`Import::source`].
 pub const SOURCE_BYTES_MAX: usize = 512;
+/// How many of the latest imports that changed an item can be undone for it. Part of the replicated behaviour.
+pub const UNDO_DEPTH: usize = 10;
+/// The most fields that one update may remove. A sparse table has more columns than one item may have attributes.
+pub const REMOVED_FIELDS_MAX: usize = 1_000;
 
 /// An import of files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,13 +27,13 @@ pub struct Import {
     pub started_ms: i64,
     /// `None` while it runs, and for ever where it broke off.
     pub finished_ms: Option<i64>,
-    /// Events that were kept.
+    /// Events and items that were kept.
     pub accepted: u64,
     /// Events that were there before.
     pub duplicate: u64,
-    /// Events that were refused.
+    /// Events and items that were refused.
     pub rejected: u64,
-    /// The time at which the import's events were retracted.
+    /// The time at which the import was undone.
     pub undone_ms: Option<i64>,
 }
 
@@ -40,4 +48,64 @@ impl Import {
             _ => Err(Error::invalid("source", format!("source must have 1 to {SOURCE_BYTES_MAX} bytes"))),
         }
     }
+}
+
+/// One line of an item import. The item is created if it does not exist.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ItemUpdate {
+    pub item_id: ItemId,
+    /// The fields that the line sets or removes.
+    pub change: ItemChange,
+    /// Takes the item down. `false` changes nothing, because an import never lifts a take-down.
+    pub take_down: bool,
+}
+
+/// One line of a user import. The user is created if they do not exist.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UserUpdate {
+    /// The attributes to set. Consent and blocks are added to the user's refusals, and lift none.
+    pub user: User,
+    pub removed_attributes: Vec<String>,
+}
+
+/// How a batch of updates is applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateOptions {
+    /// Removes the fields that an update does not mention. By default they are kept.
+    pub replace: bool,
+    /// Brings back deleted items and erased users. By default they are left out.
+    pub restore_deleted: bool,
+}
+
+/// The result of a batch of updates. Every update that is not listed here was applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateOutcome {
+    /// The indexes of updates whose item was deleted, or whose user was erased or merged into another.
+    pub left_out: Vec<u32>,
+    pub rejected: Vec<RejectedUpdate>,
+    /// The number of applied updates that removed a stored value.
+    pub removals: u32,
+}
+
+/// An update that was not applied because the result would be invalid, for example with too many attributes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedUpdate {
+    /// The update's index in its batch.
+    pub index: u32,
+    pub error: Error,
+}
+
+/// The result of one step of undoing an import's changes to items. All counts are numbers of items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoProgress {
+    /// Items that have their earlier values again.
+    pub reverted: u64,
+    /// Items that the import had created, and that are deleted now.
+    pub deleted: u64,
+    /// Items that keep at least one value which was written after the import.
+    pub changed_since: u64,
+    /// Items that were not reverted because [`UNDO_DEPTH`] later imports have changed them.
+    pub expired: u64,
+    /// The slot at which the next step starts.
+    pub next_slot: u16,
 }

@@ -15,7 +15,7 @@ use docent_proto::v1;
 use docent_proto::v1::docent_server::Docent;
 use docent_types::command::Which;
 use docent_types::health::Problem;
-use docent_types::import::Import;
+use docent_types::import::{Import, UpdateOptions};
 use docent_types::item::{Item, ItemState};
 use docent_types::query::Recommend;
 use docent_types::schedule::Scheduled;
@@ -169,6 +169,33 @@ impl Docent for Grpc {
         let v1::ImportItemsRequest { items, restore_deleted } = request.into_inner();
         let left_out = self.0.import_items(list::<_, ItemState>("items", items)?, restore_deleted).await;
         answer(left_out, |ids| v1::ImportItemsResponse { left_out: ids.into_iter().map(Into::into).collect() })
+    }
+
+    async fn import_item_updates(
+        &self,
+        request: Request<v1::ImportItemUpdatesRequest>,
+    ) -> Answer<v1::ImportUpdatesResponse> {
+        let v1::ImportItemUpdatesRequest { updates, replace, restore_deleted, import } = request.into_inner();
+        let options = UpdateOptions { replace, restore_deleted };
+        let import = (import != 0).then_some(import);
+        answer(self.0.import_item_updates(list("updates", updates)?, options, import).await, Into::into)
+    }
+
+    async fn import_user_updates(
+        &self,
+        request: Request<v1::ImportUserUpdatesRequest>,
+    ) -> Answer<v1::ImportUpdatesResponse> {
+        let v1::ImportUserUpdatesRequest { updates, replace, restore_deleted } = request.into_inner();
+        let options = UpdateOptions { replace, restore_deleted };
+        answer(self.0.import_user_updates(list("updates", updates)?, options).await, Into::into)
+    }
+
+    async fn undo_item_import(
+        &self,
+        request: Request<v1::UndoItemImportRequest>,
+    ) -> Answer<v1::UndoItemImportResponse> {
+        let v1::UndoItemImportRequest { import, first_slot, dry_run } = request.into_inner();
+        answer(self.0.undo_item_import(import, first_slot, dry_run).await, Into::into)
     }
 
     async fn put_users(&self, request: Request<v1::PutUsersRequest>) -> Answer<v1::PutUsersResponse> {

@@ -43,6 +43,7 @@ impl Chain {
                 let rest = decode_head::<Sequence>("event", value)?;
                 self.link(key, &[&[VERSION], rest]);
             }
+            Kind::ImportUndo => self.link(key, &[value]),
             Kind::UserLineage | Kind::ItemLineage => {}
             // Not in backups.
             Kind::Served | Kind::ServedWindow => {}

@@ -53,6 +53,12 @@ impl ItemShard {
                 let items = items.into_iter().map(|state| (state.item, state.is_taken_down));
                 self.put(tx, tenant, items, restore_deleted)
             }
+            ItemCommand::ImportUpdates { tenant, updates, options, import } => {
+                self.import_updates(tx, tenant, updates, options, import)
+            }
+            ItemCommand::UndoImport { tenant, import, slots, is_dry_run } => {
+                self.undo_import(tx, tenant, import, slots, is_dry_run)
+            }
             ItemCommand::SetTakenDown { tenant, item_id, is_taken_down } => {
                 self.set_taken_down(tx, tenant, item_id, is_taken_down)
             }
@@ -100,7 +106,7 @@ impl ItemShard {
         let mut items_deleted = Vec::new();
         for item_id in item_ids {
             if !self.is_known(tx, &tenant, &item_id)? {
-                let deleted = DeletedRecord { is_taken_down: false };
+                let deleted = DeletedRecord { is_taken_down: false, is_undone_import: false };
                 tx.put(self.key(&tenant, Kind::Deleted, &item_id), encode(&deleted));
                 items_deleted.push(item_id);
             }
@@ -133,12 +139,15 @@ impl ItemShard {
             let tenant = &effects.tenant;
             let before = self.record(tx, tenant, &item.item_id)?.map(|record| record.is_taken_down);
             let deleted = if before.is_none() { self.deleted(tx, tenant, &item.item_id)? } else { None };
-            if deleted.is_some() && !restore_deleted {
+            if deleted.is_some_and(|deleted| !deleted.is_undone_import) && !restore_deleted {
                 left_out.push(place);
                 continue;
             }
             if deleted.is_some() {
                 tx.delete(self.key(tenant, Kind::Deleted, &item.item_id));
+            }
+            if take_down && before == Some(true) {
+                self.keep_taken_down(tx, tenant, &item.item_id, None)?;
             }
             let known = before.or(deleted.map(|deleted| deleted.is_taken_down));
             let is_taken_down = take_down || known.unwrap_or(false);
@@ -192,6 +201,7 @@ impl ItemShard {
         let Some(mut record) = self.record(tx, &effects.tenant, &item_id)? else {
             return Ok((ItemOutcome::NotFound, effects));
         };
+        self.keep_taken_down(tx, &effects.tenant, &item_id, None)?;
         if record.is_taken_down != is_taken_down {
             record.is_taken_down = is_taken_down;
             tx.put(self.key(&effects.tenant, Kind::Item, &item_id), encode(&record));
@@ -206,30 +216,42 @@ impl ItemShard {
     fn delete(&self, tx: &mut Tx<'_>, tenant: TenantId, item_id: ItemId) -> Result<(ItemOutcome, Effects)> {
         let mut effects = Effects::of(tenant);
         let Some(ItemRecord { is_taken_down, .. }) = self.record(tx, &effects.tenant, &item_id)? else {
+            // An item that an undo removed is now deleted on purpose, so imports must no longer bring it back.
+            if let Some(deleted) = self.deleted(tx, &effects.tenant, &item_id)? {
+                let deleted = DeletedRecord { is_undone_import: false, ..deleted };
+                tx.put(self.key(&effects.tenant, Kind::Deleted, &item_id), encode(&deleted));
+            }
             return Ok((ItemOutcome::NotFound, effects));
         };
         tx.delete(self.key(&effects.tenant, Kind::Item, &item_id));
-        tx.put(self.key(&effects.tenant, Kind::Deleted, &item_id), encode(&DeletedRecord { is_taken_down }));
+        tx.delete(self.key(&effects.tenant, Kind::ImportUndo, &item_id));
+        let deleted = DeletedRecord { is_taken_down, is_undone_import: false };
+        tx.put(self.key(&effects.tenant, Kind::Deleted, &item_id), encode(&deleted));
         effects.items_deleted.push(item_id);
         Ok((ItemOutcome::Done, effects))
     }
 
-    fn key(&self, tenant: &TenantId, kind: Kind, item_id: &ItemId) -> Vec<u8> {
+    pub(crate) fn key(&self, tenant: &TenantId, kind: Kind, item_id: &ItemId) -> Vec<u8> {
         key::item(self.hasher.slot(tenant, item_id.as_str()), tenant, kind, item_id)
     }
 
-    fn record(&self, view: &dyn View, tenant: &TenantId, item_id: &ItemId) -> Result<Option<ItemRecord>> {
+    pub(crate) fn record(&self, view: &dyn View, tenant: &TenantId, item_id: &ItemId) -> Result<Option<ItemRecord>> {
         view.get(&self.key(tenant, Kind::Item, item_id))?.map(|bytes| decode("item", &bytes)).transpose()
     }
 
-    fn deleted(&self, view: &dyn View, tenant: &TenantId, item_id: &ItemId) -> Result<Option<DeletedRecord>> {
+    pub(crate) fn deleted(
+        &self,
+        view: &dyn View,
+        tenant: &TenantId,
+        item_id: &ItemId,
+    ) -> Result<Option<DeletedRecord>> {
         let bytes = view.get(&self.key(tenant, Kind::Deleted, item_id))?;
         bytes.map(|bytes| decode("deleted item", &bytes)).transpose()
     }
 }
 
 /// The state of a record. How many events an item has is known to the user shards: [`crate::tally`].
-fn state(record: ItemRecord) -> ItemState {
+pub(crate) fn state(record: ItemRecord) -> ItemState {
     ItemState { item: record.item, is_taken_down: record.is_taken_down, events: 0 }
 }
 

@@ -44,6 +44,8 @@ pub enum Kind {
     ItemWritten = 20,
     /// As [`Kind::WrittenAt`], of an item shard.
     ItemWrittenAt = 21,
+    /// The values of an item that recent imports overwrote.
+    ImportUndo = 22,
     /// One stored answer of a user.
     Served = 32,
     /// The range of a user's stored answers.
@@ -54,7 +56,7 @@ impl Kind {
     pub(crate) fn keyspace(self) -> Keyspace {
         match self {
             Kind::Item | Kind::ItemLineage | Kind::Deleted => Keyspace::Items,
-            Kind::ItemWritten | Kind::ItemWrittenAt => Keyspace::Items,
+            Kind::ItemWritten | Kind::ItemWrittenAt | Kind::ImportUndo => Keyspace::Items,
             _ => Keyspace::Users,
         }
     }
@@ -74,6 +76,7 @@ impl Kind {
             Deleted,
             ItemWritten,
             ItemWrittenAt,
+            ImportUndo,
             Served,
             ServedWindow,
         ];

@@ -14,6 +14,8 @@
 //! | [`tally`] | reads of a user shard: how many users like each item, by day |
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
+//! | [`item_import`] | partial updates of items by imports, and their undo log |
+//! | `user_import` | partial updates of users by imports |
 //! | `guard` | writes that count only while their object is as the client saw it |
 //! | `merge` | visitors who turn out to be users |
 //! | `once` | commands that come twice and count once |
@@ -30,6 +32,7 @@ mod features;
 mod guard;
 pub mod history;
 pub mod item;
+pub mod item_import;
 pub mod key;
 mod merge;
 mod once;
@@ -40,6 +43,7 @@ pub mod served;
 pub mod tally;
 pub mod training;
 pub mod user;
+mod user_import;
 pub mod view;
 
 pub use digest::Digest;

@@ -122,6 +122,8 @@ pub struct ItemRecord {
 pub struct DeletedRecord {
     /// Whether it was taken down, which a deletion does not lift.
     pub is_taken_down: bool,
+    /// Set if the item was deleted by undoing the import that created it. Any later import may create it again.
+    pub is_undone_import: bool,
 }
 
 /// The bytes of a record.

@@ -5,6 +5,7 @@
 //! An item shard's counts are left out: they carry the old cluster's positions, and the user shards publish theirs anew.
 
 use crate::digest::Chain;
+use crate::item_import::UndoRecord;
 use crate::key::{self, Kind};
 use crate::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord, decode, encode};
 use crate::view::{Tx, View};
@@ -251,6 +252,9 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
             Kind::Deleted => {
                 named(&|id, rest| is_item(id) && rest.is_empty())
                     && decode::<DeletedRecord>("deleted item", value).is_ok()
+            }
+            Kind::ImportUndo => {
+                named(&|id, rest| is_item(id) && rest.is_empty()) && decode::<UndoRecord>("undo log", value).is_ok()
             }
             // Which slot it belongs to nobody can tell without the id.
             Kind::Erased => {

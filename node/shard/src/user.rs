@@ -95,6 +95,9 @@ impl UserShard {
             UserCommand::ImportUsers { tenant, users, restore_deleted } => {
                 self.import_users(tx, tenant, users, restore_deleted)
             }
+            UserCommand::ImportUpdates { tenant, updates, options } => {
+                self.import_updates(tx, index, tenant, updates, options)
+            }
             UserCommand::PutProfiles { tenant, profiles } => self.put_profiles(tx, tenant, profiles),
             UserCommand::SetConsent { tenant, user_id, consent } => {
                 self.update(tx, &tenant, &user_id, |user| user.consent = consent)?;

@@ -1,7 +1,9 @@
-//! The register of imports.
+//! The register of imports, and the updates that imports make to items and users.
 
 use crate::v1;
-use docent_types::import::Import;
+use docent_types::import::{Import, ItemUpdate, REMOVED_FIELDS_MAX, UndoProgress, UpdateOutcome, UserUpdate};
+use docent_types::item::{ItemChange, ItemState};
+use docent_types::{Error, SLOTS, event};
 
 impl From<Import> for v1::Import {
     fn from(import: Import) -> v1::Import {
@@ -14,5 +16,80 @@ impl From<v1::Import> for Import {
     fn from(import: v1::Import) -> Import {
         let v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
         Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
+    }
+}
+
+impl TryFrom<v1::ItemUpdate> for ItemUpdate {
+    type Error = Error;
+
+    /// Checks every field. A field that is both set and removed is set.
+    fn try_from(update: v1::ItemUpdate) -> Result<ItemUpdate, Error> {
+        let ItemState { item, is_taken_down, .. } = update.item.unwrap_or_default().try_into()?;
+        check_removed_attributes(&update.removed_attributes)?;
+
+        let mut change = ItemChange::default();
+        for field in &update.removed_fields {
+            match field.as_str() {
+                "title" => change.title = Some(None),
+                "categories" => change.categories = Some(Vec::new()),
+                "description" => change.description = Some(None),
+                "published" => change.published_ms = Some(None),
+                "available_from" => change.available_from_ms = Some(None),
+                "expires_at" => change.expires_ms = Some(None),
+                _ => {
+                    let message = "must be title, categories, description, published, available_from or expires_at";
+                    return Err(Error::invalid("removed_fields", message));
+                }
+            }
+        }
+        change.attributes.extend(update.removed_attributes.into_iter().map(|name| (name, None)));
+
+        change.title = item.title.map(Some).or(change.title);
+        change.description = item.description.map(Some).or(change.description);
+        change.published_ms = item.published_ms.map(Some).or(change.published_ms);
+        change.available_from_ms = item.available_from_ms.map(Some).or(change.available_from_ms);
+        change.expires_ms = item.expires_ms.map(Some).or(change.expires_ms);
+        if !item.categories.is_empty() {
+            change.categories = Some(item.categories);
+        }
+        change.attributes.extend(item.attributes.into_iter().map(|(name, value)| (name, Some(value))));
+        Ok(ItemUpdate { item_id: item.item_id, change, take_down: is_taken_down })
+    }
+}
+
+impl TryFrom<v1::UserUpdate> for UserUpdate {
+    type Error = Error;
+
+    fn try_from(update: v1::UserUpdate) -> Result<UserUpdate, Error> {
+        check_removed_attributes(&update.removed_attributes)?;
+        let user = update.user.unwrap_or_default().try_into()?;
+        Ok(UserUpdate { user, removed_attributes: update.removed_attributes })
+    }
+}
+
+fn check_removed_attributes(names: &[String]) -> Result<(), Error> {
+    if names.len() > REMOVED_FIELDS_MAX {
+        let message = format!("{} attributes are removed; at most {REMOVED_FIELDS_MAX}", names.len());
+        return Err(Error::invalid("removed_attributes", message));
+    }
+    names.iter().try_for_each(|name| event::name("removed_attributes", name))
+}
+
+impl From<UpdateOutcome> for v1::ImportUpdatesResponse {
+    fn from(outcome: UpdateOutcome) -> v1::ImportUpdatesResponse {
+        let rejected = outcome
+            .rejected
+            .into_iter()
+            .map(|update| v1::RejectedUpdate { index: update.index, error: Some(update.error.into()) })
+            .collect();
+        v1::ImportUpdatesResponse { left_out: outcome.left_out, rejected, removals: outcome.removals }
+    }
+}
+
+impl From<UndoProgress> for v1::UndoItemImportResponse {
+    fn from(progress: UndoProgress) -> v1::UndoItemImportResponse {
+        let UndoProgress { reverted, deleted, changed_since, expired, next_slot } = progress;
+        let next_slot = (next_slot < SLOTS).then_some(u32::from(next_slot));
+        v1::UndoItemImportResponse { reverted, deleted, changed_since, expired, next_slot }
     }
 }

@@ -4,6 +4,7 @@ use docent_coordinator::catalog::{Answer, Command, Outcome, State};
 use docent_families::graph::History;
 use docent_proto::internal::{coordinator, shard};
 use docent_serving::family::Kept;
+use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
 use docent_steering::cursor::Cursor;
 use docent_steering::field::Field;
@@ -69,6 +70,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         shard::Wanted,
         shard::What
     );
+    inner!(FieldName, FieldValue, PriorState);
     inner!(Kept, Field, Order, Test, Postfix);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -92,6 +94,7 @@ fn layouts_change_with_the_number() {
         layout::<ItemRecord>(),
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
+        layout::<UndoRecord>(),
         layout::<(docent_shard::served::Window, docent_types::served::Followed, docent_types::outcomes::Outcomes)>(),
         // Messages. Of a shard's answers the parts alone: they hold several kinds of `Result`, which the tracer takes for one.
         layout::<coordinator::Request>(),

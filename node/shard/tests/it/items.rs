@@ -71,6 +71,9 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
                 return ItemOutcome::LeftOut(left_out);
             }
         }
+        ItemCommand::ImportUpdates { .. } | ItemCommand::UndoImport { .. } => {
+            unreachable!("imports.rs has their tests")
+        }
         ItemCommand::Digest => {}
         ItemCommand::Once { command, .. } => return model(items, *command),
         ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::If { .. } => {

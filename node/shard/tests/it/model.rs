@@ -105,6 +105,7 @@ impl Model {
                 self.erased.insert(user_id.clone(), mark);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
+            UserCommand::ImportUpdates { .. } => unreachable!("imports.rs has its tests"),
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::Once { command, .. } => self.apply(index, *command),
             UserCommand::MergeInto { .. } | UserCommand::TakeIn { .. } | UserCommand::If { .. } => {

@@ -11,7 +11,8 @@ use docent_types::Keyspace;
 use docent_types::command::{
     ItemCommand, ItemOutcome, RestoreEnd, RestoreOutcome, RestorePart, UserCommand, UserOutcome,
 };
-use docent_types::item::Item;
+use docent_types::import::{ItemUpdate, UpdateOptions};
+use docent_types::item::{Item, ItemChange};
 use docent_types::user::{Consent, Profile};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -204,6 +205,13 @@ fn an_item_shard_comes_back_without_the_old_positions() {
         ItemCommand::Put { tenant: tenant(), items: (0..7).map(put).collect() },
         ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(2), is_taken_down: true },
         ItemCommand::Delete { tenant: tenant(), item_id: item_id(6) },
+        // This leaves an undo log, which is part of a backup.
+        ItemCommand::ImportUpdates {
+            tenant: tenant(),
+            updates: vec![ItemUpdate { item_id: item_id(3), change: ItemChange::default(), take_down: true }],
+            options: UpdateOptions::default(),
+            import: Some(1),
+        },
     ];
     apply_items(&mut source, &commands, 3);
     let digest = digest_of(&source);

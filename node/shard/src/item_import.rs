@@ -1,0 +1,392 @@
+//! Partial updates of items by imports, and the undo log that reverts them (decision 0055).
+//!
+//! Beside an item lies an [`UndoRecord`]. For each recent import it holds the earlier value of every field that the
+//! import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that hash, so
+//! it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
+
+use crate::Effects;
+use crate::item::{ItemShard, state};
+use crate::key::{self, Kind};
+use crate::record::{DeletedRecord, ItemRecord, decode, encode, stored};
+use crate::view::{Tx, View};
+use docent_types::codec::encoded_len;
+use docent_types::command::ItemOutcome;
+use docent_types::error::{Error, Result};
+use docent_types::import::{
+    IMPORTS_MAX, ItemUpdate, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
+};
+use docent_types::item::Item;
+use docent_types::{ItemId, Slot, SlotRange, TenantId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+/// An update of a few bytes rewrites a whole record. So that it does not hold the shard for long, a command stops once
+/// it has read this many stored bytes; an undo finishes its slot first. This is part of the replicated behaviour.
+pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
+/// One undo command also stops after this many slots.
+const UNDO_STEP_SLOTS: u16 = 256;
+
+/// Marks the update at which a command stopped. The gateway sends it again, with all that follow it.
+pub(crate) fn stopped_at(index: u32) -> RejectedUpdate {
+    RejectedUpdate { index, error: Error::overloaded("the records are too large to be updated in one write", 0) }
+}
+
+/// The undo log of one item.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UndoRecord {
+    /// Oldest first, at most [`UNDO_DEPTH`].
+    entries: Vec<UndoEntry>,
+    /// Imports whose entries were dropped to make room, so that their undo can report it. At most [`IMPORTS_MAX`].
+    expired_imports: Vec<u32>,
+}
+
+/// What one import did to one item.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct UndoEntry {
+    import: u32,
+    prior_state: PriorState,
+    /// Set if this import took the item down, and nobody has asked for a take-down since.
+    took_down: bool,
+    fields: BTreeMap<FieldName, FieldUndo>,
+}
+
+/// Whether an item existed before an import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PriorState {
+    Present,
+    Unknown,
+    /// It had been deleted, and the import was told to restore it.
+    Deleted,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct FieldUndo {
+    previous: FieldValue,
+    written_hash: [u8; 8],
+}
+
+/// A field of an item's metadata.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FieldName {
+    Title,
+    Categories,
+    Description,
+    Published,
+    AvailableFrom,
+    Expires,
+    Attribute(String),
+}
+
+/// The value of a [`FieldName`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FieldValue {
+    Absent,
+    Text(String),
+    List(Vec<String>),
+    Time(i64),
+}
+
+impl FieldValue {
+    /// Hashes the value without the format's version byte, so that the hash outlives a change of formats.
+    fn hash(&self) -> [u8; 8] {
+        let mut hash = [0; 8];
+        hash.copy_from_slice(&blake3::hash(&encode(self)[1..]).as_bytes()[..8]);
+        hash
+    }
+
+    fn into_text(self) -> Option<String> {
+        if let FieldValue::Text(text) = self { Some(text) } else { None }
+    }
+
+    fn into_time(self) -> Option<i64> {
+        if let FieldValue::Time(ms) = self { Some(ms) } else { None }
+    }
+}
+
+impl FieldName {
+    /// The built-in fields, and the attributes of either item.
+    fn of_either(a: &Item, b: &Item) -> BTreeSet<FieldName> {
+        use FieldName::{Attribute, AvailableFrom, Categories, Description, Expires, Published, Title};
+        let attributes = a.attributes.keys().chain(b.attributes.keys()).cloned().map(Attribute);
+        [Title, Categories, Description, Published, AvailableFrom, Expires].into_iter().chain(attributes).collect()
+    }
+
+    fn get(&self, item: &Item) -> FieldValue {
+        let value = match self {
+            FieldName::Title => item.title.clone().map(FieldValue::Text),
+            FieldName::Categories if item.categories.is_empty() => None,
+            FieldName::Categories => Some(FieldValue::List(item.categories.clone())),
+            FieldName::Description => item.description.clone().map(FieldValue::Text),
+            FieldName::Published => item.published_ms.map(FieldValue::Time),
+            FieldName::AvailableFrom => item.available_from_ms.map(FieldValue::Time),
+            FieldName::Expires => item.expires_ms.map(FieldValue::Time),
+            FieldName::Attribute(name) => item.attributes.get(name).cloned().map(FieldValue::Text),
+        };
+        value.unwrap_or(FieldValue::Absent)
+    }
+
+    fn set(&self, item: &mut Item, value: FieldValue) {
+        match (self, value) {
+            (FieldName::Title, value) => item.title = value.into_text(),
+            (FieldName::Categories, FieldValue::List(categories)) => item.categories = categories,
+            (FieldName::Categories, _) => item.categories.clear(),
+            (FieldName::Description, value) => item.description = value.into_text(),
+            (FieldName::Published, value) => item.published_ms = value.into_time(),
+            (FieldName::AvailableFrom, value) => item.available_from_ms = value.into_time(),
+            (FieldName::Expires, value) => item.expires_ms = value.into_time(),
+            (FieldName::Attribute(name), FieldValue::Text(text)) => drop(item.attributes.insert(name.clone(), text)),
+            (FieldName::Attribute(name), _) => drop(item.attributes.remove(name)),
+        }
+    }
+}
+
+/// What an undo did to one item.
+enum UndoResult {
+    Reverted,
+    /// At least one value was written after the import, and is kept.
+    ChangedSince,
+    /// The import had created the item, which is to be deleted.
+    Delete {
+        was_deleted: bool,
+    },
+}
+
+impl UndoRecord {
+    /// Records a change. An import that changes an item several times has one entry, with the values from before it.
+    fn record(&mut self, import: u32, prior_state: PriorState, before: &ItemRecord, after: &ItemRecord) {
+        let position = self.entries.iter().position(|entry| entry.import == import);
+        let mut entry = match position {
+            Some(position) => self.entries.remove(position),
+            None => UndoEntry { import, prior_state, took_down: false, fields: BTreeMap::new() },
+        };
+        entry.took_down |= after.is_taken_down && !before.is_taken_down;
+        for field in FieldName::of_either(&before.item, &after.item) {
+            let current = field.get(&before.item);
+            let written = field.get(&after.item);
+            if current == written {
+                continue;
+            }
+            let previous = match entry.fields.remove(&field) {
+                Some(earlier) if earlier.written_hash == current.hash() => earlier.previous,
+                _ => current,
+            };
+            if previous != written {
+                entry.fields.insert(field, FieldUndo { previous, written_hash: written.hash() });
+            }
+        }
+        self.entries.push(entry);
+
+        if self.entries.len() > UNDO_DEPTH {
+            let oldest = self.entries.remove(0);
+            self.expired_imports.push(oldest.import);
+        }
+        if self.expired_imports.len() > IMPORTS_MAX {
+            self.expired_imports.remove(0);
+        }
+    }
+
+    /// Removes the entry at `position` and reverts its changes to `record`.
+    fn undo(&mut self, position: usize, record: &mut ItemRecord) -> UndoResult {
+        let entry = self.entries.remove(position);
+        let later_entries = &mut self.entries[position..];
+        let mut item = record.item.clone();
+        let mut is_changed_since = false;
+        for (field, undo) in entry.fields {
+            // A later import overwrote the field. Undoing that one must not bring back the value of this one.
+            if let Some(later) = later_entries.iter_mut().find_map(|later| later.fields.get_mut(&field)) {
+                if later.previous.hash() == undo.written_hash {
+                    later.previous = undo.previous;
+                }
+                is_changed_since = true;
+            } else if field.get(&item).hash() == undo.written_hash {
+                field.set(&mut item, undo.previous);
+            } else {
+                is_changed_since = true;
+            }
+        }
+        // Earlier values and later ones may not fit together, for example if they are too many attributes.
+        if item.validate().is_err() {
+            return UndoResult::ChangedSince;
+        }
+        record.item = item;
+        if entry.took_down {
+            record.is_taken_down = false;
+        }
+
+        if entry.prior_state != PriorState::Present {
+            if let Some(next) = later_entries.first_mut() {
+                next.prior_state = entry.prior_state;
+            } else if record.item == Item::stub(record.item.item_id.clone()) {
+                return UndoResult::Delete { was_deleted: entry.prior_state == PriorState::Deleted };
+            }
+            return UndoResult::ChangedSince;
+        }
+        if is_changed_since { UndoResult::ChangedSince } else { UndoResult::Reverted }
+    }
+}
+
+impl ItemShard {
+    pub(crate) fn import_updates(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: TenantId,
+        updates: Vec<ItemUpdate>,
+        options: UpdateOptions,
+        import: Option<u32>,
+    ) -> Result<(ItemOutcome, Effects)> {
+        let mut outcome = UpdateOutcome::default();
+        // An item is listed once however many lines change it, because a copy for each line could be very large.
+        let mut changed: BTreeMap<ItemId, ItemRecord> = BTreeMap::new();
+        let mut bytes_read = 0;
+        for (index, ItemUpdate { item_id, change, take_down }) in (0..).zip(updates) {
+            if bytes_read > COMMAND_BYTES_MAX {
+                outcome.rejected.push(stopped_at(index));
+                break;
+            }
+            let existing = self.record(tx, &tenant, &item_id)?;
+            bytes_read += encoded_len(&existing);
+            let tombstone = if existing.is_none() { self.deleted(tx, &tenant, &item_id)? } else { None };
+            let prior_state = match (&existing, tombstone) {
+                (Some(_), _) => PriorState::Present,
+                (None, Some(tombstone)) if !tombstone.is_undone_import => PriorState::Deleted,
+                (None, _) => PriorState::Unknown,
+            };
+            if prior_state == PriorState::Deleted && !options.restore_deleted {
+                outcome.left_out.push(index);
+                continue;
+            }
+            let before = existing.unwrap_or_else(|| ItemRecord {
+                is_taken_down: tombstone.is_some_and(|tombstone| tombstone.is_taken_down),
+                item: Item::stub(item_id.clone()),
+            });
+
+            let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
+            change.carry_out(&mut item);
+            if let Err(error) = item.validate() {
+                outcome.rejected.push(RejectedUpdate { index, error });
+                continue;
+            }
+            let after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item };
+            if take_down && before.is_taken_down {
+                self.keep_taken_down(tx, &tenant, &item_id, import)?;
+            }
+            if prior_state == PriorState::Present && after == before {
+                continue;
+            }
+
+            outcome.removals += u32::from(loses_value(&before.item, &after.item));
+            if let Some(import) = import {
+                let mut log = self.undo_record(tx, &tenant, &item_id)?;
+                bytes_read += encoded_len(&log);
+                log.record(import, prior_state, &before, &after);
+                self.put_undo_record(tx, &tenant, &item_id, &log);
+            }
+            if tombstone.is_some() {
+                tx.delete(self.key(&tenant, Kind::Deleted, &item_id));
+            }
+            tx.put(self.key(&tenant, Kind::Item, &item_id), encode(&after));
+            changed.insert(item_id, after);
+        }
+        let items_upserted = changed.into_values().map(state).collect();
+        Ok((ItemOutcome::Updated(outcome), Effects { items_upserted, ..Effects::of(tenant) }))
+    }
+
+    pub(crate) fn undo_import(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: TenantId,
+        import: u32,
+        slots: SlotRange,
+        is_dry_run: bool,
+    ) -> Result<(ItemOutcome, Effects)> {
+        let mut progress = UndoProgress { next_slot: slots.first, ..UndoProgress::default() };
+        let mut item_ids = Vec::new();
+        let mut bytes_read = 0;
+        let end = slots.end.min(slots.first.saturating_add(UNDO_STEP_SLOTS));
+        while progress.next_slot < end && bytes_read < COMMAND_BYTES_MAX {
+            let prefix = key::prefix(Slot(progress.next_slot), &tenant, Kind::ImportUndo);
+            tx.scan_prefix(&prefix, &mut |key, value| {
+                bytes_read += key.len() + value.len();
+                let log: UndoRecord = decode("undo log", value)?;
+                if log.entries.iter().any(|entry| entry.import == import) {
+                    let (item_id, _) = key::split_id(&key[prefix.len()..])?;
+                    let item_id = stored(ItemId::new(item_id))?;
+                    bytes_read += tx.get(&self.key(&tenant, Kind::Item, &item_id))?.map_or(0, |item| item.len());
+                    item_ids.push(item_id);
+                } else if log.expired_imports.contains(&import) {
+                    progress.expired += 1;
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            progress.next_slot += 1;
+        }
+
+        let mut effects = Effects::of(tenant.clone());
+        for item_id in item_ids {
+            let mut log = self.undo_record(tx, &tenant, &item_id)?;
+            let Some(position) = log.entries.iter().position(|entry| entry.import == import) else { continue };
+            let Some(mut record) = self.record(tx, &tenant, &item_id)? else { continue };
+            let result = log.undo(position, &mut record);
+            match result {
+                UndoResult::Reverted => progress.reverted += 1,
+                UndoResult::ChangedSince => progress.changed_since += 1,
+                UndoResult::Delete { .. } => progress.deleted += 1,
+            }
+            if is_dry_run {
+                continue;
+            }
+            if let UndoResult::Delete { was_deleted } = result {
+                let tombstone = DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted };
+                tx.put(self.key(&tenant, Kind::Deleted, &item_id), encode(&tombstone));
+                tx.delete(self.key(&tenant, Kind::Item, &item_id));
+                tx.delete(self.key(&tenant, Kind::ImportUndo, &item_id));
+                effects.items_deleted.push(item_id);
+            } else {
+                self.put_undo_record(tx, &tenant, &item_id, &log);
+                tx.put(self.key(&tenant, Kind::Item, &item_id), encode(&record));
+                effects.items_upserted.push(state(record));
+            }
+        }
+        Ok((ItemOutcome::Undone(progress), effects))
+    }
+
+    /// Makes sure that no undo lifts a take-down that somebody has asked for since, except the undo of `own_import`.
+    pub(crate) fn keep_taken_down(
+        &self,
+        tx: &mut Tx<'_>,
+        tenant: &TenantId,
+        item_id: &ItemId,
+        own_import: Option<u32>,
+    ) -> Result<()> {
+        let mut log = self.undo_record(tx, tenant, item_id)?;
+        let entry = log.entries.iter_mut().find(|entry| entry.took_down && Some(entry.import) != own_import);
+        if let Some(entry) = entry {
+            entry.took_down = false;
+            self.put_undo_record(tx, tenant, item_id, &log);
+        }
+        Ok(())
+    }
+
+    fn undo_record(&self, view: &dyn View, tenant: &TenantId, item_id: &ItemId) -> Result<UndoRecord> {
+        match view.get(&self.key(tenant, Kind::ImportUndo, item_id))? {
+            Some(bytes) => decode("undo log", &bytes),
+            None => Ok(UndoRecord::default()),
+        }
+    }
+
+    fn put_undo_record(&self, tx: &mut Tx<'_>, tenant: &TenantId, item_id: &ItemId, log: &UndoRecord) {
+        let key = self.key(tenant, Kind::ImportUndo, item_id);
+        if *log == UndoRecord::default() {
+            tx.delete(key);
+        } else {
+            tx.put(key, encode(log));
+        }
+    }
+}
+
+/// Returns true if a field has a value in `before` and none in `after`.
+fn loses_value(before: &Item, after: &Item) -> bool {
+    let fields = FieldName::of_either(before, after);
+    fields.iter().any(|field| field.get(after) == FieldValue::Absent && field.get(before) != FieldValue::Absent)
+}

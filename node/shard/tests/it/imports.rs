@@ -1,0 +1,231 @@
+//! Partial updates by imports, and undoing them.
+
+use crate::support::{apply_items, apply_users, item_id, item_shard, tenant, user_id, user_shard};
+use docent_shard::MemView;
+use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::import::{ItemUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
+use docent_types::item::{ItemChange, ItemState};
+use docent_types::limits::ATTRIBUTES_MAX;
+use docent_types::user::{Consent, User};
+use docent_types::{SLOTS, SlotRange};
+use std::collections::BTreeMap;
+
+const MERGE: UpdateOptions = UpdateOptions { replace: false, restore_deleted: false };
+const REPLACE: UpdateOptions = UpdateOptions { replace: true, ..MERGE };
+
+/// Parses `a=1 b=`, which sets the attribute `a` and removes `b`.
+fn change(text: &str) -> ItemChange {
+    let mut change = ItemChange::default();
+    for (name, value) in text.split_whitespace().filter_map(|pair| pair.split_once('=')) {
+        change.attributes.insert(name.to_owned(), (!value.is_empty()).then(|| value.to_owned()));
+    }
+    change
+}
+
+fn describe(attributes: &BTreeMap<String, String>) -> String {
+    attributes.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+}
+
+fn too_many_with_one_more() -> String {
+    (0..ATTRIBUTES_MAX).map(|number| format!("x{number}=1 ")).collect()
+}
+
+/// An item shard in which all commands concern one item.
+#[derive(Default)]
+struct OneItem(MemView);
+
+impl OneItem {
+    fn apply(&mut self, command: ItemCommand) -> ItemOutcome {
+        apply_items(&mut self.0, &[command], 1).remove(0).0
+    }
+
+    fn import_updates(&mut self, import: u32, options: UpdateOptions, updates: Vec<ItemUpdate>) -> UpdateOutcome {
+        match self.apply(ItemCommand::ImportUpdates { tenant: tenant(), updates, options, import: Some(import) }) {
+            ItemOutcome::Updated(outcome) => outcome,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn import(&mut self, import: u32, options: UpdateOptions, lines: &[&str]) -> UpdateOutcome {
+        let update = |line: &&str| ItemUpdate { item_id: item_id(1), change: change(line), take_down: false };
+        self.import_updates(import, options, lines.iter().map(update).collect())
+    }
+
+    fn import_take_down(&mut self, import: u32) {
+        let update = ItemUpdate { item_id: item_id(1), change: ItemChange::default(), take_down: true };
+        self.import_updates(import, MERGE, vec![update]);
+    }
+
+    /// Returns the numbers of reverted, deleted, changed and expired items.
+    fn undo_or_count(&mut self, import: u32, is_dry_run: bool) -> [u64; 4] {
+        let mut total = UndoProgress::default();
+        while total.next_slot < SLOTS {
+            let slots = SlotRange { first: total.next_slot, end: SLOTS };
+            let outcome = self.apply(ItemCommand::UndoImport { tenant: tenant(), import, slots, is_dry_run });
+            let ItemOutcome::Undone(step) = outcome else { panic!("{outcome:?}") };
+            total.reverted += step.reverted;
+            total.deleted += step.deleted;
+            total.changed_since += step.changed_since;
+            total.expired += step.expired;
+            total.next_slot = step.next_slot;
+        }
+        [total.reverted, total.deleted, total.changed_since, total.expired]
+    }
+
+    fn undo(&mut self, import: u32) -> [u64; 4] {
+        self.undo_or_count(import, false)
+    }
+
+    fn state(&self) -> Option<ItemState> {
+        item_shard().item(&self.0, &tenant(), &item_id(1)).unwrap()
+    }
+
+    fn attributes(&self) -> String {
+        describe(&self.state().unwrap().item.attributes)
+    }
+}
+
+#[test]
+fn an_update_changes_only_the_fields_that_it_mentions() {
+    let mut shard = OneItem::default();
+    shard.import(1, MERGE, &["price=3 sale=2 stock=0"]);
+    assert_eq!(shard.import(2, MERGE, &["stock=5"]).removals, 0);
+    assert_eq!(shard.import(3, MERGE, &["sale="]).removals, 1);
+    assert_eq!(shard.attributes(), "price=3 stock=5");
+    assert_eq!(shard.import(4, REPLACE, &["stock=6"]).removals, 1);
+    assert_eq!(shard.attributes(), "stock=6");
+
+    let outcome = shard.import(5, MERGE, &[&too_many_with_one_more(), "stock=7"]);
+    assert_eq!(outcome.rejected.iter().map(|rejected| rejected.index).collect::<Vec<_>>(), [0]);
+    assert_eq!(shard.attributes(), "stock=7");
+}
+
+#[test]
+fn an_undo_restores_every_field_and_can_be_repeated() {
+    let mut shard = OneItem::default();
+    let change = ItemChange {
+        title: Some(Some("Lamp".to_owned())),
+        categories: Some(vec!["light".to_owned()]),
+        description: Some(Some("Bright".to_owned())),
+        published_ms: Some(Some(1)),
+        available_from_ms: Some(Some(2)),
+        expires_ms: Some(Some(3)),
+        ..change("price=3")
+    };
+    shard.import_updates(1, MERGE, vec![ItemUpdate { item_id: item_id(1), change, take_down: false }]);
+    let before = shard.state();
+    shard.import(2, REPLACE, &["stock=1", "stock=2 price=9"]);
+    assert_eq!(shard.undo_or_count(2, true), [1, 0, 0, 0]);
+    assert_eq!(shard.attributes(), "price=9 stock=2");
+    assert_eq!(shard.undo(2), [1, 0, 0, 0]);
+    assert_eq!(shard.undo(2), [0, 0, 0, 0]);
+    assert_eq!(shard.state(), before);
+}
+
+#[test]
+fn an_undo_keeps_later_writes_in_whatever_order_imports_are_undone() {
+    let mut shard = OneItem::default();
+    shard.import(1, MERGE, &["a=1 b=1 c=1"]);
+    shard.import(2, MERGE, &["a=2 b=2 c=2"]);
+    shard.import(3, MERGE, &["b=3"]);
+    shard.apply(ItemCommand::Change { tenant: tenant(), changes: vec![(item_id(1), change("c=patched"))] });
+    assert_eq!(shard.undo(2), [0, 0, 1, 0]);
+    assert_eq!(shard.attributes(), "a=1 b=3 c=patched");
+    shard.undo(3);
+    assert_eq!(shard.attributes(), "a=1 b=1 c=patched");
+}
+
+#[test]
+fn an_undo_deletes_created_items_and_only_a_real_deletion_keeps_them_out() {
+    let mut shard = OneItem::default();
+    shard.import(1, MERGE, &["a=1"]);
+    assert_eq!(shard.undo(1), [0, 1, 0, 0]);
+    assert_eq!(shard.state(), None);
+    assert!(shard.import(2, MERGE, &["a=2"]).left_out.is_empty());
+
+    shard.apply(ItemCommand::Delete { tenant: tenant(), item_id: item_id(1) });
+    assert_eq!(shard.undo(2), [0, 0, 0, 0]);
+    assert_eq!(shard.import(3, MERGE, &["a=3"]).left_out, [0]);
+    shard.import(4, UpdateOptions { restore_deleted: true, ..MERGE }, &["a=4"]);
+    assert_eq!(shard.undo(4), [0, 1, 0, 0]);
+    assert_eq!(shard.import(5, MERGE, &["a=5"]).left_out, [0]);
+}
+
+#[test]
+fn an_undo_lifts_only_the_take_down_of_its_own_import() {
+    let mut shard = OneItem::default();
+    shard.import(1, MERGE, &["a=1"]);
+    shard.import_take_down(2);
+    shard.undo(2);
+    assert!(!shard.state().unwrap().is_taken_down);
+
+    shard.import_take_down(3);
+    shard.apply(ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true });
+    shard.undo(3);
+    assert!(shard.state().unwrap().is_taken_down);
+}
+
+#[test]
+fn an_undo_reports_items_whose_earlier_values_are_no_longer_kept() {
+    let mut shard = OneItem::default();
+    for import in 1..=UNDO_DEPTH as u32 + 1 {
+        shard.import(import, MERGE, &[&format!("a={import}")]);
+    }
+    assert_eq!(shard.undo(1), [0, 0, 0, 1]);
+}
+
+#[test]
+fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
+    let mut state = MemView::default();
+    let opted_out = Consent { train: false, ..Consent::default() };
+    let import = |options, line: &str| {
+        let mut update = UserUpdate {
+            user: User {
+                user_id: user_id(0),
+                attributes: BTreeMap::new(),
+                consent: Consent::default(),
+                blocks: Vec::new(),
+                events: 0,
+                merged_into: None,
+                merged: Vec::new(),
+            },
+            removed_attributes: Vec::new(),
+        };
+        for (name, value) in change(line).attributes {
+            match value {
+                Some(value) => drop(update.user.attributes.insert(name, value)),
+                None => update.removed_attributes.push(name),
+            }
+        }
+        UserCommand::ImportUpdates { tenant: tenant(), updates: vec![update], options }
+    };
+    let user = |state: &MemView| user_shard().user(state, &tenant(), &user_id(0)).unwrap();
+
+    let commands = [
+        UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent: opted_out },
+        import(MERGE, "age=30 city=Bonn tier=gold"),
+        import(MERGE, "age=31 tier="),
+        import(MERGE, &too_many_with_one_more()),
+    ];
+    let outcomes = apply_users(&mut state, 1, &commands, 2);
+    assert!(matches!(&outcomes[3].0, UserOutcome::Updated(outcome) if outcome.rejected.len() == 1));
+    assert_eq!(describe(&user(&state).unwrap().attributes), "age=31 city=Bonn");
+    assert_eq!(user(&state).unwrap().consent, opted_out);
+
+    apply_users(&mut state, 5, &[import(REPLACE, "age=32")], 1);
+    assert_eq!(describe(&user(&state).unwrap().attributes), "age=32");
+
+    let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 1 };
+    let outcomes = apply_users(&mut state, 6, &[erase, import(MERGE, "age=33")], 1);
+    assert!(matches!(&outcomes[1].0, UserOutcome::Updated(outcome) if outcome.left_out == [0]));
+    assert_eq!(user(&state), None);
+}
+
+#[test]
+fn small_updates_of_a_large_item_do_not_hold_the_shard() {
+    let mut shard = OneItem::default();
+    let large: String = (0..60).map(|number| format!("x{number}={} ", "v".repeat(2_000))).collect();
+    shard.import(1, MERGE, &[&large]);
+    let stop = shard.import(2, MERGE, &["stock=1"; 1_000]).rejected.remove(0);
+    assert!(stop.index < 50 && stop.error.kind == docent_types::Kind::Overloaded, "{stop:?}");
+}

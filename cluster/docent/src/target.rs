@@ -42,6 +42,11 @@ impl Target {
     /// Gives the file its name.
     pub fn finish(mut self) -> Result<()> {
         self.write(|out| out.flush())?;
+        if let Some((partial, _)) = &self.partial {
+            // Without this, a power loss could leave a file that is cut short under the final name.
+            let synced = std::fs::File::open(partial).and_then(|file| file.sync_all());
+            synced.map_err(|error| Failure::io("write", partial, &error))?;
+        }
         match self.partial.take() {
             None => Ok(()),
             Some((partial, path)) => {

@@ -152,11 +152,13 @@ async fn events(cluster: &Cluster, format: Format, target: &mut Target) -> Resul
     let call = |mut client: Client| async move { client.export_events(v1::ExportEventsRequest { import: 0 }).await };
     let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
     let mut lines = EventLines::new(format);
-    pages(stream, |page: v1::EventPage| {
+    let count = pages(stream, |page: v1::EventPage| {
         target.write(|out| page.events.iter().try_for_each(|event| lines.write(out, event)))?;
         Ok(page.events.len() as u64)
     })
-    .await
+    .await?;
+    target.write(|out| lines.finish(out))?;
+    Ok(count)
 }
 
 async fn items(cluster: &Cluster, target: &mut Target) -> Result<u64> {

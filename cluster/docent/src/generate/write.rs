@@ -53,6 +53,14 @@ impl EventLines {
             }
         }
     }
+
+    /// Writes the header of a file without events, so that it can be imported like any other.
+    pub fn finish(self, out: &mut dyn Write) -> std::io::Result<()> {
+        match self.format {
+            Format::Csv if !self.is_begun => writeln!(out, "{}", EVENT_COLUMNS.join(",")),
+            _ => Ok(()),
+        }
+    }
 }
 
 fn record(event: &Event) -> std::io::Result<String> {

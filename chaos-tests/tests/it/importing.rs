@@ -323,7 +323,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) {
 }
 
 /// Runs commands as in a user's shell; gives what they printed, white space made even.
-fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
+pub(crate) fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
     let bin = lab::docent().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");

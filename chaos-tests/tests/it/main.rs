@@ -23,6 +23,7 @@ mod guide;
 mod haste;
 mod hybrid;
 mod immediate;
+mod import_updates;
 mod importing;
 mod input;
 mod lab_local;

@@ -10,6 +10,7 @@
 //! | [`client`] | calls to any node of the cluster, with fail-over |
 //! | [`show`] | tables for people, JSON for scripts, progress |
 //! | [`target`] | files that are complete or absent |
+//! | `settings_file` | small text files, read within a limit |
 //! | [`schema`] | what events mean, as a file |
 //! | [`scenarios`] | stored steering, as a file |
 //! | [`json`] | events, items, profiles and answers as JSON |
@@ -32,5 +33,6 @@ pub mod local;
 pub mod report;
 pub mod scenarios;
 pub mod schema;
+mod settings_file;
 pub mod show;
 pub mod target;

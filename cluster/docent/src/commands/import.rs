@@ -6,7 +6,7 @@ use crate::commands::export;
 use crate::commands::generate::Size;
 use crate::failure::{Failure, Result};
 use crate::generate::world::World;
-use crate::import::attributes::{Attributed, typed};
+use crate::import::attributes::typed;
 use crate::import::columns;
 use crate::import::datasets::{self, DataSet};
 use crate::import::deliver::{Deliver, Receiver};
@@ -19,11 +19,12 @@ use crate::import::properties::Properties;
 use crate::import::records::Quotes;
 use crate::import::register::Entry;
 use crate::import::report::Report;
-use crate::import::row;
+use crate::import::row::{self, Attributed, Update};
 use crate::import::several::Several;
 use crate::import::table::{Csv, Dialect};
 use crate::import::things::{self, Reading};
 use crate::import::time::{self, Times, Unit};
+use crate::import::{folders, undo};
 use crate::{scenarios, schema, show};
 use clap::Parser;
 use docent_proto::v1::Event;
@@ -59,11 +60,14 @@ pub struct Args {
     /// Restore deleted items and erased users found in the file; by default they are counted and skipped
     #[arg(long, global = true)]
     restore_deleted: bool,
+    /// Remove the fields of items and users that the file does not have; by default only its columns are changed
+    #[arg(long, global = true)]
+    replace: bool,
     /// Read the whole source and show how it would be imported, but send nothing
     #[arg(long, global = true)]
     dry_run: bool,
     /// Remove the file's events from the cluster, even those that arrived another way; use the same flags as for the
-    /// import
+    /// import. For items, undo the latest import of the same files
     #[arg(long, global = true)]
     undo: bool,
 }
@@ -94,7 +98,7 @@ enum Source {
     /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
     /// session_id, ...
     Csv {
-        /// Files to import
+        /// Files or folders to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -113,7 +117,7 @@ enum Source {
     },
     /// Import events from adjacency lists, with lines of the form `user item item ...`
     Adjacency {
-        /// Files to import
+        /// Files or folders to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -124,7 +128,7 @@ enum Source {
     /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms; unknown fields are
     /// counted and skipped
     Jsonl {
-        /// Files to import
+        /// Files or folders to import
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
@@ -138,7 +142,7 @@ enum Source {
     /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
     /// blocks
     Users {
-        /// Files to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -147,7 +151,7 @@ enum Source {
     /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
     /// columns as attributes; or one property per line). Take-down marks are applied
     Items {
-        /// Files to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -171,6 +175,9 @@ impl fmt::Display for Source {
             Source::Items { files, .. } => ("items", files.as_slice()),
             Source::Generated(_) => ("generated", [].as_slice()),
         };
+        if matches!(self, Source::Dataset { .. }) {
+            f.write_str("dataset ")?;
+        }
         f.write_str(form)?;
         files.iter().try_for_each(|file| write!(f, " {}", file.display()))
     }
@@ -213,8 +220,10 @@ struct TextFlags {
 
 impl TextFlags {
     /// All of them before the first is read: one that is missing must not leave half an import.
-    fn open(&self, files: &[PathBuf]) -> Result<Vec<Input>> {
-        files.iter().map(|file| Ok(Input::open(file)?.written_in(self.encoding))).collect()
+    fn open(&self, paths: &[PathBuf], report: &mut Report) -> Result<Vec<Input>> {
+        let found = folders::find(paths)?;
+        report.plan(found.notes);
+        Ok(found.inputs.into_iter().map(|input| input.written_in(self.encoding)).collect())
     }
 
     fn times(&self) -> Times {
@@ -294,12 +303,24 @@ pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
     let options = Options { batch: args.batch, parallel: args.parallel, patience: Duration::from_secs(args.patience) };
     let cluster = shared.cluster()?;
     let (restore_deleted, is_dry_run) = (args.restore_deleted, args.dry_run);
-    let to = Receiver { restore_deleted, is_dry_run, is_undo: args.undo, ..Receiver::new(&cluster) };
+    let to =
+        Receiver { restore_deleted, replace: args.replace, is_dry_run, is_undo: args.undo, ..Receiver::new(&cluster) };
+    if args.replace && matches!(args.source, Source::Csv { .. } | Source::Adjacency { .. } | Source::Jsonl { .. }) {
+        return Err(Failure::usage("--replace applies to items and users, not to events"));
+    }
+    if args.undo && matches!(args.source, Source::Items { .. }) {
+        let earlier = Entry::new(&cluster, &args.source.to_string()).find_earlier().await.map_err(client::failure)?;
+        let earlier = earlier.ok_or_else(|| {
+            Failure::usage(format!("there is no import of \"{}\" left to undo", args.source))
+                .advise("find it with `docent imports list`, and run `docent imports undo NUMBER`")
+        })?;
+        return undo::run(&cluster, earlier.number, Some(&earlier), is_dry_run, shared.output).await;
+    }
     let mut report = Report::new(args.max_errors, args.rejects.as_deref(), is_dry_run)?;
     if args.undo {
         if !has_events(&args.source) {
-            return Err(Failure::usage("--undo takes back the events of csv, adjacency, jsonl and dataset")
-                .advise("`docent items delete` and `docent users delete` remove the others"));
+            return Err(Failure::usage("--undo takes back items, and the events of csv, adjacency, jsonl and dataset")
+                .advise("`docent imports undo NUMBER` undoes other imports, but not their changes to users"));
         }
         report = report.of_undo();
     }
@@ -327,7 +348,7 @@ async fn feed(source: &Source, to: &Receiver<'_>, options: Options, report: &mut
         Source::Csv { files, form, context, several, endings, events } => {
             let several = Several { by: several.clone(), endings: endings.clone() };
             let dialect = Dialect { several, ..form.dialect(context)? };
-            let inputs = form.text.open(files)?;
+            let inputs = form.text.open(files, report)?;
             if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
                 return Err(Failure::usage(format!("{} is a parquet file", input.name()))
                     .advise("import it with `docent import jsonl`: its columns are read as keys"));
@@ -337,21 +358,22 @@ async fn feed(source: &Source, to: &Receiver<'_>, options: Options, report: &mut
             }
         }
         Source::Adjacency { files, text, events } => {
-            for input in text.open(files)? {
+            for input in text.open(files, report)? {
                 let source = Adjacency::open(input, events.defaults(text)?)?;
                 events_of(source, to, options, report).await?;
             }
         }
         Source::Jsonl { files, map, text, events } => {
-            for input in text.open(files)? {
+            for input in text.open(files, report)? {
                 let source = Jsonl::open(input, map, events.defaults(text)?)?;
                 events_of(source, to, options, report).await?;
             }
         }
         Source::Users { files, form } => {
-            for input in form.text.open(files)? {
+            let reading = form.reading()?;
+            for input in form.text.open(files, report)? {
                 let open = if is_jsonl(&input) { things::users_jsonl } else { things::users_csv };
-                things_of("users", open(input, &form.reading()?)?, to, options, report).await?;
+                things_of("users", open(input, &reading)?, &reading.times, to, options, report).await?;
             }
         }
         Source::Items { files, form } => items(files, form, to, options, report).await?,
@@ -362,17 +384,17 @@ async fn feed(source: &Source, to: &Receiver<'_>, options: Options, report: &mut
 /// Imports items; tables with a line a property belong together.
 async fn items(files: &[PathBuf], form: &Form, to: &Receiver<'_>, options: Options, report: &mut Report) -> Result<()> {
     let (reading, mut tables) = (form.reading()?, Vec::new());
-    for input in form.text.open(files)? {
+    for input in form.text.open(files, report)? {
         if is_jsonl(&input) {
-            things_of("items", things::items_jsonl(input, &reading)?, to, options, report).await?;
+            things_of("items", things::items_jsonl(input, &reading)?, &reading.times, to, options, report).await?;
         } else if let Some(columns) = Properties::columns(&input, &reading)? {
             tables.push((input, columns));
         } else {
-            things_of("items", things::items_csv(input, &reading)?, to, options, report).await?;
+            things_of("items", things::items_csv(input, &reading)?, &reading.times, to, options, report).await?;
         }
     }
     if !tables.is_empty() {
-        things_of("items", Properties::new(tables, reading), to, options, report).await?;
+        things_of("items", Properties::new(tables, reading.clone()), &reading.times, to, options, report).await?;
     }
     Ok(())
 }
@@ -408,7 +430,9 @@ async fn dataset(
     let steps: Vec<(String, Source)> = files.into_iter().map(step).collect::<Result<_>>()?;
     for (names, source) in steps {
         if to.is_undo && !has_events(&source) {
-            report.plan(vec![format!("{names}: only events are taken back")]);
+            report.plan(vec![format!(
+                "{names}: only events are taken back; `docent imports undo NUMBER` also reverts items"
+            )]);
             continue;
         }
         Box::pin(feed(&source, to, options, report)).await?;
@@ -446,32 +470,38 @@ where
     pipeline::run("events", source, to, options, report).await
 }
 
-async fn things_of<S>(
+async fn things_of<T, S>(
     what: &'static str,
     source: S,
+    times: &Times,
     to: &Receiver<'_>,
     options: Options,
     report: &mut Report,
 ) -> Result<()>
 where
-    S: row::Source<Record: Attributed + Clone + Sync> + 'static,
-    for<'a> Receiver<'a>: Deliver<S::Record>,
+    T: Attributed,
+    S: row::Source<Record = Update<T>> + 'static,
+    for<'a> Receiver<'a>: Deliver<Update<T>>,
 {
-    pipeline::run(what, typed(source, to.cluster, to.is_dry_run).await?, to, options, report).await
+    let mut source = typed(source, times, to.cluster, to.is_dry_run).await?;
+    source.tell(if to.replace {
+        "--replace: stored fields that the file does not have are removed"
+    } else {
+        "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
+    });
+    pipeline::run(what, source, to, options, report).await
 }
 
-/// Whether a file has JSON lines, by its name, packed or not.
+/// Whether a file is read as JSON objects.
 fn is_jsonl(input: &Input) -> bool {
-    let name = input.name().to_lowercase();
-    let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
-    input.is_parquet() || [".jsonl", ".ndjson", ".json"].iter().any(|known| name.ends_with(known))
+    input.is_parquet() || folders::is_json_lines(input.path())
 }
 
 /// Imports an export of everything. Users come first, so that nobody is collected or answered against their will for a moment, and what is taken
 /// down is so when it comes in.
 async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Report) -> Result<()> {
     let open = |name: &str| {
-        Input::open(&dir.join(name)).map_err(|failure| {
+        Input::open_or_empty(&dir.join(name)).map_err(|failure| {
             failure.advise("name a directory that `docent export all` has finished; nothing was sent")
         })
     };
@@ -479,17 +509,18 @@ async fn all(to: &Receiver<'_>, dir: &Path, options: Options, report: &mut Repor
     take_schema(to, &dir.join(export::SCHEMA), report).await?;
     let file = dir.join(export::SCENARIOS);
     if file.exists() && !to.is_dry_run {
-        let text = std::fs::read_to_string(&file).map_err(|error| Failure::io("read", &file, &error))?;
+        let text = crate::settings_file::read(&file)?;
         scenarios::restore(to.cluster, &file, &text).await?;
     }
     let reading = Reading::default();
+    let to = &Receiver { is_export: true, ..*to };
     pipeline::run("users", things::users_jsonl(users, &reading)?, to, options, report).await?;
     pipeline::run("items", things::items_jsonl(items, &reading)?, to, options, report).await?;
     // As an export writes them.
     let times = Times { unit: Unit::Ms, ..Times::default() };
     let events = Jsonl::open(events, &[], Defaults { times, ..defaults("") })?;
     // Its own schema says what they mean: no scale is guessed.
-    pipeline::run("events", events, &Receiver { is_export: true, ..*to }, options, report).await
+    pipeline::run("events", events, to, options, report).await
 }
 
 /// Gives the cluster the schema of an export, before the events that it is about.
@@ -499,7 +530,7 @@ async fn take_schema(to: &Receiver<'_>, file: &Path, report: &mut Report) -> Res
         report.plan(vec![told]);
         return Ok(());
     }
-    let text = std::fs::read_to_string(file).map_err(|error| Failure::io("read", file, &error))?;
+    let text = crate::settings_file::read(file)?;
     let form = schema::parse(file, &text)?;
     if !to.is_dry_run {
         let change = schema::apply(to.cluster, form, false).await.map_err(client::failure)?;

@@ -3,13 +3,9 @@
 use crate::cli::Shared;
 use crate::client;
 use crate::failure::{Failure, Result};
-use crate::import::deliver::Receiver;
-use crate::import::pipeline::{self, Options};
-use crate::import::register::{self, Kept};
-use crate::import::report::Report;
+use crate::import::{register, undo};
 use crate::show;
 use docent_proto::v1;
-use docent_runtime::{Clock, SystemClock};
 use serde_json::{Value, json};
 
 /// Imports that came in: list them, or take one back.
@@ -17,11 +13,11 @@ use serde_json::{Value, json};
 pub enum Imports {
     /// List the 100 most recent imports
     List,
-    /// Remove the events that an import added; its file is not needed. Users, items and pre-existing events are kept
+    /// Remove the events that an import added and revert its changes to items; its file is not needed. Users are kept
     Undo {
         /// The import's number, as `docent imports list` shows it
         number: u32,
-        /// Count the events without removing them
+        /// Count the events and items without changing them
         #[arg(long)]
         dry_run: bool,
     },
@@ -46,23 +42,7 @@ pub async fn run(shared: &Shared, command: &Imports) -> Result<()> {
             if *number == 0 || known.is_none() && imports.first().is_none_or(|oldest| *number > oldest.number) {
                 return Err(Failure::usage(format!("there is no import {number}")).advise("`docent imports list`"));
             }
-            if known.is_some_and(|import| import.finished_ms.is_none()) {
-                show::note(format!(
-                    "import {number} has not ended: if it is still running, stop it and run this again"
-                ));
-            }
-            let mut report = Report::new(0, None, *dry_run)?.of_undo();
-            let to = Receiver { is_undo: true, is_dry_run: *dry_run, ..Receiver::new(&cluster) };
-            let kept = Kept::open(&cluster, *number, known.map_or(0, |import| import.accepted)).await?;
-            pipeline::run("events", kept, &to, Options::default(), &mut report).await?;
-            if let Some(import) = known.filter(|_| !dry_run) {
-                let undone_ms = Some(SystemClock::default().now_ms());
-                let import = v1::Import { undone_ms, ..import.clone() };
-                if let Err(error) = register::record(&cluster, import).await {
-                    show::note(format!("the undo is not recorded yet, run this again: {}", error.message));
-                }
-            }
-            report.finish(shared.output)?;
+            undo::run(&cluster, *number, known, *dry_run, shared.output).await?;
         }
     }
     Ok(())

@@ -36,7 +36,7 @@ pub async fn run(shared: &Shared, command: &Scenario) -> Result<()> {
             (all, text)
         }
         Scenario::Apply { file } => {
-            let text = std::fs::read_to_string(file).map_err(|error| Failure::io("read", file, &error))?;
+            let text = crate::settings_file::read(file)?;
             let request = scenarios::parse(file, &text)?;
             if request.set.is_empty() {
                 return Err(Failure::usage(format!("{} has no scenario", file.display())));

@@ -2,7 +2,7 @@
 
 use crate::cli::Shared;
 use crate::client;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::schema;
 use crate::show;
 use docent_proto::v1;
@@ -38,7 +38,7 @@ pub async fn run(shared: &Shared, command: &Schema) -> Result<()> {
             }
         }
         Schema::Apply { file, dry_run } => {
-            let text = std::fs::read_to_string(file).map_err(|error| Failure::io("read", file, &error))?;
+            let text = crate::settings_file::read(file)?;
             let change = schema::apply(&cluster, schema::parse(file, &text)?, *dry_run).await;
             tell(shared, &change.map_err(client::failure)?);
         }

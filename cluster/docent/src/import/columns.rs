@@ -94,11 +94,11 @@ pub const EVENT: [Known; 10] = [
 pub const ITEM: [Known; 8] = [
     ("item_id", &[&["itemid", "id"], ITEMS]),
     ("title", &[&["title", "name", "itemname", "productname", "prodname", "booktitle", "movietitle"]]),
-    ("categories", &[&["categories", "category", "genres", "genre", "tags", "labels"]]),
+    ("categories", &[&["categories", "category", "genres", "genre", "tags", "labels", "producttype"]]),
     ("description", &[&["description", "text", "abstract"]]),
     ("published", &[&["published", "publishedms", "year", "date", "released", "creationtimestamp"]]),
     ("available_from", &[&["availablefrom", "publishfrom", "startdate", "validfrom"]]),
-    ("expires_at", &[&["expiresat", "expires", "availableuntil", "enddate", "validuntil"]]),
+    ("expires_at", &[&["expiresat", "expires", "availableuntil", "enddate", "validuntil", "expirationdate"]]),
     ("is_taken_down", &[&["istakendown", "ishidden"]]),
 ];
 
@@ -187,6 +187,11 @@ impl Columns {
     pub fn get<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
         let text = fields.get(*self.at.get(field)?)?.trim();
         (!text.is_empty()).then_some(text)
+    }
+
+    /// Returns true if a record has a cell for the field, even an empty one.
+    pub fn has(&self, fields: &[String], field: &str) -> bool {
+        self.at.get(field).is_some_and(|at| *at < fields.len())
     }
 
     /// The header name of a field's column, as the file has it.

@@ -1,6 +1,7 @@
 //! Import recipes for known data sets: a table of names and flags, which users can extend with a file.
 
 use crate::failure::{Failure, Result};
+use crate::import::folders;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -48,7 +49,7 @@ pub struct Found {
 pub fn all(forms: Option<&Path>) -> Result<BTreeMap<String, DataSet>> {
     let mut all = parse(Path::new("datasets.toml"), OURS)?;
     if let Some(path) = forms {
-        let text = std::fs::read_to_string(path).map_err(|error| Failure::io("read", path, &error))?;
+        let text = crate::settings_file::read(path)?;
         all.extend(parse(path, &text)?);
     }
     Ok(all)
@@ -67,9 +68,10 @@ impl DataSet {
     /// # Errors
     /// The directory cannot be read, or has none of them.
     pub fn find(&self, dir: &Path) -> Result<(Vec<Found>, Vec<String>)> {
-        let entries = std::fs::read_dir(dir).map_err(|error| Failure::io("read", dir, &error))?;
+        let entries = folders::entries(dir)?;
         // Names that are no text are nobody's.
-        let names: BTreeSet<String> = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+        let names: BTreeSet<String> =
+            entries.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         let mut taken = BTreeSet::new();
         for Known { name, read } in &self.files {

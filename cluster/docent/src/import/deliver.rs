@@ -2,7 +2,7 @@
 
 use crate::client::{Cluster, Repeat};
 use crate::import::register::Entry;
-use crate::import::row::Reason;
+use crate::import::row::{Reason, Update};
 use docent_proto::v1;
 use docent_types::{Error, Kind};
 use futures::future::BoxFuture;
@@ -51,13 +51,6 @@ impl From<Vec<Outcome>> for Delivered {
 pub trait Deliver<T>: Send + Sync {
     /// An outcome for each record of `batch`, in its order. `node`: which node to ask first. An error concerns the whole batch.
     fn deliver<'a>(&'a self, node: usize, batch: &'a [T]) -> BoxFuture<'a, Result<Delivered, Error>>;
-
-    /// The record's size on the wire, roughly.
-    fn bytes(&self, record: &T) -> usize;
-}
-
-fn map_bytes(map: &std::collections::BTreeMap<String, String>) -> usize {
-    map.iter().map(|(key, value)| key.len() + value.len() + 8).sum()
 }
 
 /// The destination cluster and the delivery options.
@@ -66,7 +59,10 @@ pub struct Receiver<'a> {
     pub cluster: &'a Cluster,
     /// Whether deleted items and erased users come back; else they are left out.
     pub restore_deleted: bool,
-    /// Whether users and items of the events are in the same export: what is not was deleted.
+    /// Removes the fields of items and users that their lines do not mention.
+    pub replace: bool,
+    /// Set for the files of one export. Items and users are stored exactly as they are, and those that only events name
+    /// were deleted.
     pub is_export: bool,
     /// Nothing is sent, and every record that could be counts as accepted.
     pub is_dry_run: bool,
@@ -82,7 +78,47 @@ const UNDONE_AT_ONCE: usize = 8;
 impl<'a> Receiver<'a> {
     /// The cluster, for records of no export.
     pub fn new(cluster: &'a Cluster) -> Receiver<'a> {
-        Receiver { cluster, restore_deleted: false, is_export: false, is_dry_run: false, is_undo: false, entry: None }
+        Receiver {
+            cluster,
+            restore_deleted: false,
+            replace: false,
+            is_export: false,
+            is_dry_run: false,
+            is_undo: false,
+            entry: None,
+        }
+    }
+
+    /// Returns 0 if the import has no number.
+    async fn import_number(&self) -> u32 {
+        match self.entry {
+            Some(entry) => entry.number().await,
+            None => 0,
+        }
+    }
+
+    /// Turns the response to a batch of `count` updates into their outcomes.
+    fn updated(&self, response: Result<v1::ImportUpdatesResponse, Error>, count: usize) -> Result<Delivered, Error> {
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return all_but_one(error, "updates", count),
+        };
+        let left_out = response.left_out.into_iter().map(|index| (index, Outcome::Deleted));
+        let rejected = response.rejected.into_iter().map(|update| {
+            let error = Error::from(update.error.unwrap_or_default());
+            (update.index, Outcome::Rejected(error.into()))
+        });
+        let mut outcomes = vec![Outcome::Accepted; count];
+        for (index, outcome) in left_out.chain(rejected) {
+            let unknown = || Error::new(Kind::Internal, format!("a result for update {index} of {count}"));
+            *outcomes.get_mut(index as usize).ok_or_else(unknown)? = outcome;
+        }
+        let mut remarks = Vec::new();
+        if response.removals > 0 {
+            let cause = if self.replace { "--replace" } else { "an empty cell or a null" };
+            remarks.push((format!("{cause} removed stored values"), u64::from(response.removals)));
+        }
+        Ok(Delivered { outcomes, remarks })
     }
 
     /// Takes back what an import of the same batch added. The cluster says how many of a user's events there were, not which.
@@ -124,10 +160,7 @@ impl Deliver<v1::Event> for Receiver<'_> {
             if self.is_undo {
                 return self.take_back(node, batch).await;
             }
-            let import = match self.entry {
-                Some(entry) => entry.number().await,
-                None => 0,
-            };
+            let import = self.import_number().await;
             let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
             let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
             let send = |mut client: crate::client::Client| {
@@ -139,12 +172,6 @@ impl Deliver<v1::Event> for Receiver<'_> {
             delivered(self.cluster.call_from(node, Repeat::Safe, send).await?, batch.len())
         }
         .boxed()
-    }
-
-    fn bytes(&self, event: &v1::Event) -> usize {
-        let ids = event.event_id.len() + event.user_id.len() + event.item_id.len();
-        let texts = event.r#type.len() + event.session_id.len() + event.recommendation_id.len();
-        40 + ids + texts + map_bytes(&event.context)
     }
 }
 
@@ -181,15 +208,17 @@ fn outcome(result: v1::EventResult) -> Outcome {
 /// A batch is taken whole, but for the ids that were left out. Where the cluster refuses one record (`items[3].title`), that one is taken out
 /// and the rest is sent again.
 fn all_or_one(left_out: Result<Vec<String>, Error>, list: &str, ids: &[&String]) -> Result<Delivered, Error> {
-    let records = ids.len();
-    let error = match left_out {
-        Ok(left_out) => {
-            let left_out: BTreeSet<&String> = left_out.iter().collect();
-            let outcome = |id| if left_out.contains(id) { Outcome::Deleted } else { Outcome::Accepted };
-            return Ok(ids.iter().copied().map(outcome).collect::<Vec<_>>().into());
-        }
-        Err(error) => error,
+    let left_out = match left_out {
+        Ok(left_out) => left_out,
+        Err(error) => return all_but_one(error, list, ids.len()),
     };
+    let left_out: BTreeSet<&String> = left_out.iter().collect();
+    let outcome = |id| if left_out.contains(id) { Outcome::Deleted } else { Outcome::Accepted };
+    Ok(ids.iter().copied().map(outcome).collect::<Vec<_>>().into())
+}
+
+/// Rejects the record that an error names, and has the others sent again. Any other error is the whole batch's.
+fn all_but_one(error: Error, list: &str, records: usize) -> Result<Delivered, Error> {
     let culprit =
         (error.kind == Kind::Invalid).then(|| error.field.as_deref().and_then(|field| place(field, list))).flatten();
     let Some((at, field)) = culprit.filter(|(at, _)| *at < records) else { return Err(error) };
@@ -220,11 +249,6 @@ impl Deliver<v1::Item> for Receiver<'_> {
         }
         .boxed()
     }
-
-    fn bytes(&self, item: &v1::Item) -> usize {
-        let categories: usize = item.categories.iter().map(|name| name.len() + 2).sum();
-        40 + item.item_id.len() + item.title.len() + item.description.len() + categories + map_bytes(&item.attributes)
-    }
 }
 
 impl Deliver<v1::User> for Receiver<'_> {
@@ -243,11 +267,57 @@ impl Deliver<v1::User> for Receiver<'_> {
         }
         .boxed()
     }
+}
 
-    fn bytes(&self, user: &v1::User) -> usize {
-        let blocks: usize = user.blocks.iter().map(|id| id.len() + 3).sum();
-        30 + user.user_id.len() + map_bytes(&user.attributes) + blocks
+impl Deliver<Update<v1::Item>> for Receiver<'_> {
+    fn deliver<'a>(&'a self, node: usize, batch: &'a [Update<v1::Item>]) -> BoxFuture<'a, Result<Delivered, Error>> {
+        async move {
+            if self.is_dry_run || self.is_export {
+                return self.deliver(node, &whole_records(batch)).await;
+            }
+            let updates = batch.iter().map(|update| v1::ItemUpdate {
+                item: Some(update.record.clone()),
+                removed_fields: update.removed_fields.iter().map(|field| (*field).to_owned()).collect(),
+                removed_attributes: update.removed_attributes.clone(),
+            });
+            let import = self.import_number().await;
+            let Receiver { replace, restore_deleted, .. } = *self;
+            let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
+            let send = |mut client: crate::client::Client| {
+                let request = request.clone();
+                async move { client.import_item_updates(request).await }
+            };
+            self.updated(self.cluster.call_from(node, Repeat::Safe, send).await, batch.len())
+        }
+        .boxed()
     }
+}
+
+impl Deliver<Update<v1::User>> for Receiver<'_> {
+    fn deliver<'a>(&'a self, node: usize, batch: &'a [Update<v1::User>]) -> BoxFuture<'a, Result<Delivered, Error>> {
+        async move {
+            if self.is_dry_run || self.is_export {
+                return self.deliver(node, &whole_records(batch)).await;
+            }
+            let updates = batch.iter().map(|update| v1::UserUpdate {
+                user: Some(update.record.clone()),
+                removed_attributes: update.removed_attributes.clone(),
+            });
+            let Receiver { replace, restore_deleted, .. } = *self;
+            let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
+            let send = |mut client: crate::client::Client| {
+                let request = request.clone();
+                async move { client.import_user_updates(request).await }
+            };
+            self.updated(self.cluster.call_from(node, Repeat::Safe, send).await, batch.len())
+        }
+        .boxed()
+    }
+}
+
+/// The lines of an export are whole records, which replace what is stored.
+fn whole_records<T: Clone>(batch: &[Update<T>]) -> Vec<T> {
+    batch.iter().map(|update| update.record.clone()).collect()
 }
 
 #[cfg(test)]

@@ -4,10 +4,12 @@ use crate::failure::{Failure, Result};
 use crate::import::columns;
 use crate::import::file::Input;
 use crate::import::lines::Lines;
+use crate::import::object_reader::ObjectReader;
 use crate::import::objects::Objects;
 use crate::import::remarks::Remarks;
-use crate::import::row::{Reason, Row, Source, check_event};
+use crate::import::row::{Reason, Row, Source, check_event, note_float_id};
 use crate::import::time::Times;
+use crate::json::read::Object;
 use crate::show;
 use docent_proto::v1::Event;
 use docent_types::schema::{INTERACTION, RATING};
@@ -57,6 +59,8 @@ impl Origin {
             event.event_id = id_of(&event, is_opinion || event.r#type == RATING);
         }
         event.timestamp_ms = event.timestamp_ms.or(defaults.timestamp_ms).or(Some(self.input.modified_ms()));
+        note_float_id("user_id", &event.user_id, &self.remarks);
+        note_float_id("item_id", &event.item_id, &self.remarks);
         let record = check_event(&event, defaults.now_ms).map(|()| event);
         Row { line, record }
     }
@@ -108,7 +112,7 @@ fn id_of(event: &Event, is_opinion: bool) -> String {
 /// Events of a file with a JSON object a line: in the form of `POST /v1/events`, or in others' words.
 pub struct Jsonl {
     origin: Origin,
-    lines: Lines,
+    reader: ObjectReader,
     objects: Objects,
     /// Whether a line without a type was read.
     is_typeless: bool,
@@ -121,14 +125,14 @@ impl Jsonl {
     /// A file that cannot be opened, or a field that events do not have.
     pub fn open(input: Input, map: &[(String, String)], defaults: Defaults) -> Result<Jsonl> {
         columns::check_map(map, &columns::EVENT)?;
-        let lines = input.lines()?;
+        let reader = ObjectReader::open(&input)?;
         let origin = Origin::new(input, defaults);
         let (times, remarks) = (origin.defaults.times.clone(), origin.remarks.clone());
-        Ok(Jsonl { origin, lines, objects: Objects { map: map.to_vec(), times, remarks }, is_typeless: false })
+        Ok(Jsonl { origin, reader, objects: Objects { map: map.to_vec(), times, remarks }, is_typeless: false })
     }
 
-    fn row(&mut self, number: u64, text: std::result::Result<&str, Reason>) -> Row<Event> {
-        match text.and_then(|text| self.objects.event(text.as_bytes())) {
+    fn row(&mut self, number: u64, object: Result<Object, Reason>) -> Row<Event> {
+        match object.and_then(|object| self.objects.event(object)) {
             Ok((event, is_opinion)) => {
                 let defaults = &self.origin.defaults;
                 self.is_typeless |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_opinion;
@@ -166,14 +170,7 @@ impl Source for Jsonl {
     }
 
     fn next_row(&mut self) -> Result<Option<Row<Event>>> {
-        loop {
-            let Some(line) = self.lines.next_line().map_err(|error| self.origin.unreadable(&error))? else {
-                return Ok(None);
-            };
-            if !line.is_blank() {
-                return Ok(Some(self.row(line.number, line.text())));
-            }
-        }
+        Ok(self.reader.next_object()?.map(|Row { line, record }| self.row(line, record)))
     }
 }
 

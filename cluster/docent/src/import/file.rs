@@ -2,7 +2,6 @@
 
 use crate::failure::{Failure, Result};
 use crate::import::lines::Lines;
-use crate::import::parquet;
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::fs::File;
@@ -15,7 +14,14 @@ use std::time::UNIX_EPOCH;
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 1 << 18;
 
-/// A regular, non-empty file of text, which may be packed.
+/// A column whose value is the same for a whole file, and is stored in the name of a folder or in a table's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionColumn {
+    pub name: String,
+    pub value: Option<String>,
+}
+
+/// A regular file of text, which may be packed, or a Parquet file.
 #[derive(Clone, Debug)]
 pub struct Input {
     path: PathBuf,
@@ -24,6 +30,7 @@ pub struct Input {
     modified_ms: i64,
     packing: Packing,
     encoding: Option<&'static Encoding>,
+    partition: Vec<PartitionColumn>,
     /// Bytes of the file that were read so far.
     read: Arc<AtomicU64>,
 }
@@ -52,6 +59,18 @@ impl Input {
     /// # Errors
     /// A file that cannot be read, is empty, or is no text.
     pub fn open(path: &Path) -> Result<Input> {
+        let input = Input::open_or_empty(path)?;
+        if input.bytes == 0 {
+            return Err(Failure::failed(format!("{} is empty", path.display())));
+        }
+        Ok(input)
+    }
+
+    /// As [`Input::open`], but an empty file is a file without records.
+    ///
+    /// # Errors
+    /// A file that cannot be read, or is no text.
+    pub fn open_or_empty(path: &Path) -> Result<Input> {
         let io = |error: std::io::Error| Failure::io("read", path, &error);
         let metadata = std::fs::metadata(path).map_err(io)?;
         if metadata.is_dir() {
@@ -63,9 +82,6 @@ impl Input {
         }
         let mut start = Vec::new();
         File::open(path).map_err(io)?.take(4).read_to_end(&mut start).map_err(io)?;
-        if start.is_empty() {
-            return Err(Failure::failed(format!("{} is empty", path.display())));
-        }
         if let Some((_, what, advice)) = REFUSED.iter().find(|(bytes, ..)| start.starts_with(bytes)) {
             return Err(Failure::failed(format!("{} is {what}", path.display())).advise(*advice));
         }
@@ -77,11 +93,13 @@ impl Input {
             modified_ms: modified.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)),
             packing: match start.as_slice() {
                 [0x1f, 0x8b, ..] => Packing::Gzip,
-                [0x28, 0xb5, 0x2f, 0xfd] => Packing::Zstd,
+                // pzstd begins with a skippable frame.
+                [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Packing::Zstd,
                 b"PAR1" => Packing::Parquet,
                 _ => Packing::Plain,
             },
             encoding: None,
+            partition: Vec::new(),
             read: Arc::default(),
         })
     }
@@ -92,6 +110,25 @@ impl Input {
         Input { encoding: encoding.or(self.encoding), ..self }
     }
 
+    /// The same file, with columns that its records get unless they have them.
+    #[must_use]
+    pub fn with_partition(self, partition: Vec<PartitionColumn>) -> Input {
+        Input { partition, ..self }
+    }
+
+    pub fn partition(&self) -> &[PartitionColumn] {
+        &self.partition
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Records the progress of a reader that does not use [`Input::lines`].
+    pub(super) fn set_position(&self, bytes: u64) {
+        self.read.store(bytes, Relaxed);
+    }
+
     /// Its lines from the start, unpacked and as UTF-8.
     ///
     /// # Errors
@@ -100,8 +137,8 @@ impl Input {
         let io = |error: std::io::Error| Failure::io("read", &self.path, &error);
         self.read.store(0, Relaxed);
         if self.packing == Packing::Parquet {
-            let rows = parquet::Rows::open(&self.path, self.bytes, self.read.clone())?;
-            return Ok(Lines::new(Box::new(BufReader::new(rows))));
+            return Err(Failure::usage(format!("{} is a parquet file", self.name))
+                .advise("import it with `docent import jsonl`: its columns are read as keys"));
         }
         let file = Counted { file: File::open(&self.path).map_err(io)?, read: self.read.clone() };
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
@@ -116,7 +153,7 @@ impl Input {
         Ok(Lines::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
     }
 
-    /// Whether it is read as lines with a JSON object each, whatever it is.
+    /// Returns true for a Parquet file, which has rows and no lines.
     pub fn is_parquet(&self) -> bool {
         self.packing == Packing::Parquet
     }
@@ -203,6 +240,22 @@ mod tests {
         gzip.write_all("u,i\n".as_bytes()).unwrap();
         assert_eq!(first_line(&gzip.finish().unwrap(), None), "u,i");
         assert_eq!(first_line(&zstd::encode_all(&b"u,i\n"[..], 1).unwrap(), None), "u,i");
+    }
+
+    #[test]
+    fn a_packed_file_that_is_cut_short_anywhere_is_an_error() {
+        let text: String = (0..40).map(|number| format!("user{number},item{}\n", number * 7)).collect();
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(text.as_bytes()).unwrap();
+        for packed in [gzip.finish().unwrap(), zstd::encode_all(text.as_bytes(), 1).unwrap()] {
+            for (length, encoding) in (4..packed.len()).zip([None, Some(encoding_rs::WINDOWS_1252)].into_iter().cycle())
+            {
+                let (_dir, path) = write(&packed[..length]);
+                let mut lines = Input::open(&path).unwrap().written_in(encoding).lines().unwrap();
+                let has_error = std::iter::from_fn(|| lines.next_line().transpose()).any(|line| line.is_err());
+                assert!(has_error, "{length} of {} bytes were taken for the whole file", packed.len());
+            }
+        }
     }
 
     #[test]

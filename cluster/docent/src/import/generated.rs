@@ -3,7 +3,7 @@
 use crate::failure::Result;
 use crate::generate::events::Events;
 use crate::generate::world::World;
-use crate::import::row::{Row, Source};
+use crate::import::row::{ImportRecord, Row, Source};
 use crate::import::things::EVERYTHING;
 use docent_proto::v1::{Event, Item, Profile, User};
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub fn users(world: Arc<World>) -> GeneratedThings<User> {
     GeneratedThings { total: world.settings().users, world, make, next: 0 }
 }
 
-impl<T: Send + 'static> Source for GeneratedThings<T> {
+impl<T: ImportRecord> Source for GeneratedThings<T> {
     type Record = T;
 
     fn name(&self) -> &str {

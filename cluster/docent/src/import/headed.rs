@@ -2,17 +2,21 @@
 
 use crate::failure::Result;
 use crate::import::remarks::Remarks;
-use crate::import::row::{Reason, Row, Source};
+use crate::import::row::{ImportRecord, Reason, Row, Source};
 use std::collections::VecDeque;
 
-type Check<T> = Box<dyn Fn(&T) -> Result<(), Reason> + Send>;
+/// The head ends early at this size.
+const HEAD_BYTES_MAX: usize = 16 << 20;
+
+/// Changes a record, or refuses it.
+type Adjust<T> = Box<dyn FnMut(T) -> Result<T, Reason> + Send>;
 
 /// See the module.
 pub struct Headed<S: Source> {
     source: S,
     head: VecDeque<Row<S::Record>>,
     plan: Vec<String>,
-    check: Option<Check<S::Record>>,
+    adjust: Option<Adjust<S::Record>>,
 }
 
 impl<S: Source> Headed<S> {
@@ -22,12 +26,15 @@ impl<S: Source> Headed<S> {
     /// The source cannot be read.
     pub fn read(mut source: S, records: usize) -> Result<Headed<S>> {
         let mut head = VecDeque::new();
+        let mut bytes = 0;
         while head.len() < records
+            && bytes < HEAD_BYTES_MAX
             && let Some(row) = source.next_row()?
         {
+            bytes += row.record.as_ref().map_or(0, ImportRecord::bytes);
             head.push_back(row);
         }
-        Ok(Headed { source, head, plan: Vec::new(), check: None })
+        Ok(Headed { source, head, plan: Vec::new(), adjust: None })
     }
 
     /// The first records that are well.
@@ -40,9 +47,11 @@ impl<S: Source> Headed<S> {
         self.plan.push(format!("{}: {text}", self.source.name()));
     }
 
-    /// Refuses records, those of the head as well.
-    pub fn refuse(&mut self, check: Check<S::Record>) {
-        self.check = Some(check);
+    /// Passes every record through `adjust`: those of the head now, and the others as they are read.
+    pub fn adjust(&mut self, mut adjust: Adjust<S::Record>) {
+        let head = std::mem::take(&mut self.head).into_iter();
+        self.head = head.map(|row| Row { line: row.line, record: row.record.and_then(&mut adjust) }).collect();
+        self.adjust = Some(adjust);
     }
 }
 
@@ -72,13 +81,12 @@ impl<S: Source> Source for Headed<S> {
     }
 
     fn next_row(&mut self) -> Result<Option<Row<S::Record>>> {
-        let row = match self.head.pop_front() {
-            Some(row) => Some(row),
-            None => self.source.next_row()?,
-        };
-        Ok(row.map(|Row { line, record }| {
-            let checked = |record| self.check.as_ref().map_or(Ok(()), |check| check(&record)).map(|()| record);
-            Row { line, record: record.and_then(checked) }
-        }))
+        if let Some(row) = self.head.pop_front() {
+            return Ok(Some(row));
+        }
+        match (self.source.next_row()?, &mut self.adjust) {
+            (Some(row), Some(adjust)) => Ok(Some(Row { line: row.line, record: row.record.and_then(adjust) })),
+            (row, _) => Ok(row),
+        }
     }
 }

@@ -6,12 +6,17 @@
 //! | module | owns |
 //! |---|---|
 //! | [`row`] | a record with its line, or the reason why there is none; the checks that the cluster would make too |
+//! | [`folders`] | the files of an import: folders, partitions, table formats |
+//! | `delta` | the current files of a Delta table |
 //! | [`file`] | opening a source: packing, encoding, formats that are refused by name |
 //! | [`lines`] | bounded lines, BOM, CRLF, UTF-8 |
 //! | [`records`] | delimited records with quotes |
 //! | [`columns`] | which column means what |
 //! | [`objects`] | JSON objects in others' words |
-//! | `parquet` | rows of parquet files as JSON lines |
+//! | [`object_reader`] | JSON lines and Parquet rows as objects |
+//! | `parquet` | rows of Parquet files, with their logical types |
+//! | [`cells`] | flags, lists and prices as common tools write them |
+//! | [`convert`] | which attributes are read as flags, lists or prices |
 //! | [`remarks`] | what is noticed on the way |
 //! | [`time`] | timestamps |
 //! | [`events`] | what events have in common; those of JSONL and adjacency lists |
@@ -25,20 +30,26 @@
 //! | [`datasets`] | how the files of known data sets are read |
 //! | [`generated`] | the generator as a source |
 //! | [`register`] | the cluster's register of imports |
+//! | [`undo`] | undoing an import by its number |
 //! | [`pipeline`] | batches in flight, retries, progress |
 //! | [`deliver`] | one batch over the wire, and what became of each record |
 //! | [`report`] | rejected lines and the summary |
 
 pub mod attributes;
+pub mod cells;
 pub mod columns;
+pub mod convert;
 pub mod datasets;
 pub mod deliver;
+mod delta;
 pub mod events;
 pub mod file;
+pub mod folders;
 pub mod generated;
 pub mod headed;
 pub mod lines;
 pub mod meaning;
+pub mod object_reader;
 pub mod objects;
 mod parquet;
 pub mod pipeline;
@@ -52,3 +63,4 @@ pub mod several;
 pub mod table;
 pub mod things;
 pub mod time;
+pub mod undo;

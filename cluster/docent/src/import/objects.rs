@@ -1,15 +1,14 @@
 //! JSON objects in anybody's words: `--map` and common names say which key is which field, as in a delimited file.
 
 use crate::import::columns::{self, Known};
+use crate::import::parquet::unreadable_reason;
 use crate::import::remarks::Remarks;
-use crate::import::row::Reason;
-use crate::import::things;
+use crate::import::row::{Reason, Update};
 use crate::import::time::{self, Times};
-use crate::json::read;
+use crate::import::{cells, things};
+use crate::json::read::{self, Object};
 use docent_proto::v1::{Event, Item, User};
-use serde_json::{Map, Value, json};
-
-type Object = Map<String, Value>;
+use serde_json::{Value, json};
 
 /// Reads objects of one file.
 #[derive(Clone, Debug, Default)]
@@ -26,8 +25,8 @@ impl Objects {
     ///
     /// # Errors
     /// The field at fault.
-    pub fn event(&self, line: &[u8]) -> Result<(Event, bool), Reason> {
-        let mut found = self.fields(line, &columns::EVENT, &[])?;
+    pub fn event(&self, object: Object) -> Result<(Event, bool), Reason> {
+        let mut found = self.fields(object, &columns::EVENT, &[])?;
         let is_rating = found.key("value").is_some_and(|key| columns::is_rating(key, self.is_mapped("value")));
         found.change("value", |value| match value.as_str().map(str::trim) {
             None => Ok(value),
@@ -38,6 +37,21 @@ impl Objects {
                 .map_err(|_| format!("{:?} is not a number", time::clip(text))),
         })?;
         found.change("timestamp", |value| self.time(value))?;
+        // Tables often keep JSON in a column of text.
+        found.change("context", |value| match &value {
+            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
+            Value::String(text) => read::value(text.as_bytes()).map_err(|reason| reason.message),
+            _ => Ok(value),
+        })?;
+        // Decimals and partition columns are text, and data frames write 3 as 3.0.
+        found.change("position", |value| {
+            let digits = match &value {
+                Value::String(text) => Some(text.clone()),
+                Value::Number(number) => read::whole_number(number).ok(),
+                _ => None,
+            };
+            Ok(digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from))
+        })?;
         found.rest.keys().for_each(|key| self.remarks.note(format!("the field {key} is not used")));
         Ok((read::event_of(found.ours)?, is_rating))
     }
@@ -46,41 +60,64 @@ impl Objects {
     ///
     /// # Errors
     /// The field at fault.
-    pub fn item(&self, line: &[u8]) -> Result<Item, Reason> {
+    pub fn item(&self, object: Object) -> Result<Update<Item>, Reason> {
         let mut found = self.fields(
-            line,
+            object,
             &columns::ITEM,
             &["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"],
         )?;
         found.change("published", |value| {
-            match value.as_i64().and_then(|year| i16::try_from(year).ok()).and_then(time::year) {
-                Some(year) => Ok(json!(year)),
-                None => self.time(value),
-            }
+            let year = match &value {
+                Value::String(text) => time::year_of_text(text),
+                Value::Number(number) => {
+                    read::whole_number(number).ok().and_then(|digits| time::year(digits.parse().ok()?))
+                }
+                _ => None,
+            };
+            year.map_or_else(|| self.time(value), |ms| Ok(json!(ms)))
         })?;
         for field in ["available_from", "expires_at"] {
             found.change(field, |value| self.time(value))?;
         }
         found.change("is_taken_down", |value| match &value {
+            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
             Value::String(text) => things::flag(text).map(Value::Bool).map_err(|reason| reason.message),
             Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
             _ => Ok(value),
         })?;
-        found.change("categories", |value| Ok(texts(value)))?;
+        if let Some(value) = found.ours.remove("categories") {
+            match categories(value) {
+                Some(categories) => drop(found.ours.insert("categories".to_owned(), categories)),
+                None => self.remarks.note(things::NAMELESS_CATEGORIES),
+            }
+        }
         for field in ["title", "description"] {
             found.change(field, |value| Ok(text(value)))?;
         }
-        found.attributes(&self.remarks);
-        read::item_of(found.ours)
+        let keys: Vec<String> = found.ours.keys().cloned().collect();
+        let mut update = found.into_update(read::item_of, &self.remarks)?;
+        update.remove_empty_fields(|field| {
+            let exported_name = match field {
+                "published" => "published_ms",
+                "available_from" => "available_from_ms",
+                "expires_at" => "expires_ms",
+                same => same,
+            };
+            keys.iter().any(|key| key == field || key == exported_name)
+        });
+        Ok(update)
     }
 
     /// A user; keys that mean no field become attributes.
     ///
     /// # Errors
     /// The field at fault.
-    pub fn user(&self, line: &[u8]) -> Result<User, Reason> {
-        let mut found =
-            self.fields(line, &columns::USER, &["consent", "blocks", "events", "attributes", "merged_into", "merged"])?;
+    pub fn user(&self, object: Object) -> Result<Update<User>, Reason> {
+        let mut found = self.fields(
+            object,
+            &columns::USER,
+            &["consent", "blocks", "events", "attributes", "merged_into", "merged"],
+        )?;
         // Others may call something else so.
         let is_ours = |key: &str, value: &Value| if key == "merged" { value.is_array() } else { value.is_string() };
         for key in ["merged_into", "merged"] {
@@ -89,8 +126,7 @@ impl Objects {
                 into.insert(key.to_owned(), value);
             }
         }
-        found.attributes(&self.remarks);
-        read::user_of(found.ours)
+        found.into_update(read::user_of, &self.remarks)
     }
 
     fn is_mapped(&self, field: &str) -> bool {
@@ -107,8 +143,7 @@ impl Objects {
     }
 
     /// Sorts the keys of a line into fields and the rest. Keys of `own` are as our exports write them.
-    fn fields(&self, line: &[u8], known: &[Known], own: &[&str]) -> Result<Found, Reason> {
-        let mut rest = read::object(line)?;
+    fn fields(&self, mut rest: Object, known: &[Known], own: &[&str]) -> Result<Found, Reason> {
         let mut ours: Object = own.iter().filter_map(|key| rest.remove_entry(*key)).collect();
         let mut keys = Vec::new();
         for (field, key) in &self.map {
@@ -129,7 +164,13 @@ impl Objects {
                 keys.push(((*field).to_owned(), key));
             }
         }
-        Ok(Found { ours, rest, keys })
+        let found = Found { ours, rest, keys };
+        for (field, value) in &found.ours {
+            if let Some(reason) = unreadable_reason(value) {
+                return Err(Reason::of(found.key(field).unwrap_or(field), reason));
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -155,25 +196,36 @@ impl Found {
         Ok(())
     }
 
-    /// Turns the remaining string, number and boolean fields into attributes.
-    fn attributes(&mut self, remarks: &Remarks) {
-        let mut attributes = match self.ours.remove("attributes") {
-            Some(Value::Object(attributes)) => attributes,
-            // Not ours to judge: the reader names it.
-            Some(other) => return drop(self.ours.insert("attributes".to_owned(), other)),
-            None => Object::new(),
-        };
-        for (key, value) in std::mem::take(&mut self.rest) {
-            match value {
-                Value::Null => {}
-                Value::String(_) | Value::Number(_) | Value::Bool(_) => drop(attributes.entry(key).or_insert(value)),
-                Value::Array(_) if read::joined(&value).is_some() => drop(attributes.entry(key).or_insert(value)),
-                Value::Array(_) | Value::Object(_) => {
-                    remarks.note(format!("the field {key} is not used: it is not a single value"))
+    /// Turns the remaining keys into attributes, and reads the record with `read_record`. Null removes an attribute,
+    /// and so does an empty text or list outside the `attributes` object.
+    fn into_update<T>(
+        mut self,
+        read_record: fn(Object) -> Result<T, Reason>,
+        remarks: &Remarks,
+    ) -> Result<Update<T>, Reason> {
+        let own_attributes = self.ours.entry("attributes").or_insert(Value::Null);
+        let is_verbatim = own_attributes.is_object() && self.rest.is_empty();
+        if own_attributes.is_null() {
+            *own_attributes = Value::Object(Object::new());
+        }
+        let mut removed = Vec::new();
+        // If it is not an object, `read_record` says so.
+        if let Value::Object(attributes) = own_attributes {
+            for (key, value) in self.rest {
+                if let Some(reason) = unreadable_reason(&value) {
+                    remarks.note(format!("the field {key} is not used: {reason}"));
+                } else if value.is_object() || value.is_array() && read::joined(&value).is_none() {
+                    remarks.note(format!("the field {key} is not used: it is not a single value"));
+                } else {
+                    let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
+                    attributes.entry(key).or_insert(if is_empty { Value::Null } else { value });
                 }
             }
+            removed.extend(attributes.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()));
         }
-        self.ours.insert("attributes".to_owned(), Value::Object(attributes));
+        let mut update = Update { is_verbatim, ..Update::new(read_record(self.ours)?) };
+        removed.into_iter().for_each(|name| update.remove_attribute(name));
+        Ok(update)
     }
 }
 
@@ -197,26 +249,24 @@ fn text(value: Value) -> Value {
     }
 }
 
-/// One text as a list, separated by `|` as in a delimited file; lists of lists as one.
-fn texts(value: Value) -> Value {
+/// Turns categories into a list of names; a text is read as in a delimited file. Returns `None` for objects without
+/// names.
+fn categories(value: Value) -> Option<Value> {
     match value {
-        Value::String(text) => {
-            json!(text.split('|').map(str::trim).filter(|name| !name.is_empty()).collect::<Vec<_>>())
-        }
-        Value::Array(values) => {
-            let inner = values.into_iter().flat_map(|value| match value {
-                Value::Array(inner) => inner,
-                other => vec![other],
-            });
-            Value::Array(inner.collect())
-        }
-        other => other,
+        Value::String(text) => things::categories(&text).map(Value::from),
+        Value::Array(elements) => cells::names(&elements).map(Value::from),
+        Value::Number(number) => Some(json!([read::whole_number(&number).unwrap_or_else(|_| number.to_string())])),
+        other => Some(other),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(line: &[u8]) -> Object {
+        read::object(line).unwrap()
+    }
 
     fn objects(map: &[(&str, &str)]) -> Objects {
         let map = map.iter().map(|(field, key)| ((*field).to_owned(), (*key).to_owned())).collect();
@@ -227,7 +277,7 @@ mod tests {
     fn a_review_in_others_words_is_an_event_and_what_is_left_is_told() {
         let line = br#"{"rating":"5.0","title":"Good","asin":"B1","parent_asin":"B0","user_id":"j1","timestamp":1600000000,"ok":true}"#;
         let objects = objects(&[]);
-        let (event, is_rating) = objects.event(line).unwrap();
+        let (event, is_rating) = objects.event(parse(line)).unwrap();
         assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.value), ("j1", "B0", Some(5.0)));
         assert_eq!((event.timestamp_ms, is_rating), (Some(1_600_000_000_000), true));
         let told: Vec<String> = objects.remarks.all().into_keys().collect();
@@ -237,16 +287,33 @@ mod tests {
     #[test]
     fn a_map_reaches_into_objects_and_wins() {
         let objects = objects(&[("user_id", "who.id"), ("item_id", "what")]);
-        let (event, is_rating) = objects.event(br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#).unwrap();
+        let (event, is_rating) =
+            objects.event(parse(br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#)).unwrap();
         assert_eq!((event.user_id.as_str(), event.item_id.as_str(), is_rating), ("7", "x", false));
-        assert_eq!(objects.event(b"{}").unwrap_err().field.as_deref(), Some("user_id"));
+        assert_eq!(objects.event(parse(b"{}")).unwrap_err().field.as_deref(), Some("user_id"));
+    }
+
+    #[test]
+    fn a_context_and_a_position_may_be_written_as_text() {
+        let line = br#"{"user_id":1.0,"item_id":"i","context":"{\"page\":\"home\"}","position":"3"}"#;
+        let (event, _) = objects(&[]).event(parse(line)).unwrap();
+        assert_eq!((&*event.user_id, &*event.context["page"], event.position), ("1", "home", Some(3)));
+    }
+
+    #[test]
+    fn null_removes_a_field_and_a_missing_key_keeps_it() {
+        let line = br#"{"id":"a","name":null,"expires_ms":null,"sale":null,"tag":"","attributes":{"a":null,"b":""}}"#;
+        let update = objects(&[]).item(parse(line)).unwrap();
+        assert_eq!(update.removed_fields, ["title", "expires_at"]);
+        assert_eq!(update.removed_attributes, ["a", "sale", "tag"]);
+        assert_eq!(update.record.attributes, [("b".to_owned(), String::new())].into());
     }
 
     #[test]
     fn what_means_no_field_of_an_item_is_an_attribute() {
         let line = br#"{"parent_asin":"B0","title":"Lamp","categories":[["Home","Light"]],"price":9.5,"images":[{}],"year":1999}"#;
         let objects = objects(&[]);
-        let item = objects.item(line).unwrap();
+        let item = objects.item(parse(line)).unwrap().record;
         assert_eq!((item.item_id.as_str(), item.categories.len(), item.attributes["price"].as_str()), ("B0", 2, "9.5"));
         assert_eq!(item.published_ms, time::year(1999));
         assert_eq!(objects.remarks.all().len(), 1);

@@ -1,132 +1,146 @@
-//! Parquet files as JSON lines: a row is an object with the columns as keys. So everything that is said of keys holds for columns.
+//! Rows of Parquet files as JSON objects with the columns as keys, so that everything said of keys holds for columns.
+//!
+//! The library decodes pages and columns. Its row reader is not used: it drops logical types, panics on some valid
+//! columns, and cannot be told how much memory a row may take.
+
+mod assemble;
+mod pages;
+#[cfg(test)]
+pub(super) mod tests;
+mod values;
 
 use crate::failure::{Failure, Result};
+use crate::import::row::{Reason, Row};
+use crate::json::read::Object;
+use assemble::{ColumnCursor, RowShape};
+use pages::{BoundedFile, PageLimits, PageMemory};
+use parquet::basic::Compression;
+use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
-use std::fs::File;
-use std::io::Read;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc;
 
-/// Rows that are read ahead.
-const AHEAD: usize = 1_024;
+pub(super) use values::unreadable_reason;
 
-/// The rows as text, read by a thread of their own: the library's iterator stays on the thread that made it.
-pub(super) struct Rows {
-    lines: mpsc::Receiver<std::io::Result<Vec<u8>>>,
-    line: Vec<u8>,
-    at: usize,
+/// A row, or the reason why this row alone cannot be imported.
+type RowResult = Result<Object, Reason>;
+
+/// Decodes the rows of a file. [`ParquetRows`] does not trust it to deliver all of them.
+trait RowDecoder: Send {
+    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError>;
 }
 
-impl Rows {
-    /// Opens a file of `bytes` bytes; `read` follows how much of it was read, by rows.
-    pub(super) fn open(path: &Path, bytes: u64, read: Arc<AtomicU64>) -> Result<Rows> {
-        let broken = |error: parquet::errors::ParquetError| {
-            Failure::failed(format!("{} cannot be read as a parquet file: {error}", path.display()))
+/// The rows of one file. The end is reported only after as many rows as the file's footer announces.
+pub(super) struct ParquetRows {
+    name: String,
+    decoder: Box<dyn RowDecoder>,
+    rows_read: u64,
+    row_count: u64,
+}
+
+impl ParquetRows {
+    /// Reads the footer, and checks that the schema and the compression are supported.
+    pub(super) fn open(path: &Path) -> Result<ParquetRows> {
+        ParquetRows::open_within(path, PageLimits::default())
+    }
+
+    fn open_within(path: &Path, limits: PageLimits) -> Result<ParquetRows> {
+        let name = path.display().to_string();
+        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|why| unreadable(&name, &why))?;
+        let row_count = u64::try_from(decoder.file.metadata().file_metadata().num_rows()).unwrap_or(0);
+        Ok(ParquetRows { name, decoder: Box::new(decoder), rows_read: 0, row_count })
+    }
+
+    /// Returns the next row; rows are numbered from 1.
+    pub(super) fn next_row(&mut self) -> Result<Option<Row<Object>>> {
+        let cause = match catch_panic(|| self.decoder.next_row()) {
+            Ok(Some(record)) => {
+                self.rows_read += 1;
+                return Ok(Some(Row { line: self.rows_read, record }));
+            }
+            Ok(None) if self.rows_read >= self.row_count => return Ok(None),
+            Ok(None) => String::new(),
+            Err(why) => format!(": {why}"),
         };
-        let file = File::open(path).map_err(|error| Failure::io("read", path, &error))?;
-        let reader = SerializedFileReader::new(file).map_err(broken)?;
-        let rows = u64::try_from(reader.metadata().file_metadata().num_rows()).unwrap_or(0).max(1);
-        let (sender, lines) = mpsc::sync_channel(AHEAD);
-        let work = move || {
-            for (number, row) in (1..).zip(reader) {
-                let line = row.map_err(std::io::Error::other).map(|row| {
-                    let mut line = row.to_json_value().to_string().into_bytes();
-                    line.push(b'\n');
-                    line
-                });
-                let is_over = line.is_err();
-                // Nobody listens any more: the import has ended.
-                if sender.send(line).is_err() || is_over {
-                    return;
+        Err(unreadable(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
+    }
+
+    /// Scales `total` by the share of the rows that have been read.
+    pub(super) fn progress(&self, total: u64) -> u64 {
+        let rows_read = u128::from(self.rows_read.min(self.row_count));
+        (u128::from(total) * rows_read / u128::from(self.row_count.max(1))) as u64
+    }
+}
+
+fn unreadable(name: &str, why: &str) -> Failure {
+    Failure::failed(format!("{name} cannot be read as a parquet file: {why}"))
+}
+
+/// Runs library code on outside input. After an error the caller never uses the decoder again.
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, String> {
+    match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(ParquetError::General(message))) => Err(message),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("the decoder panicked".to_owned()),
+    }
+}
+
+/// Reads one row group after the other, holding one page of each column at a time.
+struct FileDecoder {
+    file: SerializedFileReader<BoundedFile>,
+    shape: RowShape,
+    limits: PageLimits,
+    next_group: usize,
+    rows_left_in_group: i64,
+    columns: Vec<ColumnCursor>,
+    memory: PageMemory,
+}
+
+impl FileDecoder {
+    fn open(path: &Path, limits: PageLimits) -> Result<FileDecoder, ParquetError> {
+        let file = SerializedFileReader::new(BoundedFile::open(path, limits)?)?;
+        for column in file.metadata().row_groups().iter().flat_map(|group| group.columns()) {
+            let codec = match column.compression() {
+                Compression::UNCOMPRESSED | Compression::SNAPPY | Compression::GZIP(_) | Compression::ZSTD(_) => {
+                    continue;
                 }
-                read.store((u128::from(bytes) * u128::from(number.min(rows)) / u128::from(rows)) as u64, Relaxed);
-            }
-        };
-        let spawned = std::thread::Builder::new().name("parquet".to_owned()).spawn(work);
-        spawned.map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
-        Ok(Rows { lines, line: Vec::new(), at: 0 })
+                Compression::BROTLI(_) => "Brotli",
+                Compression::LZ4 | Compression::LZ4_RAW => "LZ4",
+                Compression::LZO => "LZO",
+            };
+            let message = format!("it is compressed with {codec}; write it with snappy, zstd, gzip or no compression");
+            return Err(ParquetError::General(message));
+        }
+        let shape = RowShape::of_schema(file.metadata().file_metadata().schema())?;
+        let memory = PageMemory::new(limits);
+        Ok(FileDecoder { file, shape, limits, next_group: 0, rows_left_in_group: 0, columns: Vec::new(), memory })
+    }
+
+    fn open_next_group(&mut self) -> Result<(), ParquetError> {
+        self.columns.clear();
+        self.memory = PageMemory::new(self.limits);
+        let group = self.file.get_row_group(self.next_group)?;
+        for (index, column) in group.metadata().schema_descr().columns().iter().enumerate() {
+            let pages = self.memory.meter(group.get_column_page_reader(index)?, column);
+            self.columns.push(ColumnCursor::new(column.clone(), pages));
+        }
+        self.rows_left_in_group = group.metadata().num_rows();
+        self.next_group += 1;
+        Ok(())
     }
 }
 
-impl Read for Rows {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.at == self.line.len() {
-            match self.lines.recv() {
-                Ok(line) => (self.line, self.at) = (line?, 0),
-                Err(_) => return Ok(0),
+impl RowDecoder for FileDecoder {
+    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError> {
+        while self.rows_left_in_group <= 0 {
+            if self.next_group == self.file.num_row_groups() {
+                return Ok(None);
             }
+            self.open_next_group()?;
         }
-        let bytes = buffer.len().min(self.line.len() - self.at);
-        buffer[..bytes].copy_from_slice(&self.line[self.at..self.at + bytes]);
-        self.at += bytes;
-        Ok(bytes)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::import::columns;
-    use crate::import::events::{Defaults, Jsonl};
-    use crate::import::file::Input;
-    use crate::import::row::Source;
-    use crate::import::time::Times;
-    use parquet::data_type::{ByteArray, ByteArrayType, DoubleType, Int64Type};
-    use parquet::file::writer::SerializedFileWriter;
-    use parquet::schema::parser::parse_message_type;
-    use std::path::Path;
-    use std::sync::Arc;
-
-    fn write(path: &Path) {
-        let schema = "message events {
-            required binary visitor (UTF8); required binary product (UTF8); required double stars;
-            required int64 at (TIMESTAMP(MILLIS,true));
-        }";
-        let schema = Arc::new(parse_message_type(schema).unwrap());
-        let file = std::fs::File::create(path).unwrap();
-        let mut writer = SerializedFileWriter::new(file, schema, Arc::default()).unwrap();
-        let mut group = writer.next_row_group().unwrap();
-        let texts = |texts: [&str; 2]| texts.map(ByteArray::from);
-        for values in [texts(["p1", "p2"]), texts(["film", "book"])] {
-            let mut column = group.next_column().unwrap().unwrap();
-            column.typed::<ByteArrayType>().write_batch(&values, None, None).unwrap();
-            column.close().unwrap();
-        }
-        let mut column = group.next_column().unwrap().unwrap();
-        column.typed::<DoubleType>().write_batch(&[4.5, 1.0], None, None).unwrap();
-        column.close().unwrap();
-        let mut column = group.next_column().unwrap().unwrap();
-        column.typed::<Int64Type>().write_batch(&[1_614_846_600_000, 1_614_846_601_000], None, None).unwrap();
-        column.close().unwrap();
-        group.close().unwrap();
-        writer.close().unwrap();
-    }
-
-    #[test]
-    fn columns_of_a_parquet_file_are_keys_of_json_lines() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("events.parquet");
-        write(&path);
-        let input = Input::open(&path).unwrap();
-        let map = ["user_id=visitor", "item_id=product", "timestamp=at"].map(|pair| columns::parse_map(pair).unwrap());
-        let times = Times::default();
-        let defaults =
-            Defaults { event_type: String::new(), timestamp_ms: None, times, now_ms: i64::MAX, unrated: None };
-        let mut events = Jsonl::open(input, &map, defaults).unwrap();
-        let mut next = || events.next_row().unwrap().map(|row| row.record.unwrap());
-        let (first, second) = (next().unwrap(), next().unwrap());
-        assert_eq!((&*first.user_id, &*first.item_id, first.value), ("p1", "film", Some(4.5)));
-        assert_eq!((first.timestamp_ms, &*second.r#type), (Some(1_614_846_600_000), "rating"));
-        assert_eq!(next(), None);
-    }
-
-    #[test]
-    fn a_damaged_file_is_told_as_one() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("events.parquet");
-        std::fs::write(&path, b"PAR1 and nothing else").unwrap();
-        let failure = Input::open(&path).unwrap().lines().err().unwrap();
-        assert!(failure.to_string().contains("cannot be read as a parquet file"), "{failure}");
+        self.rows_left_in_group -= 1;
+        self.memory.start_row();
+        self.shape.read_row(&mut self.columns).map(Some)
     }
 }

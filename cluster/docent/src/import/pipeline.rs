@@ -3,16 +3,18 @@
 use crate::failure::{Failure, Result};
 use crate::import::deliver::{Deliver, Delivered, Outcome};
 use crate::import::report::{Counts, Part, Report};
-use crate::import::row::{Reason, Row, Source};
+use crate::import::row::{ImportRecord, Reason, Row, Source};
 use crate::show::{self, Progress};
 use docent_types::limits::BATCH_MAX;
 use docent_types::{Error, Kind};
 use futures::stream::{FuturesUnordered, StreamExt};
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Bytes of a batch, half of what a request may have: sizes are estimated.
+/// A batch ends at this size. With the record that exceeds it, it still fits a request.
 const BATCH_BYTES_MAX: usize = docent_types::limits::REQUEST_BYTES_MAX / 2;
 /// A source whose first lines are all bad is not what it was taken for.
 const HOPELESS: u64 = 1_000;
@@ -43,21 +45,31 @@ struct Batch<T> {
     records: Vec<T>,
     rejected: Vec<(u64, Reason)>,
     position: u64,
+    bytes: usize,
+    /// Hashes of the records' ordering keys.
+    keys: HashSet<u64>,
 }
 
 impl<T> Default for Batch<T> {
     fn default() -> Self {
-        Batch { lines: Vec::new(), records: Vec::new(), rejected: Vec::new(), position: 0 }
+        Batch {
+            lines: Vec::new(),
+            records: Vec::new(),
+            rejected: Vec::new(),
+            position: 0,
+            bytes: 0,
+            keys: HashSet::new(),
+        }
     }
 }
 
 /// The result of delivering a batch.
-#[derive(Default)]
 struct Done {
     counts: Counts,
     rejected: Vec<(u64, Reason)>,
     remarks: Vec<(String, u64)>,
     position: u64,
+    keys: HashSet<u64>,
 }
 
 /// Imports a whole source; its part of the summary goes into `report`.
@@ -65,14 +77,12 @@ pub async fn run<S, D>(what: &'static str, source: S, to: &D, options: Options, 
 where
     S: Source + 'static,
     D: Deliver<S::Record>,
-    S::Record: Clone,
 {
     let started = Instant::now();
     let (name, remarks) = (source.name().to_owned(), source.remarks());
     report.plan(source.plan());
     let mut progress = Progress::new(what, source.total());
     let (batches, mut read) = mpsc::channel(options.parallel.max(1));
-    let weigh = |record: &S::Record| to.bytes(record);
     let mut counts = Counts::default();
     let mut flying = FuturesUnordered::new();
     let (mut node, mut is_read) = (0, false);
@@ -81,17 +91,24 @@ where
         let batch_max = options.batch.clamp(1, BATCH_MAX);
         move || read_all(source, batch_max, &batches)
     });
+    // A batch waits while an earlier one with the same item or user is in flight, so that the last line wins.
+    let mut waiting: Option<Batch<S::Record>> = None;
+    let mut keys_in_flight = HashSet::new();
     loop {
+        if let Some(batch) = waiting.take_if(|batch| batch.keys.is_disjoint(&keys_in_flight)) {
+            node += 1;
+            keys_in_flight.extend(batch.keys.iter().copied());
+            flying.push(send(to, node, batch, options.patience));
+        }
         tokio::select! {
-            batch = read.recv(), if !is_read && flying.len() < options.parallel.max(1) => match batch {
-                None => is_read = true,
-                Some(batch) => {
-                    node += 1;
-                    flying.push(send(to, node, batch, options.patience, &weigh));
-                }
-            },
+            batch = read.recv(), if !is_read && waiting.is_none() && flying.len() < options.parallel.max(1) => {
+                // The channel also closes when the reader fails or panics, which awaiting it below reveals.
+                is_read = batch.is_none();
+                waiting = batch;
+            }
             Some(done) = flying.next(), if !flying.is_empty() => {
                 let done: Done = done?;
+                keys_in_flight.retain(|key| !done.keys.contains(key));
                 for (line, reason) in &done.rejected {
                     if let Some(text) = report.reject(&name, *line, reason)? {
                         progress.note(text);
@@ -128,15 +145,19 @@ fn rate(counts: &Counts, elapsed: Duration) -> String {
 /// Reads to the end, or until nobody listens any more.
 fn read_all<S: Source>(mut source: S, batch_max: usize, to: &mpsc::Sender<Batch<S::Record>>) -> Result<()> {
     let mut batch = Batch::default();
+    let hasher = RandomState::new();
     while let Some(Row { line, record }) = source.next_row()? {
         match record {
             Ok(record) => {
+                batch.bytes += record.bytes();
+                batch.keys.extend(record.ordering_key().map(|key| hasher.hash_one(key)));
                 batch.lines.push(line);
                 batch.records.push(record);
             }
             Err(reason) => batch.rejected.push((line, reason)),
         }
-        if batch.records.len() >= batch_max || batch.rejected.len() as u64 >= HOPELESS {
+        if batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.rejected.len() as u64 >= HOPELESS
+        {
             batch.position = source.position();
             if to.blocking_send(std::mem::take(&mut batch)).is_err() {
                 return Ok(());
@@ -149,39 +170,14 @@ fn read_all<S: Source>(mut source: S, batch_max: usize, to: &mpsc::Sender<Batch<
     Ok(())
 }
 
-/// Sends a batch in pieces that fit a request.
-async fn send<T: Clone, D: Deliver<T>>(
-    to: &D,
-    node: usize,
-    batch: Batch<T>,
-    patience: Duration,
-    weigh: &impl Fn(&T) -> usize,
-) -> Result<Done> {
-    let mut done = Done { rejected: batch.rejected, position: batch.position, ..Done::default() };
-    done.counts.rejected = done.rejected.len() as u64;
-    let mut records = batch.lines.into_iter().zip(batch.records).peekable();
-    while records.peek().is_some() {
-        let (mut piece, mut bytes) = (Vec::new(), 0);
-        while let Some(next) =
-            records.next_if(|(_, record)| piece.is_empty() || bytes + weigh(record) <= BATCH_BYTES_MAX)
-        {
-            bytes += weigh(&next.1);
-            piece.push(next);
-        }
-        send_piece(to, node, piece, patience, &mut done).await?;
+/// Sends a batch until every record has its outcome or patience ends.
+async fn send<T, D: Deliver<T>>(to: &D, mut node: usize, batch: Batch<T>, patience: Duration) -> Result<Done> {
+    let Batch { mut lines, mut records, rejected, position, keys, .. } = batch;
+    let counts = Counts { rejected: rejected.len() as u64, ..Counts::default() };
+    let mut done = Done { counts, rejected, remarks: Vec::new(), position, keys };
+    if records.is_empty() {
+        return Ok(done);
     }
-    Ok(done)
-}
-
-/// Sends a piece until every record has its outcome or patience ends.
-async fn send_piece<T: Clone, D: Deliver<T>>(
-    to: &D,
-    mut node: usize,
-    piece: Vec<(u64, T)>,
-    patience: Duration,
-    done: &mut Done,
-) -> Result<()> {
-    let (mut lines, mut records): (Vec<u64>, Vec<T>) = piece.into_iter().unzip();
     let (mut since, mut pause) = (Instant::now(), PAUSE_MIN);
     // What the cluster has after an answer that was lost, it may have from this import.
     let mut is_repeated = false;
@@ -221,7 +217,7 @@ async fn send_piece<T: Clone, D: Deliver<T>>(
                 }
             }
         }
-        let Some((after, why)) = wait else { return Ok(()) };
+        let Some((after, why)) = wait else { return Ok(done) };
         is_repeated = true;
         // Progress renews patience.
         if left.len() < sent {
@@ -258,6 +254,53 @@ mod tests {
         next: u64,
         end: u64,
         bad_every: u64,
+    }
+
+    impl ImportRecord for u64 {
+        fn bytes(&self) -> usize {
+            BATCH_BYTES_MAX / 50
+        }
+
+        fn ordering_key(&self) -> Option<&str> {
+            (self % 100 == 1).then_some("the same item")
+        }
+    }
+
+    /// Remembers the batches in the order in which they are applied. The first one is slow.
+    #[derive(Default)]
+    struct Recorder(Mutex<Vec<Vec<u64>>>);
+
+    impl Deliver<u64> for Recorder {
+        fn deliver<'a>(&'a self, _: usize, batch: &'a [u64]) -> BoxFuture<'a, Result<Delivered, Error>> {
+            async move {
+                if batch[0] == 1 {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                self.0.lock().unwrap().push(batch.to_vec());
+                Ok(vec![Outcome::Accepted; batch.len()].into())
+            }
+            .boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn batches_are_bounded_in_bytes_and_lines_with_one_key_keep_their_order() {
+        let to = Recorder::default();
+        let mut report = Report::new(0, None, false).unwrap();
+        let source = Numbers { next: 0, end: 300, bad_every: 1_000 };
+        run("numbers", source, &to, Options::default(), &mut report).await.unwrap();
+        let batches = to.0.into_inner().unwrap();
+        assert!(batches.iter().all(|batch| batch.len() <= 51));
+        assert_eq!(batches.concat().into_iter().filter(|number| number % 100 == 1).collect::<Vec<_>>(), [1, 101, 201]);
+    }
+
+    #[tokio::test]
+    async fn a_reader_that_panics_fails_the_import() {
+        let mut report = Report::new(0, None, false).unwrap();
+        // It divides by zero.
+        let source = Numbers { next: 0, end: 10, bad_every: 0 };
+        let failure = run("numbers", source, &Recorder::default(), options(), &mut report).await.unwrap_err();
+        assert!(failure.to_string().contains("reading numbers failed"), "{failure}");
     }
 
     impl Source for Numbers {
@@ -323,10 +366,6 @@ mod tests {
                     .into()),
             };
             async move { answer }.boxed()
-        }
-
-        fn bytes(&self, _: &u64) -> usize {
-            BATCH_BYTES_MAX / 50
         }
     }
 

@@ -5,8 +5,8 @@ use crate::import::columns::{self, Columns};
 use crate::import::file::Input;
 use crate::import::records::{self, Record, Records};
 use crate::import::remarks::Remarks;
-use crate::import::row::{Reason, Row, Source};
-use crate::import::things::{self, Reading};
+use crate::import::row::{Reason, Row, Source, Update};
+use crate::import::things::{self, Reading, TableRow};
 use docent_proto::v1::Item;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,6 +16,10 @@ use std::hash::{BuildHasher, RandomState};
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// Memory overhead per property, excluding its strings.
 const ENTRY_BYTES: usize = 100;
+/// Memory overhead per item, excluding its id: its place in the table, and the first node of its map.
+const ITEM_BYTES: usize = 900;
+/// Bytes of one item's properties, several times what a valid item can have.
+const ITEM_BYTES_MAX: usize = 1 << 20;
 
 /// Items of one or several files.
 pub struct Properties {
@@ -71,6 +75,32 @@ struct Gathered {
     line: u64,
     /// By name: when it was said, if there is a time, and the value.
     properties: BTreeMap<String, (Option<i64>, String)>,
+    /// The memory of `properties`.
+    bytes: usize,
+    /// Set once `bytes` has exceeded [`ITEM_BYTES_MAX`]. The properties are then dropped, and the item is rejected.
+    is_too_large: bool,
+}
+
+impl Gathered {
+    /// Keeps the newest value of a property.
+    fn set(&mut self, property: String, at: Option<i64>, value: String) {
+        match self.properties.entry(property) {
+            Entry::Vacant(entry) => {
+                self.bytes += ENTRY_BYTES + entry.key().len() + value.len();
+                entry.insert((at, value));
+            }
+            Entry::Occupied(mut last) if at >= last.get().0 => {
+                self.bytes = self.bytes + value.len() - last.get().1.len();
+                last.insert((at, value));
+            }
+            Entry::Occupied(_) => {}
+        }
+        self.is_too_large |= self.bytes > ITEM_BYTES_MAX;
+        if self.is_too_large {
+            self.properties.clear();
+            self.bytes = 0;
+        }
+    }
 }
 
 /// One line: item, property, time and value.
@@ -160,43 +190,45 @@ impl Properties {
         if !pass.part.has(self.hasher.hash_one(&item)) {
             return;
         }
-        let known = pass.items.entry(item).or_insert_with(|| Gathered { line, properties: BTreeMap::new() });
-        match known.properties.entry(property) {
-            Entry::Vacant(entry) => {
-                pass.held_bytes += ENTRY_BYTES + entry.key().len() + value.len();
-                entry.insert((at, value));
-            }
-            Entry::Occupied(mut last) if at >= last.get().0 => {
-                pass.held_bytes = pass.held_bytes + value.len() - last.get().1.len();
-                last.insert((at, value));
-            }
-            Entry::Occupied(_) => {}
+        if !pass.items.contains_key(&item) {
+            pass.held_bytes += ITEM_BYTES + item.len();
         }
+        let new = || Gathered { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false };
+        let known = pass.items.entry(item).or_insert_with(new);
+        pass.held_bytes -= known.bytes;
+        known.set(property, at, value);
+        pass.held_bytes += known.bytes;
         if pass.held_bytes > self.held_bytes_max && pass.items.len() > 1 && pass.part.bits < 32 {
             self.parts.push(pass.part.halve());
             pass.items.retain(|item, _| pass.part.has(self.hasher.hash_one(item)));
-            let properties = pass.items.values().flat_map(|item| &item.properties);
-            pass.held_bytes = properties.map(|(name, (_, value))| ENTRY_BYTES + name.len() + value.len()).sum();
+            pass.held_bytes = pass.items.iter().map(|(id, item)| ITEM_BYTES + id.len() + item.bytes).sum();
         }
     }
 
     /// An item as if it stood in a line of its own, with its properties for columns.
-    fn item(&self, id: String, gathered: Gathered) -> Result<Item, Reason> {
+    fn item(&self, id: String, gathered: Gathered) -> Result<Update<Item>, Reason> {
+        if gathered.is_too_large {
+            return Err(Reason::of_line(format!("the item's properties take more than {ITEM_BYTES_MAX} bytes")));
+        }
         let (names, fields): (Vec<String>, Vec<String>) =
             gathered.properties.into_iter().map(|(name, (_, value))| (name, value)).unzip();
         let map: Vec<_> = self.reading.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
         let columns = Columns::of_header(&self.name, &names, &columns::ITEM, &[], &map)
             .map_err(|failure| Reason::of_line(failure.to_string()))?;
-        let item = things::item_of_record(&columns, &columns.others(), &fields, &self.reading.times)?;
-        let item = Item { item_id: id, ..item };
-        let (_, remark) = things::item_id(&item)?;
+        let others = &columns.others();
+        let row =
+            TableRow { columns: &columns, others, fields: &fields, times: &self.reading.times, remarks: &self.remarks };
+        let mut update = things::item_of_record(&row)?;
+        update.record.item_id = id;
+        update.check_removals()?;
+        let (_, remark) = things::item_id(&update.record)?;
         remark.into_iter().for_each(|remark| self.remarks.note(remark));
-        Ok(item)
+        Ok(update)
     }
 }
 
 impl Source for Properties {
-    type Record = Item;
+    type Record = Update<Item>;
 
     fn name(&self) -> &str {
         &self.name
@@ -224,7 +256,7 @@ impl Source for Properties {
         self.remarks.clone()
     }
 
-    fn next_row(&mut self) -> Result<Option<Row<Item>>> {
+    fn next_row(&mut self) -> Result<Option<Row<Update<Item>>>> {
         loop {
             if let Some((id, gathered)) = self.gathered.next() {
                 return Ok(Some(Row { line: gathered.line, record: self.item(id, gathered) }));
@@ -287,7 +319,17 @@ mod tests {
     }
 
     fn all(mut properties: Properties) -> Vec<Row<Item>> {
-        std::iter::from_fn(|| properties.next_row().unwrap()).collect()
+        let rows = std::iter::from_fn(|| properties.next_row().unwrap());
+        rows.map(|Row { line, record }| Row { line, record: record.map(|update| update.record) }).collect()
+    }
+
+    #[test]
+    fn one_item_cannot_gather_properties_without_end() {
+        let lines: String = (0..ITEM_BYTES_MAX / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
+        let (_dir, properties) = open(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
+        let rows = all(properties.unwrap());
+        assert!(rows[0].record.as_ref().unwrap_err().message.contains("properties take more than"));
+        assert!(rows[1].record.is_ok());
     }
 
     #[test]
@@ -316,7 +358,7 @@ mod tests {
         let lines = (0..300).map(|n| format!("i{},p{},{n}\n", n % 100, n / 100));
         let text = format!("item,property,value\n{}", lines.collect::<String>());
         let (_dir, properties) = open(&text, &[]);
-        let rows = all(Properties { held_bytes_max: 20 * ENTRY_BYTES, ..properties.unwrap() });
+        let rows = all(Properties { held_bytes_max: 10 * ITEM_BYTES, ..properties.unwrap() });
         let mut ids: Vec<&str> = rows.iter().map(|row| &*row.record.as_ref().unwrap().item_id).collect();
         assert!(rows.iter().all(|row| row.record.as_ref().unwrap().attributes.len() == 3));
         ids.sort_unstable();

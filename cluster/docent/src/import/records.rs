@@ -4,12 +4,15 @@
 //! memory as one field, and every record must know its first line.
 
 use crate::failure::{Failure, Result};
+use crate::import::file::PartitionColumn;
 use crate::import::lines::{Line, Lines};
 use crate::import::row::Reason;
 
 /// Lines that one quoted field may span, and bytes of such a record: a description, not half a file.
 const RECORD_LINES_MAX: usize = 200;
 const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Fields of one record. Each takes memory even if it is empty.
+const FIELDS_MAX: usize = 10_000;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -37,12 +40,34 @@ pub struct Records {
     lines: Lines,
     delimiter: String,
     quotes: Quotes,
+    /// Columns that are appended to every record.
+    partition: Vec<PartitionColumn>,
+    is_header_next: bool,
 }
 
 impl Records {
     /// Records of `lines`.
     pub fn new(lines: Lines, delimiter: &str, quotes: Quotes) -> Records {
-        Records { lines, delimiter: delimiter.to_owned(), quotes }
+        Records { lines, delimiter: delimiter.to_owned(), quotes, partition: Vec::new(), is_header_next: false }
+    }
+
+    /// Appends the partition columns that the header lacks: their names to the header, and their values to each record.
+    #[must_use]
+    pub fn with_partition(self, partition: &[PartitionColumn], has_header: bool) -> Records {
+        Records { partition: partition.to_vec(), is_header_next: has_header, ..self }
+    }
+
+    fn complete(&mut self, mut fields: Vec<String>) -> Result<Vec<String>, Reason> {
+        if fields.len() > FIELDS_MAX {
+            return Err(Reason::of_line(format!("the line has more than {FIELDS_MAX} fields")));
+        }
+        if std::mem::take(&mut self.is_header_next) {
+            self.partition.retain(|column| !fields.iter().any(|name| name.trim() == column.name));
+            fields.extend(self.partition.iter().map(|column| column.name.clone()));
+        } else {
+            fields.extend(self.partition.iter().map(|column| column.value.clone().unwrap_or_default()));
+        }
+        Ok(fields)
     }
 
     /// The next record; blank lines are passed over.
@@ -64,7 +89,7 @@ impl Records {
                 None => self.spanning(&first)?,
             },
         };
-        Ok(Record { line, fields })
+        Ok(Record { line, fields: fields.and_then(|fields| self.complete(fields)) })
     }
 
     /// A record whose quote is open at the end of its first line: joined with the lines after it, or refused alone.
@@ -104,9 +129,10 @@ pub fn delimiter_of(line: &str, quotes: Quotes) -> &'static str {
 }
 
 /// The fields of `text`; none where a quote is left open. As in the `csv` crate, text after a closing quote is kept.
+/// Stops at one field more than a record may have.
 pub fn split(text: &str, delimiter: &str, quotes: Quotes) -> Option<Vec<String>> {
     if quotes == Quotes::None {
-        return Some(text.split(delimiter).map(str::to_owned).collect());
+        return Some(text.split(delimiter).take(FIELDS_MAX + 1).map(str::to_owned).collect());
     }
     let is_mark = |c: char| c == '"' || c == '\\' && quotes == Quotes::Backslash;
     let mut fields = Vec::with_capacity(4);
@@ -142,8 +168,8 @@ pub fn split(text: &str, delimiter: &str, quotes: Quotes) -> Option<Vec<String>>
         field.push_str(plain);
         fields.push(field);
         match after {
-            Some(after) => rest = after,
-            None => return Some(fields),
+            Some(after) if fields.len() <= FIELDS_MAX => rest = after,
+            _ => return Some(fields),
         }
     }
 }
@@ -212,6 +238,15 @@ mod tests {
         assert_eq!(got.iter().map(|record| record.line).collect::<Vec<_>>(), [1, 2, 4]);
         assert!(got[0].fields.as_ref().unwrap_err().message.contains("never closed"));
         assert_eq!(got[1].fields.as_ref().unwrap(), &["b", "1"]);
+    }
+
+    #[test]
+    fn a_line_of_delimiters_is_refused_without_being_split_to_its_end() {
+        let line = ",".repeat(10 * FIELDS_MAX);
+        for quotes in [Quotes::Doubled, Quotes::None] {
+            assert_eq!(split(&line, ",", quotes).unwrap().len(), FIELDS_MAX + 1);
+        }
+        assert!(records(&line)[0].fields.as_ref().unwrap_err().message.contains("more than 10000 fields"));
     }
 
     #[test]

@@ -30,7 +30,8 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<v1::Import>, Error> {
     Ok(cluster.call(Repeat::Safe, call).await?.imports)
 }
 
-/// The entry of an import that is under way. It is made with the first batch of events: a mistyped command leaves none.
+/// The entry of an import that is under way. It is made with the first batch of events or items: a mistyped command
+/// leaves none.
 pub struct Entry<'a> {
     cluster: &'a Cluster,
     source: String,
@@ -45,6 +46,12 @@ impl<'a> Entry<'a> {
         Entry { cluster, source: source[..fits.unwrap_or(0)].to_owned(), import: OnceCell::new() }
     }
 
+    /// Finds the newest earlier import from the same source that has not been undone.
+    pub async fn find_earlier(&self) -> Result<Option<v1::Import>, Error> {
+        let imports = list(self.cluster).await?;
+        Ok(imports.into_iter().rfind(|import| import.source == self.source && import.undone_ms.is_none()))
+    }
+
     /// The import's number, 0 where it has none.
     pub async fn number(&self) -> u32 {
         self.import.get_or_init(|| self.begin()).await.as_ref().map_or(0, |import| import.number)
@@ -55,15 +62,19 @@ impl<'a> Entry<'a> {
         let made = record(self.cluster, v1::Import { source, started_ms, ..v1::Import::default() }).await;
         let why = |error: &Error| {
             let message = &error.message;
-            show::note(format!("this import has no number ({message}): --undo with the same file takes it back"));
+            show::note(format!(
+                "this import has no number ({message}): --undo with the same file takes back events, \
+                 but changes to items cannot be undone"
+            ));
         };
         made.inspect_err(why).ok()
     }
 
-    /// Enters the end, or says how to take back what came in where it broke off. Gives the number where the import brought any event.
+    /// Enters the end, or says how to take back what came in where it broke off. Gives the number where the import
+    /// brought anything.
     pub async fn end(&self, report: &Report, is_complete: bool) -> Option<u32> {
         let import = self.import.get().cloned().flatten()?;
-        let (number, counts) = (import.number, report.events());
+        let (number, counts) = (import.number, report.undoable());
         if !is_complete {
             show::note(format!(
                 "this was import {number}; `docent imports undo {number}` takes back what was imported"

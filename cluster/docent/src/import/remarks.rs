@@ -1,5 +1,6 @@
 //! Counts an import's warnings, as opposed to its rejected lines. Sources record them and the summary reports them.
 
+use crate::import::row::bounded;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,12 +19,13 @@ impl Remarks {
 
     /// So many more lines to which it applies.
     pub fn add(&self, remark: impl AsRef<str>, more: u64) {
+        let remark = bounded(remark.as_ref().to_owned());
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lines) = all.get_mut(remark.as_ref()) {
+        if let Some(lines) = all.get_mut(&remark) {
             *lines += more;
             return;
         }
-        let kind = if all.len() < KINDS_MAX { remark.as_ref() } else { "other remarks" };
+        let kind = if all.len() < KINDS_MAX { remark.as_str() } else { "other remarks" };
         *all.entry(kind.to_owned()).or_default() += more;
     }
 

@@ -110,7 +110,7 @@ impl Report {
         Report { is_undo: true, ..self }
     }
 
-    /// The summary of an import that brought events under this number.
+    /// The summary of an import that brought events or items under this number.
     pub fn numbered(self, import: Option<u32>) -> Report {
         Report { import, ..self }
     }
@@ -143,10 +143,10 @@ impl Report {
         self.parts.push(part);
     }
 
-    /// Sums the counts of all event sources so far.
-    pub fn events(&self) -> Counts {
+    /// Sums the counts of all sources of events and items so far. An import of users cannot be undone.
+    pub fn undoable(&self) -> Counts {
         let mut all = Counts::default();
-        self.parts.iter().filter(|part| part.what == "events").for_each(|part| all.add(part.counts));
+        self.parts.iter().filter(|part| part.what != "users").for_each(|part| all.add(part.counts));
         all
     }
 
@@ -172,7 +172,7 @@ impl Report {
                 self.parts.iter().flat_map(remarks).for_each(show::say);
                 if let Some(import) = self.import {
                     show::say(format!(
-                        "this was import {import}; `docent imports undo {import}` takes its events back"
+                        "this was import {import}; `docent imports undo {import}` takes back its events and item changes"
                     ));
                 }
                 if self.is_dry_run {

@@ -3,7 +3,24 @@
 use crate::failure::Failure;
 use crate::import::remarks::Remarks;
 use docent_proto::v1;
+use docent_types::import::REMOVED_FIELDS_MAX;
+use docent_types::limits::NAME_BYTES_MAX;
+use docent_types::schema::{Attributes, Declared};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
+use std::collections::BTreeMap;
+
+/// Bytes of a field's name or a message that are kept. Both may quote the input, whose keys can have any length.
+const REASON_BYTES_MAX: usize = 1_000;
+/// The approximate memory of one entry of a list or map, without its texts.
+const ENTRY_BYTES: usize = 64;
+
+/// Cuts a text that quotes the input down to a bounded length.
+pub(super) fn bounded(text: String) -> String {
+    if text.len() <= REASON_BYTES_MAX {
+        return text;
+    }
+    format!("{}...", &text[..text.floor_char_boundary(REASON_BYTES_MAX)])
+}
 
 /// The reason that a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,18 +33,18 @@ pub struct Reason {
 impl Reason {
     /// A field is at fault.
     pub fn of(field: impl Into<String>, message: impl Into<String>) -> Reason {
-        Reason { field: Some(field.into()), message: message.into() }
+        Reason { field: Some(bounded(field.into())), message: bounded(message.into()) }
     }
 
     /// The line as a whole is at fault.
     pub fn of_line(message: impl Into<String>) -> Reason {
-        Reason { field: None, message: message.into() }
+        Reason { field: None, message: bounded(message.into()) }
     }
 }
 
 impl From<docent_types::Error> for Reason {
     fn from(error: docent_types::Error) -> Reason {
-        Reason { field: error.field, message: error.message }
+        Reason { field: error.field.map(bounded), message: bounded(error.message) }
     }
 }
 
@@ -49,9 +66,163 @@ pub struct Row<T> {
     pub record: Result<T, Reason>,
 }
 
+/// What the pipeline needs to know of a record.
+pub trait ImportRecord: Send + 'static {
+    /// The record's approximate size in memory, which is at least its size on the wire.
+    fn bytes(&self) -> usize;
+
+    /// Records with the same key are applied in the order of their lines.
+    fn ordering_key(&self) -> Option<&str> {
+        None
+    }
+}
+
+fn list_bytes(texts: &[String]) -> usize {
+    texts.iter().map(|text| ENTRY_BYTES + text.len()).sum()
+}
+
+fn map_bytes(map: &BTreeMap<String, String>) -> usize {
+    map.iter().map(|(key, value)| ENTRY_BYTES + key.len() + value.len()).sum()
+}
+
+impl ImportRecord for v1::Event {
+    fn bytes(&self) -> usize {
+        let ids = self.event_id.len() + self.user_id.len() + self.item_id.len();
+        let texts = self.r#type.len() + self.session_id.len() + self.recommendation_id.len();
+        size_of::<Self>() + ids + texts + map_bytes(&self.context)
+    }
+}
+
+impl ImportRecord for v1::Item {
+    fn bytes(&self) -> usize {
+        let texts = self.item_id.len() + self.title.len() + self.description.len();
+        size_of::<Self>() + texts + list_bytes(&self.categories) + map_bytes(&self.attributes)
+    }
+}
+
+impl ImportRecord for v1::User {
+    fn bytes(&self) -> usize {
+        let ids = self.user_id.len() + self.merged_into.len() + list_bytes(&self.merged) + list_bytes(&self.blocks);
+        size_of::<Self>() + ids + map_bytes(&self.attributes)
+    }
+}
+
+impl<T: Attributed> ImportRecord for Update<T> {
+    fn bytes(&self) -> usize {
+        self.record.bytes() + self.removed_fields.len() * ENTRY_BYTES + list_bytes(&self.removed_attributes)
+    }
+
+    fn ordering_key(&self) -> Option<&str> {
+        Some(self.record.id())
+    }
+}
+
+/// A record with attributes: an item or a user.
+pub trait Attributed: ImportRecord {
+    /// `item` or `user`, for messages.
+    const NOUN: &str;
+    fn id(&self) -> &str;
+    fn attributes(&self) -> &BTreeMap<String, String>;
+    fn attributes_mut(&mut self) -> &mut BTreeMap<String, String>;
+    /// Selects the schema's declarations for this kind of record.
+    fn declared(attributes: Attributes) -> Declared;
+}
+
+impl Attributed for v1::Item {
+    const NOUN: &str = "item";
+
+    fn id(&self) -> &str {
+        &self.item_id
+    }
+
+    fn attributes(&self) -> &BTreeMap<String, String> {
+        &self.attributes
+    }
+
+    fn attributes_mut(&mut self) -> &mut BTreeMap<String, String> {
+        &mut self.attributes
+    }
+
+    fn declared(attributes: Attributes) -> Declared {
+        attributes.items
+    }
+}
+
+impl Attributed for v1::User {
+    const NOUN: &str = "user";
+
+    fn id(&self) -> &str {
+        &self.user_id
+    }
+
+    fn attributes(&self) -> &BTreeMap<String, String> {
+        &self.attributes
+    }
+
+    fn attributes_mut(&mut self) -> &mut BTreeMap<String, String> {
+        &mut self.attributes
+    }
+
+    fn declared(attributes: Attributes) -> Declared {
+        attributes.users
+    }
+}
+
+/// What one line says about an item or a user. Fields that it neither sets nor removes keep their stored values.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Update<T> {
+    /// The values to set.
+    pub record: T,
+    /// Built-in fields of an item whose cells are empty or null.
+    pub removed_fields: Vec<&'static str>,
+    /// Attributes whose cells are empty or null.
+    pub removed_attributes: Vec<String>,
+    /// Set if the attributes are in the API's own form, as an export writes them. Their formats are then not guessed.
+    pub is_verbatim: bool,
+}
+
+impl<T> Update<T> {
+    /// An update that removes nothing.
+    pub fn new(record: T) -> Update<T> {
+        Update { record, removed_fields: Vec::new(), removed_attributes: Vec::new(), is_verbatim: false }
+    }
+
+    /// Marks an attribute for removal. A name that no attribute can have is ignored, as there is nothing to remove.
+    pub fn remove_attribute(&mut self, name: String) {
+        if (1..=NAME_BYTES_MAX).contains(&name.len()) {
+            self.removed_attributes.push(name);
+        }
+    }
+
+    /// Checks the number of removals as the cluster will.
+    pub fn check_removals(&self) -> Result<(), Reason> {
+        if self.removed_attributes.len() > REMOVED_FIELDS_MAX {
+            return Err(Reason::of_line(format!("the line has more than {REMOVED_FIELDS_MAX} empty cells")));
+        }
+        Ok(())
+    }
+}
+
+impl Update<v1::Item> {
+    /// Marks the built-in fields for removal that the line mentions and that came out empty.
+    pub fn remove_empty_fields(&mut self, is_mentioned: impl Fn(&str) -> bool) {
+        let item = &self.record;
+        let fields = [
+            ("title", item.title.is_empty()),
+            ("categories", item.categories.is_empty()),
+            ("description", item.description.is_empty()),
+            ("published", item.published_ms.is_none()),
+            ("available_from", item.available_from_ms.is_none()),
+            ("expires_at", item.expires_ms.is_none()),
+        ];
+        let removed = fields.into_iter().filter(|(field, is_empty)| *is_empty && is_mentioned(field));
+        self.removed_fields = removed.map(|(field, _)| field).collect();
+    }
+}
+
 /// Records of one source, in order.
 pub trait Source: Send {
-    type Record: Send + 'static;
+    type Record: ImportRecord;
     /// The file's name, for messages.
     fn name(&self) -> &str;
     /// Its size in units of [`Source::position`]; 0 where that is not known.
@@ -68,6 +239,16 @@ pub trait Source: Send {
     }
     /// The next record. A failure ends the source: the file cannot be read on.
     fn next_row(&mut self) -> Result<Option<Row<Self::Record>>, Failure>;
+}
+
+/// Warns of an id such as `101.0`. It is kept as written, because text is never reinterpreted.
+pub(super) fn note_float_id(field: &str, id: &str, remarks: &Remarks) {
+    let digits = id.strip_suffix(".0").unwrap_or_default();
+    if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        remarks.note(format!(
+            "{field} ends in .0, as when a data frame has turned integers into floats; 101.0 and 101 are different ids"
+        ));
+    }
 }
 
 /// Checks an event as the cluster will, so that a bad line is named by its line. `now_ms`: the clock that bounds the future.

@@ -16,6 +16,23 @@ pub struct Several {
     pub endings: Vec<(String, String)>,
 }
 
+/// The events of one cell. They are made one at a time, because each has a copy of the line's other fields.
+#[derive(Debug, Default)]
+pub struct CellEvents {
+    template: Event,
+    items: std::vec::IntoIter<String>,
+}
+
+impl CellEvents {
+    /// Returns the event of the next item.
+    pub fn next(&mut self, format: &Several) -> Option<Result<Event, Reason>> {
+        let item_id = self.items.next()?;
+        let is_last = self.items.len() == 0;
+        let template = if is_last { std::mem::take(&mut self.template) } else { self.template.clone() };
+        Some(format.typed(Event { item_id, ..template }))
+    }
+}
+
 impl Several {
     /// Whether endings say the type of events.
     pub fn has_types(&self) -> bool {
@@ -23,17 +40,19 @@ impl Several {
     }
 
     /// An event for each item that `event` names.
-    pub fn events(&self, event: Event) -> Vec<Result<Event, Reason>> {
-        if self.by.is_empty() {
-            return vec![self.typed(event)];
-        }
-        let items: Vec<&str> = event.item_id.split(&self.by).map(str::trim).filter(|item| !item.is_empty()).collect();
+    pub fn events(&self, mut event: Event) -> Result<CellEvents, Reason> {
+        let cell = std::mem::take(&mut event.item_id);
+        let items: Vec<String> = if self.by.is_empty() {
+            vec![cell]
+        } else {
+            let items = cell.split(&self.by).map(str::trim).filter(|item| !item.is_empty());
+            items.take(ITEMS_MAX + 1).map(str::to_owned).collect()
+        };
         match items.len() {
-            0 => return vec![Err(Reason::of("item_id", "the cell names no item"))],
-            1..=ITEMS_MAX => {}
-            n => return vec![Err(Reason::of("item_id", format!("the cell names {n} items; at most {ITEMS_MAX}")))],
+            0 => Err(Reason::of("item_id", "the cell names no item")),
+            1..=ITEMS_MAX => Ok(CellEvents { template: event, items: items.into_iter() }),
+            _ => Err(Reason::of("item_id", format!("the cell names more than {ITEMS_MAX} items"))),
         }
-        items.into_iter().map(|item| self.typed(Event { item_id: item.to_owned(), ..event.clone() })).collect()
     }
 
     fn typed(&self, mut event: Event) -> Result<Event, Reason> {

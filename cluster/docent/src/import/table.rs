@@ -7,11 +7,12 @@ use crate::import::file::Input;
 use crate::import::records::{self, Quotes, Record, Records};
 use crate::import::remarks::Remarks;
 use crate::import::row::{Reason, Row, Source};
-use crate::import::several::Several;
+use crate::import::several::{CellEvents, Several};
 use crate::import::time;
+use crate::json::read;
 use crate::show;
 use docent_proto::v1::Event;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 /// Parsing options for a delimited file.
 #[derive(Clone, Debug)]
@@ -47,14 +48,16 @@ impl Dialect {
     pub(crate) fn records(&self, input: &Input) -> Result<Records> {
         let mut lines = input.lines()?;
         if !self.delimiter.is_empty() {
-            return Ok(Records::new(lines, &self.delimiter, self.quotes));
+            return Ok(
+                Records::new(lines, &self.delimiter, self.quotes).with_partition(input.partition(), self.has_header)
+            );
         }
         let unreadable = |error: std::io::Error| Failure::failed(format!("cannot read {}: {error}", input.name()));
         let first = lines.next_line().map_err(unreadable)?;
         let text = first.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
         let delimiter = records::delimiter_of(text, self.quotes);
         lines.give_back(first.into_iter());
-        Ok(Records::new(lines, delimiter, self.quotes))
+        Ok(Records::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
     }
 
     /// The columns of a file, whose header is read where it has one.
@@ -84,8 +87,9 @@ pub struct Csv {
     several: Several,
     /// Whether values are opinions.
     is_rated: bool,
-    /// Events from the current cell that are parsed but not yet returned.
-    ready: VecDeque<Row<Event>>,
+    /// The events of the current record that are not yet returned, and its line.
+    pending: CellEvents,
+    line: u64,
 }
 
 impl Csv {
@@ -113,7 +117,7 @@ impl Csv {
         let value = columns.fields().into_iter().find(|(field, _)| *field == "value");
         let is_rated = value.is_some_and(|(_, column)| columns::is_rating(&column, is_mapped));
         let (origin, several) = (Origin::new(input, defaults), dialect.several.clone());
-        Ok(Csv { origin, records, columns, context, several, is_rated, ready: VecDeque::new() })
+        Ok(Csv { origin, records, columns, context, several, is_rated, pending: CellEvents::default(), line: 0 })
     }
 
     fn event(&self, fields: &[String]) -> Result<Event, Reason> {
@@ -128,8 +132,10 @@ impl Csv {
         let text = |field: &str| self.columns.get(fields, field).unwrap_or_default().to_owned();
         let mut context: BTreeMap<String, String> = match self.columns.get(fields, "context") {
             None => BTreeMap::new(),
-            Some(object) => serde_json::from_str(object)
-                .map_err(|_| Reason::of("context", "must be a JSON object of strings, as an export writes it"))?,
+            Some(object) => read::value(object.as_bytes())
+                .ok()
+                .and_then(|value| serde_json::from_value(value).ok())
+                .ok_or_else(|| Reason::of("context", "must be a JSON object of strings, as an export writes it"))?,
         };
         for (name, at) in &self.context {
             match fields.get(*at).map(|text| text.trim()) {
@@ -163,24 +169,6 @@ fn number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Optio
         Some((text, Err(_))) => {
             Err(Reason::of(field, format!("{:?} is not a number in the supported range", time::clip(text))))
         }
-    }
-}
-
-impl Csv {
-    /// Reads the events of one more record; `false` at the end of the file.
-    fn read(&mut self) -> Result<bool> {
-        let record = self.records.next_record().map_err(|error| self.origin.unreadable(&error))?;
-        let Some(Record { line, fields }) = record else { return Ok(false) };
-        let events = match fields.and_then(|fields| self.event(&fields)) {
-            Ok(event) => self.several.events(event),
-            Err(reason) => vec![Err(reason)],
-        };
-        let rows = events.into_iter().map(|event| match event {
-            Ok(event) => self.origin.finish(event, self.is_rated, line),
-            Err(reason) => Row { line, record: Err(reason) },
-        });
-        self.ready.extend(rows);
-        Ok(true)
     }
 }
 
@@ -228,8 +216,20 @@ impl Source for Csv {
     }
 
     fn next_row(&mut self) -> Result<Option<Row<Event>>> {
-        while self.ready.is_empty() && self.read()? {}
-        Ok(self.ready.pop_front())
+        loop {
+            match self.pending.next(&self.several) {
+                Some(Ok(event)) => return Ok(Some(self.origin.finish(event, self.is_rated, self.line))),
+                Some(Err(reason)) => return Ok(Some(Row { line: self.line, record: Err(reason) })),
+                None => {}
+            }
+            let record = self.records.next_record().map_err(|error| self.origin.unreadable(&error))?;
+            let Some(Record { line, fields }) = record else { return Ok(None) };
+            self.line = line;
+            match fields.and_then(|fields| self.several.events(self.event(&fields)?)) {
+                Ok(events) => self.pending = events,
+                Err(reason) => return Ok(Some(Row { line, record: Err(reason) })),
+            }
+        }
     }
 }
 
@@ -304,6 +304,15 @@ mod tests {
         let last = rows.last().unwrap();
         assert_eq!((last.line, rows.len()), (13, 11));
         assert_eq!(last.record.as_ref().unwrap().timestamp_ms, Some(7));
+    }
+
+    #[test]
+    fn an_id_that_looks_like_a_float_is_kept_with_a_warning() {
+        let (_dir, input) = input(b"user_id,item_id\n101.0,v1.0\n");
+        let mut csv = Csv::open(input, &Dialect::default(), defaults()).unwrap();
+        assert_eq!(csv.next_row().unwrap().unwrap().record.unwrap().user_id, "101.0");
+        let remarks: Vec<String> = csv.remarks().all().into_keys().collect();
+        assert!(matches!(&remarks[..], [remark] if remark.starts_with("user_id ends in .0")), "{remarks:?}");
     }
 
     #[test]

@@ -3,32 +3,50 @@
 use crate::failure::{Failure, Result};
 use crate::import::columns::{self, Columns};
 use crate::import::file::Input;
-use crate::import::lines::Lines;
+use crate::import::object_reader::ObjectReader;
 use crate::import::objects::Objects;
 use crate::import::records::{Record, Records};
 use crate::import::remarks::Remarks;
-use crate::import::row::{Reason, Row, Source, check_item, check_user};
+use crate::import::row::{Attributed, Reason, Row, Source, Update, check_item, check_user, note_float_id};
 use crate::import::table::Dialect;
 use crate::import::time::{self, Times};
+use crate::import::{cells, convert};
+use crate::json::read::Object;
 use crate::show;
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
-use std::collections::{BTreeMap, HashSet};
+use docent_types::limits::TEXT_BYTES_MAX;
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 /// Reads one thing of a record.
-type OfRecord<T> = fn(&Columns, &[(String, usize)], &[String], &Times) -> Result<T, Reason>;
+type OfRecord<T> = fn(&TableRow<'_>) -> Result<Update<T>, Reason>;
 /// Reads one thing of a line.
-type OfLine<T> = fn(&Objects, &[u8]) -> Result<T, Reason>;
+type OfLine<T> = fn(&Objects, Object) -> Result<Update<T>, Reason>;
 /// Checks a thing, and gives its id and what is worth a remark.
 type Check<T> = fn(&T) -> Result<(&str, Option<&'static str>), Reason>;
 
-/// Ids of a file that are remembered, to tell when one comes again: 16 MB a million.
-const IDS_MAX: usize = 10_000_000;
+/// The first ids of a file are remembered, in 18 MB, to warn when one comes again.
+const IDS_MAX: usize = 1_500_000;
+
+/// A cell is split into at most this many categories, which is far more than an item may have.
+const CATEGORIES_READ_MAX: usize = 10_000;
+
+pub(super) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
 
 enum Form<T> {
     Csv { records: Records, columns: Columns, others: Vec<(String, usize)>, read: OfRecord<T> },
-    Jsonl { lines: Lines, read: OfLine<T> },
+    Jsonl { reader: ObjectReader, read: OfLine<T> },
+}
+
+/// One record of a delimited file, with what is needed to read it.
+pub(super) struct TableRow<'a> {
+    pub(super) columns: &'a Columns,
+    /// The names and indexes of the columns that become attributes.
+    pub(super) others: &'a [(String, usize)],
+    pub(super) fields: &'a [String],
+    pub(super) times: &'a Times,
+    pub(super) remarks: &'a Remarks,
 }
 
 /// Parsing options for a file of items or users.
@@ -76,7 +94,7 @@ pub fn items_csv(input: Input, reading: &Reading) -> Result<Things<Item>> {
 /// Items of a file with a JSON object a line.
 pub fn items_jsonl(input: Input, reading: &Reading) -> Result<Things<Item>> {
     columns::check_map(&reading.dialect.map, &columns::ITEM)?;
-    let form = Form::Jsonl { lines: input.lines()?, read: Objects::item };
+    let form = Form::Jsonl { reader: ObjectReader::open(&input)?, read: Objects::item };
     Ok(Things::new(input, form, item_id, reading))
 }
 
@@ -88,7 +106,7 @@ pub fn users_csv(input: Input, reading: &Reading) -> Result<Things<User>> {
 /// Users of a file with a JSON object a line.
 pub fn users_jsonl(input: Input, reading: &Reading) -> Result<Things<User>> {
     columns::check_map(&reading.dialect.map, &columns::USER)?;
-    let form = Form::Jsonl { lines: input.lines()?, read: Objects::user };
+    let form = Form::Jsonl { reader: ObjectReader::open(&input)?, read: Objects::user };
     Ok(Things::new(input, form, user_id, reading))
 }
 
@@ -116,10 +134,12 @@ impl<T> Things<T> {
         Things { input, form, check, objects, ids: HashSet::new(), hasher: RandomState::new() }
     }
 
-    /// Tells an id that came before: of two lines the last one counts, which is not what a table with a line a property means.
+    /// Warns of an id that came before, because a table with a line for each property does not mean that the last one
+    /// wins.
     fn look_for(&mut self, id: u64) {
-        if self.ids.len() < IDS_MAX && !self.ids.insert(id) {
-            self.objects.remarks.note("the line has the id of an earlier one, which it replaces entirely");
+        let is_repeated = if self.ids.len() < IDS_MAX { !self.ids.insert(id) } else { self.ids.contains(&id) };
+        if is_repeated {
+            self.objects.remarks.note("the line has the id of an earlier one, whose values it overwrites");
         }
     }
 }
@@ -127,61 +147,88 @@ impl<T> Things<T> {
 /// Null markers in database dumps.
 const NOTHING: [&str; 3] = ["", "NULL", "\\N"];
 
-fn attributes(others: &[(String, usize)], fields: &[String]) -> BTreeMap<String, String> {
-    let text = |at: &usize| fields.get(*at).map(|text| text.trim()).filter(|text| !NOTHING.contains(text));
-    others.iter().filter_map(|(name, at)| Some((name.clone(), text(at)?.to_owned()))).collect()
-}
+impl TableRow<'_> {
+    /// Returns a field's cell, unless it is empty or a null marker.
+    fn cell(&self, field: &str) -> Option<&str> {
+        self.columns.get(self.fields, field).filter(|text| !NOTHING.contains(text))
+    }
 
-fn categories(text: Option<&str>) -> Vec<String> {
-    let names = text.unwrap_or_default().split('|').map(str::trim);
-    names.filter(|name| !name.is_empty() && *name != "(no genres listed)").map(str::to_owned).collect()
-}
+    /// Returns an id or a free text, for which `NULL` may be a real value.
+    fn text(&self, field: &str) -> String {
+        self.columns.get(self.fields, field).filter(|text| *text != "\\N").unwrap_or_default().to_owned()
+    }
 
-pub(super) fn item_of_record(
-    columns: &Columns,
-    others: &[(String, usize)],
-    fields: &[String],
-    times: &Times,
-) -> Result<Item, Reason> {
-    let text = |field: &str| columns.get(fields, field).unwrap_or_default().to_owned();
-    let published_ms = match columns.get(fields, "published") {
-        None => None,
-        // Four digits are a year: no one publishes in the first three hours of 1970.
-        Some(text) if text.len() == 4 && text.bytes().all(|b| b.is_ascii_digit()) => {
-            text.parse().ok().and_then(time::year)
+    fn time(&self, field: &str) -> Result<Option<i64>, Reason> {
+        self.cell(field).map(|text| self.times.parse(text).map_err(|why| Reason::of(field, why))).transpose()
+    }
+
+    /// Adds the attributes to a record. An empty cell removes its attribute.
+    fn update_of<T: Attributed>(&self, record: T) -> Update<T> {
+        let mut update = Update::new(record);
+        for (name, at) in self.others {
+            let Some(text) = self.fields.get(*at).map(|text| text.trim()) else { continue };
+            if NOTHING.contains(&text) {
+                update.remove_attribute(name.clone());
+                continue;
+            }
+            // Only a vector may be this long, and it has to be in its stored form before its length is checked.
+            let vector = if text.len() > TEXT_BYTES_MAX { convert::joined_numbers(text) } else { None };
+            update.record.attributes_mut().insert(name.clone(), vector.unwrap_or_else(|| text.to_owned()));
         }
-        Some(text) => Some(times.parse(text).map_err(|why| Reason::of("published", why))?),
+        update
+    }
+}
+
+/// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
+pub(super) fn categories(text: &str) -> Option<Vec<String>> {
+    let names = match cells::list(text) {
+        Some(elements) => cells::names(&elements)?,
+        None => text.split('|').filter(|name| !name.is_empty()).take(CATEGORIES_READ_MAX).map(str::to_owned).collect(),
     };
-    let time = |field: &str| match columns.get(fields, field) {
-        None => Ok(None),
-        Some(text) => times.parse(text).map(Some).map_err(|why| Reason::of(field, why)),
+    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != "(no genres listed)");
+    Some(names.map(str::to_owned).collect())
+}
+
+pub(super) fn item_of_record(row: &TableRow<'_>) -> Result<Update<Item>, Reason> {
+    let published_ms = match row.cell("published") {
+        Some("0000") => None,
+        text => match text.and_then(time::year_of_text) {
+            None => row.time("published")?,
+            year => year,
+        },
     };
-    Ok(Item {
-        item_id: text("item_id"),
-        title: text("title"),
-        categories: categories(columns.get(fields, "categories")),
-        description: text("description"),
+    let categories = categories(row.cell("categories").unwrap_or_default());
+    let are_categories_readable = categories.is_some();
+    if !are_categories_readable {
+        row.remarks.note(NAMELESS_CATEGORIES);
+    }
+    let mut update = row.update_of(Item {
+        item_id: row.text("item_id"),
+        title: row.text("title"),
+        categories: categories.unwrap_or_default(),
+        description: row.text("description"),
         published_ms,
-        available_from_ms: time("available_from")?,
-        expires_ms: time("expires_at")?,
-        attributes: attributes(others, fields),
-        is_taken_down: columns.get(fields, "is_taken_down").map_or(Ok(false), flag)?,
-        events: 0,
-    })
+        available_from_ms: row.time("available_from")?,
+        expires_ms: row.time("expires_at")?,
+        is_taken_down: row.cell("is_taken_down").map_or(Ok(false), flag)?,
+        ..Item::default()
+    });
+    update.remove_empty_fields(|field| {
+        row.columns.has(row.fields, field) && (field != "categories" || are_categories_readable)
+    });
+    Ok(update)
 }
 
 /// A cell that says yes or no.
 pub(super) fn flag(text: &str) -> Result<bool, Reason> {
-    match text.to_lowercase().as_str() {
-        "true" | "yes" | "t" | "y" | "1" => Ok(true),
-        "false" | "no" | "f" | "n" | "0" => Ok(false),
-        _ => Err(Reason::of("is_taken_down", format!("{:?} is neither true nor false", time::clip(text)))),
-    }
+    cells::flag(text)
+        .ok_or_else(|| Reason::of("is_taken_down", format!("{:?} is neither true nor false", time::clip(text))))
 }
 
-fn movie_of_record(columns: &Columns, _: &[(String, usize)], fields: &[String], times: &Times) -> Result<Item, Reason> {
-    let item = item_of_record(columns, &[], fields, times)?;
-    Ok(Item { published_ms: title_year(&item.title).and_then(time::year), ..item })
+fn movie_of_record(row: &TableRow<'_>) -> Result<Update<Item>, Reason> {
+    let mut update = item_of_record(&TableRow { others: &[], ..*row })?;
+    update.record.published_ms = title_year(&update.record.title).and_then(time::year);
+    Ok(update)
 }
 
 /// The year at the end of `Toy Story (1995)` or `Series (1995-1999)`.
@@ -192,16 +239,15 @@ fn title_year(title: &str) -> Option<i16> {
     is_year.then(|| digits.parse().ok())?
 }
 
-fn user_of_record(columns: &Columns, others: &[(String, usize)], fields: &[String], _: &Times) -> Result<User, Reason> {
-    let user_id = columns.get(fields, "user_id").unwrap_or_default().to_owned();
-    Ok(User { user_id, attributes: attributes(others, fields), consent: Some(EVERYTHING), ..User::default() })
+fn user_of_record(row: &TableRow<'_>) -> Result<Update<User>, Reason> {
+    Ok(row.update_of(User { user_id: row.text("user_id"), consent: Some(EVERYTHING), ..User::default() }))
 }
 
 /// The consent of an imported user whose record has none. This is safe because an import never lifts an opt-out.
 pub const EVERYTHING: Consent = Consent { collect: true, recommend: true, train: true };
 
-impl<T: Send + 'static> Source for Things<T> {
-    type Record = T;
+impl<T: Attributed> Source for Things<T> {
+    type Record = Update<T>;
 
     fn name(&self) -> &str {
         self.input.name()
@@ -224,7 +270,7 @@ impl<T: Send + 'static> Source for Things<T> {
         self.objects.remarks.clone()
     }
 
-    fn next_row(&mut self) -> Result<Option<Row<T>>> {
+    fn next_row(&mut self) -> Result<Option<Row<Update<T>>>> {
         let io = |error: std::io::Error| Failure::failed(format!("cannot read {}: {error}", self.input.name()));
         let (line, thing) = match &mut self.form {
             Form::Csv { records, columns, others, read } => {
@@ -234,19 +280,22 @@ impl<T: Send + 'static> Source for Things<T> {
                         "{} where the header has {width}",
                         show::plural(fields.len() as u64, "field")
                     ))),
-                    _ => read(columns, others, &fields, &self.objects.times),
+                    _ => {
+                        let Objects { times, remarks, .. } = &self.objects;
+                        read(&TableRow { columns, others, fields: &fields, times, remarks })
+                    }
                 };
                 (line, fields.and_then(whole))
             }
-            Form::Jsonl { lines, read } => loop {
-                let Some(line) = lines.next_line().map_err(io)? else { return Ok(None) };
-                if !line.is_blank() {
-                    break (line.number, line.text().and_then(|text| read(&self.objects, text.as_bytes())));
-                }
-            },
+            Form::Jsonl { reader, read } => {
+                let Some(Row { line, record }) = reader.next_object()? else { return Ok(None) };
+                (line, record.and_then(|object| read(&self.objects, object)))
+            }
         };
         let checked = thing.and_then(|thing| {
-            let (id, remark) = (self.check)(&thing)?;
+            let (id, remark) = (self.check)(&thing.record)?;
+            thing.check_removals()?;
+            note_float_id("the id", id, &self.objects.remarks);
             Ok((self.hasher.hash_one(id), remark, thing))
         });
         let record = checked.map(|(id, remark, thing)| {
@@ -270,8 +319,29 @@ mod tests {
         (dir, input)
     }
 
-    fn all<T: Send + 'static>(mut things: Things<T>) -> Vec<Row<T>> {
-        std::iter::from_fn(|| things.next_row().unwrap()).collect()
+    fn all<T: Attributed>(mut things: Things<T>) -> Vec<Row<T>> {
+        let rows = std::iter::from_fn(|| things.next_row().unwrap());
+        rows.map(|Row { line, record }| Row { line, record: record.map(|update| update.record) }).collect()
+    }
+
+    #[test]
+    fn an_empty_cell_removes_a_field_and_a_missing_column_keeps_it() {
+        let (_dir, input) = input("id,title,expires_at,sale,stock\nlamp,,\\N,NULL,3\n");
+        let update = items_csv(input, &Reading::default()).unwrap().next_row().unwrap().unwrap().record.unwrap();
+        assert_eq!(update.removed_fields, ["title", "expires_at"]);
+        assert_eq!(update.removed_attributes, ["sale"]);
+    }
+
+    #[test]
+    fn categories_may_be_a_printed_list() {
+        let (_dir, input) =
+            input("id,genres\n1,\"[{'id': 16, 'name': 'Animation'}, {'name': 'Drama'}]\"\n2,[]\n3,[{'id': 1}]\n");
+        let things = items_csv(input, &Reading::default()).unwrap();
+        let remarks = things.remarks();
+        let categories: Vec<String> =
+            all(things).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
+        assert_eq!(categories, ["Animation|Drama", "", ""]);
+        assert_eq!(remarks.all(), [(NAMELESS_CATEGORIES.to_owned(), 1)].into());
     }
 
     #[test]

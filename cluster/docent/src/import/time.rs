@@ -98,8 +98,10 @@ fn by_form(form: &str, text: &str) -> Option<i64> {
     }
 }
 
+/// Databases write 9999-12-31 for "never". That is a day after the last `Timestamp`, which stands in for it.
 fn utc(civil: DateTime) -> Option<i64> {
-    civil.to_zoned(TimeZone::UTC).ok().map(|zoned| zoned.timestamp().as_millisecond())
+    let ms = i64::try_from(civil.duration_since(Date::constant(1970, 1, 1).into()).as_millis()).ok()?;
+    Some(ms.min(jiff::Timestamp::MAX.as_second() * 1_000))
 }
 
 /// Milliseconds since 1970 of text; without an offset it is UTC.
@@ -116,7 +118,7 @@ pub fn date(text: &str) -> Result<i64, String> {
     if let Some(time) = text.parse::<jiff::Timestamp>().ok().or_else(spaced) {
         return Ok(time.as_millisecond());
     }
-    let plain = text.strip_suffix(" UTC").or_else(|| text.strip_suffix(" GMT")).unwrap_or(text);
+    let plain = [" UTC", " GMT", "Z"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(text);
     let civil = plain.parse::<DateTime>().or_else(|_| plain.parse::<Date>().map(|date| date.at(0, 0, 0, 0)));
     let named = || rfc2822::parse(text).ok().map(|zoned| zoned.timestamp().as_millisecond());
     let found = civil.ok().and_then(utc).or_else(named).or_else(|| FORMS.iter().find_map(|form| by_form(form, plain)));
@@ -140,6 +142,14 @@ pub fn parse_form(form: &str) -> Result<String, String> {
         Some(_) => Ok(form.to_owned()),
         None => Err(format!("{form:?} does not describe a full date: use strptime syntax, such as '%d.%m.%Y %H:%M'")),
     }
+}
+
+/// Reads a year as its first instant. Four digits are a year, as nothing is published in the first three hours of 1970.
+/// Data frames write it as `1995.0` if another one is missing.
+pub fn year_of_text(text: &str) -> Option<i64> {
+    let digits = text.strip_suffix(".0").unwrap_or(text);
+    let is_year = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    year(digits.parse().ok().filter(|_| is_year)?)
 }
 
 /// The first instant of a year, for items of which only the year is known; 1 to 9999.
@@ -186,6 +196,8 @@ mod tests {
             ("Sun Jul 30 20:45:03 +0200 2000", Unit::Auto, 964_982_703_000),
             ("Sun, 30 Jul 2000 18:45:03 GMT", Unit::Auto, 964_982_703_000),
             ("2000-07-30T18:45:03.125Z", Unit::Ms, 964_982_703_125),
+            ("2000-07-30T19:45+0100", Unit::Auto, 964_982_700_000),
+            ("9999-12-31T00:00:00Z", Unit::Auto, 253_402_207_200_000),
             ("1970-01-02", Unit::Auto, 86_400_000),
         ];
         for (text, unit, ms) in cases {

@@ -11,12 +11,55 @@ type Result<T> = std::result::Result<T, Reason>;
 /// The fields of one object; what is left at the end is unknown.
 struct Fields(Map<String, Value>);
 
+/// A JSON object.
+pub type Object = Map<String, Value>;
+
+/// The most values in one line. A parsed value takes up to a hundred times the memory of its text.
+const VALUES_MAX: usize = 100_000;
+/// From here on, not every whole number has a 64-bit float.
+const EXACT_FLOAT_MAX: f64 = (1u64 << 53) as f64;
+
+/// Parses JSON in bounded memory.
+pub fn value(text: &[u8]) -> Result<Value> {
+    if text.len() > VALUES_MAX && count_values(text) > VALUES_MAX {
+        return Err(Reason::of_line(format!("the JSON has more than {VALUES_MAX} values")));
+    }
+    serde_json::from_slice(text).map_err(|error| Reason::of_line(format!("malformed JSON: {error}")))
+}
+
+/// Counts the commas and opening brackets outside strings.
+fn count_values(text: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 /// The object of a line.
-pub fn object(line: &[u8]) -> Result<Map<String, Value>> {
-    match serde_json::from_slice::<Value>(line) {
-        Ok(Value::Object(map)) => Ok(map),
-        Ok(other) => Err(Reason::of_line(format!("a line must be a JSON object, not {}", name(&other)))),
-        Err(error) => Err(Reason::of_line(format!("malformed JSON: {error}"))),
+pub fn object(line: &[u8]) -> Result<Object> {
+    match value(line)? {
+        Value::Object(map) => Ok(map),
+        other => Err(Reason::of_line(format!("a line must be a JSON object, not {}", name(&other)))),
+    }
+}
+
+/// Writes a whole number as digits. Data frames turn a column of integers into floats as soon as one is missing.
+pub fn whole_number(number: &serde_json::Number) -> std::result::Result<String, String> {
+    match number.as_f64().filter(|_| number.is_f64()) {
+        None => Ok(number.to_string()),
+        Some(float) if float.fract() != 0.0 => Err(format!("{number} is not a whole number")),
+        Some(float) if float.abs() <= EXACT_FLOAT_MAX => Ok((float as i64).to_string()),
+        Some(_) => Err(format!(
+            "{number} is a floating-point number above 2^53, so its last digits may be lost; write the column as text"
+        )),
     }
 }
 
@@ -34,14 +77,18 @@ impl Fields {
         }
     }
 
-    /// An id: text, or an integer as databases have them.
-    fn id(&mut self, field: &str) -> Result<String> {
+    /// An id: text, or a whole number as databases have them.
+    fn optional_id(&mut self, field: &str) -> Result<Option<String>> {
         match self.take(field) {
-            None => Err(Reason::of(field, format!("{field} is missing"))),
-            Some(Value::String(text)) => Ok(text),
-            Some(Value::Number(n)) if n.is_i64() || n.is_u64() => Ok(n.to_string()),
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(Value::Number(number)) => whole_number(&number).map(Some).map_err(|why| Reason::of(field, why)),
             Some(other) => Err(wrong(field, "a string", &other)),
         }
+    }
+
+    fn id(&mut self, field: &str) -> Result<String> {
+        self.optional_id(field)?.ok_or_else(|| Reason::of(field, format!("{field} is missing")))
     }
 
     fn float(&mut self, field: &str) -> Result<Option<f32>> {
@@ -99,7 +146,7 @@ impl Fields {
                 )),
             },
         };
-        entries.into_iter().map(text).collect()
+        entries.into_iter().filter(|(_, value)| !value.is_null()).map(text).collect()
     }
 
     fn texts(&mut self, field: &str) -> Result<Vec<String>> {
@@ -155,14 +202,14 @@ fn wrong(field: &str, wanted: &str, got: &Value) -> Reason {
 pub fn event_of(object: Map<String, Value>) -> Result<v1::Event> {
     let mut fields = Fields(object);
     let event = v1::Event {
-        event_id: fields.text("event_id")?,
+        event_id: fields.optional_id("event_id")?.unwrap_or_default(),
         user_id: fields.id("user_id")?,
         item_id: fields.id("item_id")?,
-        r#type: fields.text("type")?,
+        r#type: fields.optional_id("type")?.unwrap_or_default(),
         value: fields.float("value")?,
         timestamp_ms: fields.time("timestamp")?,
-        session_id: fields.text("session_id")?,
-        recommendation_id: fields.text("recommendation_id")?,
+        session_id: fields.optional_id("session_id")?.unwrap_or_default(),
+        recommendation_id: fields.optional_id("recommendation_id")?.unwrap_or_default(),
         position: match fields.take("position") {
             None => None,
             Some(value) => match value.as_u64().and_then(|n| u32::try_from(n).ok()) {
@@ -283,6 +330,13 @@ mod tests {
         let refused = user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
         assert_eq!(refused.field.as_deref(), Some("collect"), "an opt-out is never read as consent");
         assert_eq!(item(br#"{"item_id":"i","categories":[1]}"#).unwrap_err().field.as_deref(), Some("categories[0]"));
+    }
+
+    #[test]
+    fn a_line_of_too_many_values_is_refused_before_it_is_parsed() {
+        let commas = ",0".repeat(VALUES_MAX);
+        assert!(object(format!(r#"{{"a":[0{commas}]}}"#).as_bytes()).unwrap_err().message.contains("more than"));
+        assert!(object(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
     }
 
     proptest! {

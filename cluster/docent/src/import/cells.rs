@@ -1,0 +1,309 @@
+//! Reads flags, lists and prices in the forms in which spreadsheets, databases, data frames and product feeds write
+//! them.
+
+use docent_types::limits::VECTOR_BYTES_MAX;
+use serde_json::Value;
+
+/// A longer text is not parsed as a list: no field could hold its elements.
+const LIST_BYTES_MAX: usize = 4 * VECTOR_BYTES_MAX;
+const LIST_NESTING_MAX: usize = 8;
+/// The keys that hold the name of an object in a list, as in `[{'id': 16, 'name': 'Animation'}]`.
+const NAME_KEYS: [&str; 3] = ["name", "title", "label"];
+
+/// The codes of ISO 4217. Without the list, `250 RPM` would be a price.
+const CURRENCY_CODES: &str = "\
+    AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD CDF CHF \
+    CLP CNY COP CRC CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
+    IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD \
+    MMK MNT MOP MRU MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB \
+    RWF SAR SBD SCR SDG SEK SGD SHP SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU \
+    UZS VES VND VUV WST XAF XCD XOF XPF YER ZAR ZMW ZWG";
+/// Symbols, with their currency where they have only one.
+const CURRENCY_SYMBOLS: [(&str, &str); 16] = [
+    ("€", "EUR"),
+    ("£", "GBP"),
+    ("$", "$"),
+    ("¥", "¥"),
+    ("US$", "USD"),
+    ("CA$", "CAD"),
+    ("A$", "AUD"),
+    ("R$", "BRL"),
+    ("₹", "INR"),
+    ("₩", "KRW"),
+    ("₽", "RUB"),
+    ("₺", "TRY"),
+    ("₴", "UAH"),
+    ("zł", "PLN"),
+    ("Kč", "CZK"),
+    ("kr", "kr"),
+];
+/// Currencies whose amounts are written with a decimal point, so that `1,299` is more than a thousand.
+const DECIMAL_POINT_CURRENCIES: [&str; 10] = ["$", "¥", "USD", "GBP", "JPY", "CNY", "INR", "KRW", "AUD", "CAD"];
+/// Currencies with three decimals, so that `1.299` is less than two.
+const THREE_DECIMAL_CURRENCIES: [&str; 5] = ["BHD", "JOD", "KWD", "OMR", "TND"];
+
+/// Reads `true`, `yes`, `t`, `y`, `on` and `1` and their opposites, in any case.
+pub fn flag(text: &str) -> Option<bool> {
+    match text.trim().to_lowercase().as_str() {
+        "true" | "yes" | "t" | "y" | "on" | "1" | "1.0" => Some(true),
+        "false" | "no" | "f" | "n" | "off" | "0" | "0.0" => Some(false),
+        _ => None,
+    }
+}
+
+/// An amount of money.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Price {
+    /// A plain decimal number, with the digits as they were written.
+    pub amount: String,
+    /// A code of ISO 4217, or a symbol that several currencies share.
+    pub currency: &'static str,
+}
+
+/// Reads `2.50 EUR`, `$1,299.00` or `1.299,00 €`.
+pub fn price(text: &str) -> Option<Price> {
+    let text = text.trim();
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '-';
+    let start = text.find(is_numeric)?;
+    let end = text.rfind(is_numeric)? + 1;
+    let unit = match (text[..start].trim(), text[end..].trim()) {
+        (unit, "") | ("", unit) => unit,
+        // As in `$5.00 USD`.
+        (symbol, code) => currency(symbol).map(|_| code)?,
+    };
+    let currency = currency(unit)?;
+    Some(Price { amount: amount(&text[start..end], currency)?, currency })
+}
+
+fn currency(unit: &str) -> Option<&'static str> {
+    let by_symbol = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit).map(|(_, currency)| *currency);
+    by_symbol.or_else(|| if unit.len() == 3 { CURRENCY_CODES.split(' ').find(|code| *code == unit) } else { None })
+}
+
+/// Reads a number with a decimal comma or with grouped thousands. Returns `None` for `1,299`, which has two readings,
+/// unless the `currency` decides.
+pub fn amount(text: &str, currency: &str) -> Option<String> {
+    let (sign, text) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
+    let is_separator = |c: char| matches!(c, '.' | ',' | ' ' | '\'' | '\u{a0}' | '\u{202f}');
+    let separators: Vec<char> = text.chars().filter(|c| is_separator(*c)).collect();
+    let mut groups: Vec<&str> = text.split(is_separator).collect();
+    if groups.iter().any(|group| group.is_empty() || !group.bytes().all(|byte| byte.is_ascii_digit())) {
+        return None;
+    }
+    let has_fraction = match separators[..] {
+        [only @ ('.' | ',')] if groups[1].len() == 3 && groups[0].len() <= 3 && groups[0] != "0" => {
+            let has_decimal_point =
+                DECIMAL_POINT_CURRENCIES.contains(&currency) || THREE_DECIMAL_CURRENCIES.contains(&currency);
+            has_decimal_point.then_some(only == '.')?
+        }
+        [ref earlier @ .., last @ ('.' | ',')] => !earlier.contains(&last),
+        _ => false,
+    };
+    let fraction = if has_fraction { groups.pop() } else { None };
+    // Groups have three digits. In India all but the last have two.
+    let is_grouped = match &groups[..] {
+        [first, middle @ .., last] => {
+            first.len() <= 3 && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
+        }
+        _ => true,
+    };
+    let fraction = fraction.map(|digits| format!(".{digits}")).unwrap_or_default();
+    is_grouped.then(|| format!("{sign}{}{fraction}", groups.concat()))
+}
+
+/// Reads a list as JSON, Python, NumPy, Spark or PostgreSQL write it: `["a", "b"]`, `['a' 'b']`, `[a, b]` or `{a,b}`.
+pub fn list(text: &str) -> Option<Vec<Value>> {
+    let text = text.trim();
+    if text.len() > LIST_BYTES_MAX || !text.starts_with(['[', '{']) {
+        return None;
+    }
+    let value = serde_json::from_str(text).ok().filter(Value::is_array).or_else(|| {
+        let mut parser = LiteralParser { rest: text };
+        parser.value(0).filter(|_| parser.rest.is_empty())
+    });
+    match value? {
+        Value::Array(elements) => Some(elements),
+        _ => None,
+    }
+}
+
+/// Returns the texts, numbers and objects' names in a list, with inner lists flattened and nulls left out. Returns
+/// `None` if an object has no name.
+pub fn names(elements: &[Value]) -> Option<Vec<String>> {
+    let mut found = Vec::new();
+    for element in elements {
+        match element {
+            Value::Null => {}
+            Value::String(text) => found.push(text.clone()),
+            Value::Number(_) | Value::Bool(_) => found.push(element.to_string()),
+            Value::Array(inner) => found.extend(names(inner)?),
+            Value::Object(object) => {
+                found.push(NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?.to_owned())
+            }
+        }
+    }
+    Some(found)
+}
+
+/// A lenient parser of printed lists and dictionaries.
+struct LiteralParser<'a> {
+    rest: &'a str,
+}
+
+impl LiteralParser<'_> {
+    /// Skips white space, and then `expected` if it is next.
+    fn eat(&mut self, expected: char) -> bool {
+        self.rest = self.rest.trim_start();
+        let Some(rest) = self.rest.strip_prefix(expected) else { return false };
+        self.rest = rest;
+        true
+    }
+
+    fn value(&mut self, depth: usize) -> Option<Value> {
+        if depth > LIST_NESTING_MAX {
+            return None;
+        }
+        if self.eat('[') {
+            return self.collection(']', depth);
+        }
+        if self.eat('{') {
+            return self.collection('}', depth);
+        }
+        for quote in ['\'', '"'] {
+            if self.eat(quote) {
+                return self.quoted(quote).map(Value::String);
+            }
+        }
+        self.bare_word()
+    }
+
+    /// Reads up to `close`. The result is an object if the elements are `key: value` pairs.
+    fn collection(&mut self, close: char, depth: usize) -> Option<Value> {
+        let mut elements = Vec::new();
+        let mut entries = serde_json::Map::new();
+        while !self.eat(close) {
+            let element = self.value(depth + 1)?;
+            if self.eat(':') {
+                entries.insert(element.as_str()?.to_owned(), self.value(depth + 1)?);
+            } else {
+                elements.push(element);
+            }
+            // NumPy writes no commas.
+            self.eat(',');
+        }
+        if entries.is_empty() {
+            return Some(Value::Array(elements));
+        }
+        elements.is_empty().then_some(Value::Object(entries))
+    }
+
+    fn quoted(&mut self, quote: char) -> Option<String> {
+        let mut text = String::new();
+        let mut chars = self.rest.chars();
+        loop {
+            match chars.next()? {
+                '\\' => text.push(match chars.next()? {
+                    'n' => '\n',
+                    't' => '\t',
+                    'r' => '\r',
+                    'x' => hex_char(&mut chars, 2)?,
+                    'u' => hex_char(&mut chars, 4)?,
+                    other => other,
+                }),
+                c if c == quote => break,
+                c => text.push(c),
+            }
+        }
+        self.rest = chars.as_str();
+        Some(text)
+    }
+
+    /// Reads an element without quotes. Several numbers with only spaces between them are a row of NumPy.
+    fn bare_word(&mut self) -> Option<Value> {
+        let (word, rest) = self.rest.split_at(self.rest.find([',', ']', '}'])?);
+        self.rest = rest;
+        let word = word.trim();
+        if matches!(word, "None" | "NULL" | "null" | "nan") {
+            return Some(Value::Null);
+        }
+        let numbers: Option<Vec<Value>> = word.split_whitespace().map(number).collect();
+        match numbers {
+            Some(numbers) if numbers.is_empty() => None,
+            Some(mut numbers) if numbers.len() == 1 => numbers.pop(),
+            Some(numbers) => Some(Value::Array(numbers)),
+            None => Some(word.into()),
+        }
+    }
+}
+
+/// Reads a JSON number, or NumPy's `1.` and `1.e-05`. An id such as `007` is not a number.
+fn number(word: &str) -> Option<Value> {
+    let word = word.strip_suffix('.').unwrap_or(word).replace(".e", "e");
+    word.parse().ok().map(Value::Number)
+}
+
+fn hex_char(chars: &mut std::str::Chars<'_>, digits: usize) -> Option<char> {
+    let hex: String = chars.take(digits).collect();
+    char::from_u32(u32::from_str_radix(&hex, 16).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn prices_are_read_as_shops_write_them() {
+        let cases = [
+            ("2.50 EUR", "2.50 EUR"),
+            ("USD 15", "15 USD"),
+            ("$1,299.00", "1299.00 $"),
+            ("$1,299", "1299 $"),
+            ("$5.00 CAD", "5.00 CAD"),
+            ("1.299,00\u{a0}€", "1299.00 EUR"),
+            ("9,9€", "9.9 EUR"),
+            ("1 299 SEK", "1299 SEK"),
+            ("CHF 1'299.50", "1299.50 CHF"),
+            ("1.250.000 IDR", "1250000 IDR"),
+            ("₹1,23,456", "123456 INR"),
+            ("1.299 KWD", "1.299 KWD"),
+            ("-3.00 GBP", "-3.00 GBP"),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(price(text).map(|price| format!("{} {}", price.amount, price.currency)).unwrap(), expected);
+        }
+        for text in ["1.299 EUR", "250 RPM", "15", "$5 - $10", "5-10 EUR", "from 5 EUR", "1,2,3 EUR", "EUR", "$.99"] {
+            assert_eq!(price(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn lists_are_read_as_tools_print_them() {
+        let read = |text: &str| Some(names(&list(text)?)?.join("|"));
+        let cases = [
+            (r#"["a", "b\u00e9"]"#, "a|b\u{e9}"),
+            (r#"['a, b', "it's", 'x\'y', None]"#, "a, b|it's|x'y"),
+            ("['a' 'b'\n 'c']", "a|b|c"),
+            ("[Home & Garden, Toys]", "Home & Garden|Toys"),
+            (r#"{red,"light blue",007}"#, "red|light blue|007"),
+            ("[{'id': 16, 'name': 'Animation'}, {'id': 35, 'name': 'Comedy'}]", "Animation|Comedy"),
+            ("[['Books', 'Poetry'], ['Gifts']]", "Books|Poetry|Gifts"),
+            ("[ 0.5 -1.   2.25]", "0.5|-1|2.25"),
+            ("[]", ""),
+            ("{}", ""),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(read(text).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["a|b", "[REC] 2", "[a", r#"{"a": 1}"#, "[{'id': 1}]", "[,]"] {
+            assert_eq!(read(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_text_panics_or_hangs_a_reader(text in r#"[\[\]{}'",:\\ a01.\-€$ux]{0,24}"#) {
+            let _ = (list(&text), list(&format!("[{text}]")), price(&text), amount(&text, ""));
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Converts attribute values to the forms that filters and the schema expect: `True` to `true`, `['a', 'b']` to `a|b`,
+//! and `2.50 EUR` to `2.50`.
+//!
+//! The schema's declaration decides how a column is read. Without one, the column's first values decide together, so
+//! that one album called `Yes` or one country `NO` is not taken for a flag.
+
+use crate::import::cells;
+use crate::import::remarks::Remarks;
+use crate::import::row::{Attributed, Update};
+use crate::import::time::Times;
+use docent_types::limits::{ATTRIBUTES_MAX, NAME_BYTES_MAX};
+use docent_types::schema::Declared;
+use docent_types::schema::attribute::{self, AttributeType, BETWEEN_TAGS};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The most columns whose format is remembered. JSON lines may have new keys on every line.
+const COLUMNS_MAX: usize = 1_000;
+/// Beginnings of names that mark a column as a flag.
+const FLAG_PREFIXES: [&str; 10] =
+    ["is_", "has_", "can_", "in_", "on_", "instock", "available", "active", "enabled", "visible"];
+
+/// How the values of a column are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ColumnFormat {
+    /// Values are kept as they are.
+    Text,
+    Flag,
+    /// Numbers, with or without a currency.
+    Amount,
+    Tags,
+    /// A vector or a place.
+    Numbers,
+    Time,
+}
+
+impl ColumnFormat {
+    fn of_declared(declared: AttributeType) -> ColumnFormat {
+        match declared {
+            AttributeType::Text => ColumnFormat::Text,
+            AttributeType::Flag => ColumnFormat::Flag,
+            AttributeType::Number => ColumnFormat::Amount,
+            AttributeType::Tags => ColumnFormat::Tags,
+            AttributeType::Place | AttributeType::Vector(_) => ColumnFormat::Numbers,
+            AttributeType::Time => ColumnFormat::Time,
+        }
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            ColumnFormat::Text => "text",
+            ColumnFormat::Flag => "a flag, and stored as true or false",
+            ColumnFormat::Amount => "a number, and stored with a decimal point",
+            ColumnFormat::Tags => "a list, and stored as a|b",
+            ColumnFormat::Numbers => "a list of numbers, and stored as 1,2",
+            ColumnFormat::Time => "a time, and stored in RFC 3339",
+        }
+    }
+
+    fn infer(name: &str, values: &[&str]) -> ColumnFormat {
+        if is_flag_column(name, values) {
+            return ColumnFormat::Flag;
+        }
+        // A few prices may be missing or "on request".
+        let amounts = values.iter().filter(|value| attribute::number(value).is_some() || cells::price(value).is_some());
+        if amounts.count() * 2 >= values.len() {
+            return ColumnFormat::Amount;
+        }
+        let Some(lists) = values.iter().map(|value| cells::list(value)).collect::<Option<Vec<_>>>() else {
+            return ColumnFormat::Text;
+        };
+        let elements = || lists.iter().flatten();
+        // `[deleted]` is a text in brackets.
+        let is_bracketed_text = lists.iter().all(|list| matches!(list[..], [Value::String(_)]))
+            && !values.iter().any(|value| value.contains(['\'', '"']));
+        if is_bracketed_text || elements().any(has_object) {
+            ColumnFormat::Text
+        } else if elements().next().is_some() && elements().all(is_numeric) {
+            ColumnFormat::Numbers
+        } else {
+            ColumnFormat::Tags
+        }
+    }
+}
+
+fn is_flag_column(name: &str, values: &[&str]) -> bool {
+    let is_word = |value: &&str| attribute::number(value).is_none() && cells::flag(value).is_some();
+    if !values.iter().all(is_word) {
+        return false;
+    }
+    let is_spelled_out = values.iter().all(|value| ["true", "false"].contains(&value.to_lowercase().as_str()));
+    let has_both = [true, false].iter().all(|flag| values.iter().any(|value| cells::flag(value) == Some(*flag)));
+    let name = name.to_lowercase().replace([' ', '-'], "_");
+    is_spelled_out || has_both || FLAG_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn has_object(value: &Value) -> bool {
+    value.is_object() || value.as_array().is_some_and(|inner| inner.iter().any(has_object))
+}
+
+fn is_numeric(value: &Value) -> bool {
+    value.is_number() || value.as_array().is_some_and(|inner| inner.iter().all(is_numeric))
+}
+
+/// Joins a printed list of numbers with commas.
+pub(super) fn joined_numbers(text: &str) -> Option<String> {
+    let elements = cells::list(text).filter(|elements| elements.iter().all(is_numeric))?;
+    Some(cells::names(&elements)?.join(","))
+}
+
+/// Converts the attributes of one source.
+pub struct AttributeConverter {
+    declared: Declared,
+    formats: BTreeMap<String, ColumnFormat>,
+    /// The first currency seen in each column of prices.
+    currencies: BTreeMap<String, &'static str>,
+    times: Times,
+    remarks: Remarks,
+}
+
+impl AttributeConverter {
+    /// `samples` holds the first values of each attribute.
+    pub fn new(declared: Declared, samples: &BTreeMap<&str, Vec<&str>>, times: Times, remarks: Remarks) -> Self {
+        let mut formats = BTreeMap::new();
+        let mut currencies = BTreeMap::new();
+        for (name, values) in samples.iter().take(COLUMNS_MAX) {
+            formats.insert((*name).to_owned(), ColumnFormat::infer(name, values));
+            if let Some(price) = values.iter().find_map(|value| cells::price(value)) {
+                currencies.insert((*name).to_owned(), price.currency);
+            }
+        }
+        formats.extend(declared.iter().map(|(name, declared)| (name.clone(), ColumnFormat::of_declared(*declared))));
+        currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
+        AttributeConverter { declared, formats, currencies, times, remarks }
+    }
+
+    /// Converts the values that it can read, and leaves the others as they are.
+    pub fn convert<T: Attributed>(&mut self, update: &mut Update<T>) {
+        let attributes = update.record.attributes_mut();
+        let mut currencies = Vec::new();
+        for (name, value) in attributes.iter_mut() {
+            let declared = self.declared.get(name).copied();
+            // What is in the API's own form is converted only where the schema would refuse it.
+            if update.is_verbatim && declared.is_none_or(|declared| declared.check(value).is_ok()) {
+                continue;
+            }
+            let format = self.format_of(name, value);
+            let converted = match format {
+                ColumnFormat::Text => None,
+                ColumnFormat::Flag => cells::flag(value).map(|flag| flag.to_string()),
+                ColumnFormat::Tags => joined_tags(value),
+                ColumnFormat::Numbers => joined_numbers(value),
+                ColumnFormat::Time => self.time(value),
+                ColumnFormat::Amount if attribute::number(value).is_some() => None,
+                ColumnFormat::Amount => match cells::price(value) {
+                    Some(price) => {
+                        self.note_price(name, price.currency);
+                        currencies.push((format!("{name}_currency"), price.currency));
+                        *value = price.amount;
+                        None
+                    }
+                    None if declared.is_some() => cells::amount(value, ""),
+                    None => {
+                        self.note_unreadable_price(name);
+                        None
+                    }
+                },
+            };
+            if let Some(converted) = converted.filter(|converted| converted != value) {
+                self.remarks.note(format!("{name} is read as {}", format.description()));
+                *value = converted;
+            }
+        }
+
+        for (name, currency) in currencies {
+            if name.len() <= NAME_BYTES_MAX && attributes.len() < ATTRIBUTES_MAX {
+                attributes.entry(name).or_insert_with(|| currency.to_owned());
+            } else {
+                self.remarks.note(format!("there is no room for the attribute {name}: the currency is left out"));
+            }
+        }
+        // A price takes its currency along.
+        let removed_prices = update.removed_attributes.iter().filter(|name| self.currencies.contains_key(*name));
+        let removed_currencies: Vec<String> = removed_prices.map(|name| format!("{name}_currency")).collect();
+        removed_currencies.into_iter().for_each(|name| update.remove_attribute(name));
+    }
+
+    fn format_of(&mut self, name: &str, value: &str) -> ColumnFormat {
+        if let Some(format) = self.formats.get(name) {
+            return *format;
+        }
+        let format = ColumnFormat::infer(name, &[value]);
+        if self.formats.len() < COLUMNS_MAX {
+            self.formats.insert(name.to_owned(), format);
+        }
+        format
+    }
+
+    /// Returns `None` if the text is no time, or if the cluster already reads it as the same time.
+    fn time(&self, text: &str) -> Option<String> {
+        let ms = self.times.parse(text).ok().filter(|ms| attribute::time_ms(text) != Some(*ms))?;
+        Some(jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string()))
+    }
+
+    fn note_price(&mut self, name: &str, currency: &'static str) {
+        self.remarks.note(format!("{name} is read as a number, and its currency is kept in {name}_currency"));
+        match self.currencies.get(name) {
+            Some(first) if *first != currency => {
+                self.remarks.note(format!("{name} is not in {first}; filters compare amounts without converting them"));
+            }
+            None if self.currencies.len() < COLUMNS_MAX => drop(self.currencies.insert(name.to_owned(), currency)),
+            _ => {}
+        }
+    }
+
+    fn note_unreadable_price(&self, name: &str) {
+        if self.currencies.contains_key(name) {
+            self.remarks
+                .note(format!("{name} is not a price with one reading, and is kept as text; write 1299.00 EUR"));
+        }
+    }
+}
+
+fn joined_tags(text: &str) -> Option<String> {
+    let mut tags = cells::names(&cells::list(text)?)?;
+    tags.retain(|tag| !tag.trim().is_empty());
+    let has_separator = tags.iter().any(|tag| tag.contains(BETWEEN_TAGS));
+    (!has_separator).then(|| tags.join(&BETWEEN_TAGS.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_proto::v1::Item;
+
+    /// Converts one column, and returns each line's attribute values joined by spaces.
+    fn convert(name: &str, declared: Option<AttributeType>, values: &[&str], is_verbatim: bool) -> Vec<String> {
+        let declared = declared.map(|declared| (name.to_owned(), declared)).into_iter().collect();
+        let samples = BTreeMap::from([(name, values.to_vec())]);
+        let mut converter = AttributeConverter::new(declared, &samples, Times::default(), Remarks::default());
+        let mut converted = Vec::new();
+        for value in values {
+            let item = Item { attributes: [(name.to_owned(), (*value).to_owned())].into(), ..Item::default() };
+            let mut update = Update { is_verbatim, ..Update::new(item) };
+            converter.convert(&mut update);
+            converted.push(update.record.attributes.into_values().collect::<Vec<_>>().join(" "));
+        }
+        converted
+    }
+
+    #[test]
+    fn a_column_is_converted_only_if_its_values_agree() {
+        let converted: [(&str, &[&str], &[&str]); 6] = [
+            ("x", &["True", "FALSE"], &["true", "false"]),
+            ("x", &["t", "f"], &["true", "false"]),
+            ("in_stock", &["No"], &["false"]),
+            ("price", &["$2.50", "3", "on request"], &["2.50 $", "3", "on request"]),
+            ("x", &["['red', 'blue']", "[]"], &["red|blue", ""]),
+            ("x", &["[0.5, 1]", "[2 3]"], &["0.5,1", "2,3"]),
+        ];
+        for (name, values, expected) in converted {
+            assert_eq!(convert(name, None, values, false), expected);
+            assert_eq!(convert(name, None, values, true), values, "an export is never converted");
+            assert_eq!(convert(name, Some(AttributeType::Text), values, false), values);
+        }
+        let kept: [&[&str]; 6] =
+            [&["NO"], &["F", "M"], &["True", "Thriller"], &["1", "0"], &["[deleted]"], &["[{'id': 1, 'name': 'a'}]"]];
+        for values in kept {
+            assert_eq!(convert("x", None, values, false), values);
+        }
+    }
+
+    #[test]
+    fn a_declared_type_takes_every_form_with_one_reading() {
+        let cases = [
+            (AttributeType::Flag, "1", "true"),
+            (AttributeType::Number, "149.00 EUR", "149.00 EUR"),
+            (AttributeType::Number, "1.299,5", "1299.5"),
+            (AttributeType::Number, "1,299", "1,299"),
+            (AttributeType::Tags, "[{'id': 1, 'name': 'a'}]", "a"),
+            (AttributeType::Place, "[52.5, 13.4]", "52.5,13.4"),
+            (AttributeType::Time, "2024-05-01 12:00:00 UTC", "2024-05-01T12:00:00Z"),
+        ];
+        for (declared, value, expected) in cases {
+            assert_eq!(convert("x", Some(declared), &[value], false), [expected]);
+        }
+    }
+}

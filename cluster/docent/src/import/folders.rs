@@ -1,0 +1,289 @@
+//! Finds the files of an import: tables that are folders, their partition columns, and table formats with a log.
+//!
+//! Delta, Iceberg, Hudi and Paimon leave deleted rows in old Parquet files. Rows are often deleted because a person
+//! asked for it, so such files are read only if the table's log says that they are current.
+
+use crate::failure::{Failure, Result};
+use crate::import::delta::{self, DeltaSnapshot};
+use crate::import::file::{Input, PartitionColumn};
+use crate::show;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// The most files of one import, and the most entries of one folder.
+pub const FILES_MAX: usize = 100_000;
+/// The most skipped files that are named.
+const NAMED_MAX: usize = 5;
+/// The partition value with which Hive and Spark write null.
+const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
+
+/// The files to import, in order, and notes on those that were skipped.
+#[derive(Debug)]
+pub struct FoundFiles {
+    pub inputs: Vec<Input>,
+    pub notes: Vec<String>,
+}
+
+/// Opens the given files, and the files below the given folders.
+///
+/// # Errors
+/// A path cannot be read, a folder has no files, or a table's deleted rows cannot be told from its current ones.
+pub fn find(paths: &[PathBuf]) -> Result<FoundFiles> {
+    let mut search = FileSearch::default();
+    for path in paths {
+        if is_bookkeeping(path) {
+            search.skip("not data", path);
+        } else if path.is_dir() {
+            let found_before = search.inputs.len();
+            search.add_folder(path)?;
+            if search.inputs.len() == found_before && search.snapshots.is_empty() && paths.len() == 1 {
+                return Err(Failure::usage(format!("the folder {} has no files to import", path.display())));
+            }
+        } else if is_json_lines(path) {
+            // An export of nothing is an empty file.
+            search.add_file(Input::open_or_empty(path)?)?;
+        } else {
+            search.add_file(Input::open(path)?)?;
+        }
+    }
+    let mut notes = search.notes;
+    for (why, SkippedFiles { count, names }) in search.skipped {
+        let more = if count > names.len() { ", ..." } else { "" };
+        notes.push(format!("skipped {} ({why}): {}{more}", show::plural(count as u64, "path"), names.join(", ")));
+    }
+    Ok(FoundFiles { inputs: search.inputs, notes })
+}
+
+/// Returns true if the name is that of a file of JSON lines, compressed or not.
+pub fn is_json_lines(path: &Path) -> bool {
+    let name = file_name(path).to_lowercase();
+    let name = name.strip_suffix(".gz").or_else(|| name.strip_suffix(".zst")).unwrap_or(&name);
+    [".jsonl", ".ndjson", ".json"].iter().any(|ending| name.ends_with(ending))
+}
+
+#[derive(Default)]
+struct SkippedFiles {
+    count: usize,
+    names: Vec<String>,
+}
+
+#[derive(Default)]
+struct FileSearch {
+    inputs: Vec<Input>,
+    notes: Vec<String>,
+    skipped: BTreeMap<&'static str, SkippedFiles>,
+    /// By the canonical path of their table.
+    snapshots: BTreeMap<PathBuf, DeltaSnapshot>,
+    /// Canonical paths, because symbolic links can form a cycle.
+    visited_folders: BTreeSet<PathBuf>,
+}
+
+impl FileSearch {
+    fn skip(&mut self, why: &'static str, path: &Path) {
+        let skipped = self.skipped.entry(why).or_default();
+        skipped.count += 1;
+        if skipped.names.len() < NAMED_MAX {
+            skipped.names.push(path.display().to_string());
+        }
+    }
+
+    fn push(&mut self, input: Input) -> Result<()> {
+        if self.inputs.len() == FILES_MAX {
+            return Err(too_many_files());
+        }
+        self.inputs.push(input);
+        Ok(())
+    }
+
+    fn add_folder(&mut self, folder: &Path) -> Result<()> {
+        let canonical = canonical(folder)?;
+        if let Some(table) = delta_table_of(&canonical)? {
+            return self.add_delta_folder(folder, &canonical, table);
+        }
+        if !self.visited_folders.insert(canonical) {
+            return Ok(());
+        }
+        for path in entries(folder)? {
+            if file_name(&path).starts_with(['_', '.']) {
+                self.skip("the name begins with _ or .", &path);
+            } else if path.is_dir() {
+                self.add_folder(&path)?;
+            } else {
+                self.add_file(Input::open_or_empty(&path)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the current files of a Delta table that lie below `folder`. A file that is missing is an error.
+    fn add_delta_folder(&mut self, folder: &Path, canonical: &Path, table: &Path) -> Result<()> {
+        let mut inputs = Vec::new();
+        for (path, partition) in self.snapshot(table)?.files() {
+            if let Ok(relative) = path.strip_prefix(canonical) {
+                inputs.push(Input::open(&folder.join(relative))?.with_partition(partition.to_vec()));
+            }
+        }
+        inputs.into_iter().try_for_each(|input| self.push(input))
+    }
+
+    fn add_file(&mut self, input: Input) -> Result<()> {
+        if input.bytes() == 0 {
+            self.skip("empty", input.path());
+            return Ok(());
+        }
+        if input.is_parquet() {
+            let path = canonical(input.path())?;
+            if let Some(table) = delta_table_of(&path)? {
+                let Some(partition) = self.snapshot(table)?.partition_of(&path).map(<[_]>::to_vec) else {
+                    self.skip("not in the current version of the Delta table", input.path());
+                    return Ok(());
+                };
+                return self.push(input.with_partition(partition));
+            }
+        }
+        let partition = partition_of_path(input.path());
+        self.push(input.with_partition(partition))
+    }
+
+    fn snapshot(&mut self, table: &Path) -> Result<&DeltaSnapshot> {
+        match self.snapshots.entry(table.to_owned()) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let snapshot = DeltaSnapshot::read(table)?;
+                let files = show::plural(snapshot.files().count() as u64, "file");
+                let version = snapshot.version();
+                self.notes.push(format!("{} is a Delta table; its version {version} has {files}", table.display()));
+                Ok(entry.insert(snapshot))
+            }
+        }
+    }
+}
+
+pub(super) fn too_many_files() -> Failure {
+    Failure::usage(format!("there are more than {FILES_MAX} files")).advise("compact them, or import them in parts")
+}
+
+/// Lists a folder, sorted by name.
+pub(super) fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
+    let unreadable = |error: std::io::Error| Failure::io("read", folder, &error);
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(folder).map_err(unreadable)? {
+        if paths.len() == FILES_MAX {
+            return Err(too_many_files());
+        }
+        paths.push(entry.map_err(unreadable)?.path());
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+pub(super) fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn canonical(path: &Path) -> Result<PathBuf> {
+    path.canonicalize().map_err(|error| Failure::io("read", path, &error))
+}
+
+/// Returns true for what writers put beside their data, and a shell pattern such as `table/*` picks up.
+fn is_bookkeeping(path: &Path) -> bool {
+    const NAMES: [&str; 7] =
+        ["_SUCCESS", "_metadata", "_common_metadata", "_temporary", "_spark_metadata", "_delta_log", "_change_data"];
+    const PREFIXES: [&str; 3] = ["_started_", "_committed_", "deletion_vector_"];
+    let name = file_name(path);
+    NAMES.contains(&name.as_str()) || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || name.ends_with(".crc")
+}
+
+/// Returns the root of the Delta table that a canonical path lies in.
+///
+/// # Errors
+/// It lies in a table of a format whose log is not read.
+fn delta_table_of(path: &Path) -> Result<Option<&Path>> {
+    // Delta goes first, because a Delta table may publish Iceberg or Hudi metadata as well.
+    if let Some(table) = path.ancestors().find(|folder| folder.join(delta::LOG_FOLDER).is_dir()) {
+        return Ok(Some(table));
+    }
+    for folder in path.ancestors() {
+        let format = if folder.join(".hoodie").is_dir() {
+            "a Hudi"
+        } else if has_iceberg_metadata(folder) {
+            "an Iceberg"
+        } else if ["snapshot", "manifest", "schema"].iter().all(|name| folder.join(name).is_dir()) {
+            "a Paimon"
+        } else {
+            continue;
+        };
+        let message = format!("{} is {format} table, whose files may hold deleted and outdated rows", folder.display());
+        return Err(Failure::failed(message).advise(delta::EXPORT_ADVICE));
+    }
+    Ok(None)
+}
+
+fn has_iceberg_metadata(folder: &Path) -> bool {
+    let Ok(entries) = std::fs::read_dir(folder.join("metadata")) else { return false };
+    entries.flatten().any(|entry| entry.file_name().to_string_lossy().contains(".metadata.json"))
+}
+
+/// Reads the folders named `column=value` directly above a file.
+fn partition_of_path(path: &Path) -> Vec<PartitionColumn> {
+    let decode = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let mut columns = Vec::new();
+    for folder in path.ancestors().skip(1).map(file_name) {
+        let Some((name, value)) = folder.split_once('=').filter(|(name, _)| !name.is_empty()) else { break };
+        let value = (value != NULL_PARTITION).then(|| decode(value));
+        columns.insert(0, PartitionColumn { name: decode(name), value });
+    }
+    columns
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::object_reader::ObjectReader;
+    use crate::import::table::Dialect;
+    use serde_json::{Value, json};
+
+    fn folder_of(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = folder.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        folder
+    }
+
+    #[test]
+    fn a_folder_is_a_table_and_its_subfolders_are_columns() {
+        let folder = folder_of(&[
+            ("_SUCCESS", ""),
+            ("_temporary/0/part.json", "{}"),
+            ("type=add%20to%20cart/day=__HIVE_DEFAULT_PARTITION__/part.json", r#"{"user":"ada"}"#),
+            ("type=view/.part.json.crc", "x"),
+            ("type=view/part.csv", "user\nbob\n"),
+        ]);
+        for paths in [vec![folder.path().to_owned()], entries(folder.path()).unwrap()] {
+            let found = find(&paths).unwrap();
+            assert!(found.notes.concat().contains("_SUCCESS"), "{found:?}");
+            let [json, csv] = &found.inputs[..] else { panic!("{found:?}") };
+            let object = ObjectReader::open(json).unwrap().next_object().unwrap().unwrap().record.unwrap();
+            assert_eq!(Value::Object(object), json!({ "user": "ada", "type": "add to cart", "day": null }));
+            let mut records = Dialect::default().records(csv).unwrap();
+            let lines = std::iter::from_fn(|| records.next_record().unwrap()).map(|record| record.fields.unwrap());
+            assert_eq!(lines.collect::<Vec<_>>(), [["user", "type"], ["bob", "view"]]);
+        }
+    }
+
+    #[test]
+    fn tables_whose_log_is_not_read_are_refused() {
+        for (marker, format) in [("metadata/v1.metadata.json", "Iceberg"), (".hoodie/hoodie.properties", "Hudi")] {
+            let folder = folder_of(&[(marker, "{}"), ("data/part.parquet", "PAR1")]);
+            for path in ["", "data", "data/part.parquet"] {
+                let failure = find(&[folder.path().join(path)]).unwrap_err();
+                assert!(failure.to_string().contains(format), "{failure}");
+            }
+        }
+    }
+}

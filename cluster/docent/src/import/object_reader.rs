@@ -1,0 +1,66 @@
+//! Reads a file of JSON lines or a Parquet file as a sequence of JSON objects.
+
+use crate::failure::{Failure, Result};
+use crate::import::file::Input;
+use crate::import::lines::Lines;
+use crate::import::parquet::ParquetRows;
+use crate::import::row::Row;
+use crate::json::read::{self, Object};
+
+/// The objects of one file, each with the file's partition columns added.
+pub struct ObjectReader {
+    input: Input,
+    format: ObjectFormat,
+}
+
+enum ObjectFormat {
+    JsonLines(Lines),
+    Parquet(ParquetRows),
+}
+
+impl ObjectReader {
+    /// Starts at the beginning of the file.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or is a Parquet file that is damaged or not supported.
+    pub fn open(input: &Input) -> Result<ObjectReader> {
+        let format = if input.is_parquet() {
+            ObjectFormat::Parquet(ParquetRows::open(input.path())?)
+        } else {
+            ObjectFormat::JsonLines(input.lines()?)
+        };
+        Ok(ObjectReader { input: input.clone(), format })
+    }
+
+    /// Returns the next object with its line or row number. Blank lines are skipped.
+    ///
+    /// # Errors
+    /// The rest of the file cannot be read.
+    pub fn next_object(&mut self) -> Result<Option<Row<Object>>> {
+        let mut row = match &mut self.format {
+            ObjectFormat::JsonLines(lines) => next_json_line(lines)
+                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", self.input.name())))?,
+            ObjectFormat::Parquet(rows) => {
+                let row = rows.next_row()?;
+                self.input.set_position(rows.progress(self.input.bytes()));
+                row
+            }
+        };
+        if let Some(Row { record: Ok(object), .. }) = &mut row {
+            for column in self.input.partition() {
+                object.entry(&column.name).or_insert_with(|| column.value.clone().into());
+            }
+        }
+        Ok(row)
+    }
+}
+
+fn next_json_line(lines: &mut Lines) -> std::io::Result<Option<Row<Object>>> {
+    while let Some(line) = lines.next_line()? {
+        if !line.is_blank() {
+            let record = line.text().and_then(|text| read::object(text.as_bytes()));
+            return Ok(Some(Row { line: line.number, record }));
+        }
+    }
+    Ok(None)
+}

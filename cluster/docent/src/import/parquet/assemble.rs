@@ -1,0 +1,390 @@
+//! Assembles rows from the values and levels of their columns (Melnik et al., "Dremel", 2010, section 4).
+//!
+//! Lists and maps follow `LogicalTypes.md` of the Parquet format, including its rules for files of older writers.
+
+use super::RowResult;
+use super::values::{self, ValueKind};
+use crate::import::row::Reason;
+use crate::json::read::Object;
+use parquet::basic::{ConvertedType, LogicalType, Repetition, Type as PhysicalType};
+use parquet::column::page::PageReader;
+use parquet::column::reader::ColumnReaderImpl;
+use parquet::data_type::{
+    BoolType, ByteArrayType, DataType, DoubleType, FixedLenByteArrayType, FloatType, Int32Type, Int64Type, Int96Type,
+};
+use parquet::errors::ParquetError;
+use parquet::schema::types::{ColumnDescPtr, Type};
+use serde_json::Value;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// The memory that one decoded row may take. A dictionary lets a tiny file repeat a long text any number of times.
+const ROW_BYTES_MAX: usize = 32 << 20;
+/// The approximate memory of a JSON value, and of a JSON object, without their texts.
+const VALUE_BYTES: usize = 64;
+const OBJECT_BYTES: usize = 640;
+const COLUMNS_MAX: usize = 10_000;
+const NESTING_MAX: usize = 32;
+/// A column's buffers are shrunk to this many values after a long row.
+const BUFFER_VALUES: usize = 256;
+
+/// The memory that the current row has taken so far.
+#[derive(Default)]
+struct RowBudget {
+    used_bytes: usize,
+}
+
+impl RowBudget {
+    /// Returns false once the row is too large.
+    fn spend(&mut self, bytes: usize) -> bool {
+        self.used_bytes = self.used_bytes.saturating_add(bytes);
+        !self.is_exceeded()
+    }
+
+    fn is_exceeded(&self) -> bool {
+        self.used_bytes > ROW_BYTES_MAX
+    }
+}
+
+/// One column's part of the current row. Levels are empty where the column's maximum level is 0.
+#[derive(Default)]
+struct ColumnRecord {
+    definition_levels: Vec<i16>,
+    repetition_levels: Vec<i16>,
+    values: VecDeque<Value>,
+    /// The index of the next level.
+    position: usize,
+}
+
+/// Reads a column of one physical type.
+trait RecordReader: Send {
+    /// Reads the column's next record, and returns false if it has none. Drops values that exceed the budget.
+    fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError>;
+}
+
+struct TypedReader<T: DataType> {
+    reader: ColumnReaderImpl<T>,
+    buffer: Vec<T::T>,
+    kind: ValueKind,
+    convert: fn(&T::T, ValueKind) -> Value,
+}
+
+impl<T: DataType> TypedReader<T> {
+    fn boxed(
+        column: ColumnDescPtr,
+        pages: Box<dyn PageReader>,
+        convert: fn(&T::T, ValueKind) -> Value,
+    ) -> Box<dyn RecordReader> {
+        let kind = ValueKind::of(&column);
+        Box::new(TypedReader::<T> { reader: ColumnReaderImpl::new(column, pages), buffer: Vec::new(), kind, convert })
+    }
+}
+
+impl<T: DataType> RecordReader for TypedReader<T> {
+    fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError> {
+        let definitions = Some(&mut record.definition_levels);
+        let repetitions = Some(&mut record.repetition_levels);
+        let (_, _, level_count) = self.reader.read_records(1, definitions, repetitions, &mut self.buffer)?;
+        budget.spend(level_count * VALUE_BYTES);
+        for raw in self.buffer.drain(..) {
+            if budget.is_exceeded() {
+                break;
+            }
+            let value = (self.convert)(&raw, self.kind);
+            budget.spend(heap_bytes(&value));
+            record.values.push_back(value);
+        }
+        self.buffer.shrink_to(BUFFER_VALUES);
+        Ok(level_count > 0)
+    }
+}
+
+fn heap_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len(),
+        Value::Array(values) => values.iter().map(|value| VALUE_BYTES + heap_bytes(value)).sum(),
+        Value::Object(entries) => {
+            OBJECT_BYTES + entries.iter().map(|(key, value)| VALUE_BYTES + key.len() + heap_bytes(value)).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
+/// A leaf column of a row group, read one row at a time.
+pub(super) struct ColumnCursor {
+    column: ColumnDescPtr,
+    reader: Box<dyn RecordReader>,
+    record: ColumnRecord,
+}
+
+impl ColumnCursor {
+    pub(super) fn new(column: ColumnDescPtr, pages: Box<dyn PageReader>) -> ColumnCursor {
+        let of = column.clone();
+        let reader = match column.physical_type() {
+            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(of, pages, |flag, _| Value::Bool(*flag)),
+            PhysicalType::INT32 => TypedReader::<Int32Type>::boxed(of, pages, |int, kind| values::int32(*int, kind)),
+            PhysicalType::INT64 => TypedReader::<Int64Type>::boxed(of, pages, |int, kind| values::int64(*int, kind)),
+            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(of, pages, |time, _| values::int96(time)),
+            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(of, pages, |float, _| values::float(*float)),
+            PhysicalType::DOUBLE => TypedReader::<DoubleType>::boxed(of, pages, |float, _| values::double(*float)),
+            PhysicalType::BYTE_ARRAY => {
+                TypedReader::<ByteArrayType>::boxed(of, pages, |bytes, kind| values::bytes(bytes.data(), kind))
+            }
+            PhysicalType::FIXED_LEN_BYTE_ARRAY => {
+                TypedReader::<FixedLenByteArrayType>::boxed(of, pages, |bytes, kind| values::bytes(bytes.data(), kind))
+            }
+        };
+        ColumnCursor { column, reader, record: ColumnRecord::default() }
+    }
+
+    fn load_row(&mut self, budget: &mut RowBudget) -> Result<(), ParquetError> {
+        if !self.reader.read(&mut self.record, budget)? {
+            return Err(self.damaged());
+        }
+        Ok(())
+    }
+
+    fn release_row(&mut self) {
+        let record = &mut self.record;
+        record.position = 0;
+        for levels in [&mut record.definition_levels, &mut record.repetition_levels] {
+            levels.clear();
+            levels.shrink_to(BUFFER_VALUES);
+        }
+        record.values.clear();
+        record.values.shrink_to(BUFFER_VALUES);
+    }
+
+    fn definition_level(&self) -> i16 {
+        self.record.definition_levels.get(self.record.position).copied().unwrap_or(0)
+    }
+
+    fn repetition_level(&self) -> i16 {
+        self.record.repetition_levels.get(self.record.position).copied().unwrap_or(0)
+    }
+
+    fn take_value(&mut self) -> Result<Value, ParquetError> {
+        self.record.position += 1;
+        self.record.values.pop_front().ok_or_else(|| self.damaged())
+    }
+
+    fn damaged(&self) -> ParquetError {
+        ParquetError::General(format!("the column {} has too few values", self.column.path().string()))
+    }
+}
+
+/// A field of the schema.
+struct FieldNode {
+    name: String,
+    repetition: Repetition,
+    levels: Levels,
+    /// The indexes of the leaf columns below this field; never empty.
+    columns: Range<usize>,
+    shape: FieldShape,
+}
+
+/// The levels at which a field is present, and at which it repeats.
+#[derive(Clone, Copy, Default)]
+struct Levels {
+    definition: i16,
+    repetition: i16,
+}
+
+enum FieldShape {
+    Leaf,
+    Struct(Vec<FieldNode>),
+    /// A group that exists only to encode a list; its value is that of its single child.
+    Wrapper(Box<FieldNode>),
+    /// The child is a repeated [`FieldShape::MapEntry`].
+    Map(Box<FieldNode>),
+    /// A key and, unless the map is a set, a value.
+    MapEntry(Vec<FieldNode>),
+    /// A group whose columns hold an encoding that is not decoded here.
+    Variant(Vec<FieldNode>),
+}
+
+/// The role that a field has for its parent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldRole {
+    Plain,
+    ListChild,
+    MapChild,
+}
+
+/// The top-level fields of a file.
+pub(super) struct RowShape {
+    fields: Vec<FieldNode>,
+}
+
+impl RowShape {
+    pub(super) fn of_schema(schema: &Type) -> Result<RowShape, ParquetError> {
+        let mut builder = ShapeBuilder { next_column: 0, depth: 0 };
+        let fields = builder.children(schema, Levels::default(), FieldRole::Plain)?;
+        if !(1..=COLUMNS_MAX).contains(&builder.next_column) {
+            let message = format!("it has {} columns; 1 to {COLUMNS_MAX} are read", builder.next_column);
+            return Err(ParquetError::General(message));
+        }
+        Ok(RowShape { fields })
+    }
+
+    /// Reads the next row. A row that is too large is skipped and rejected.
+    pub(super) fn read_row(&self, columns: &mut [ColumnCursor]) -> Result<RowResult, ParquetError> {
+        let mut budget = RowBudget::default();
+        for column in columns.iter_mut() {
+            column.load_row(&mut budget)?;
+            if budget.is_exceeded() {
+                column.release_row();
+            }
+        }
+        let row = read_struct(&self.fields, columns, &mut budget)?;
+        columns.iter_mut().for_each(ColumnCursor::release_row);
+        if budget.is_exceeded() {
+            return Ok(Err(Reason::of_line(format!("the row is larger than {} MiB", ROW_BYTES_MAX >> 20))));
+        }
+        Ok(Ok(row))
+    }
+}
+
+struct ShapeBuilder {
+    next_column: usize,
+    depth: usize,
+}
+
+impl ShapeBuilder {
+    fn children(&mut self, group: &Type, levels: Levels, role: FieldRole) -> Result<Vec<FieldNode>, ParquetError> {
+        if self.depth == NESTING_MAX {
+            return Err(ParquetError::General(format!("its columns are nested more than {NESTING_MAX} deep")));
+        }
+        self.depth += 1;
+        let mut nodes = Vec::new();
+        for field in group.get_fields() {
+            nodes.push(self.field(field, levels, role)?);
+        }
+        self.depth -= 1;
+        // A group without columns has no values.
+        nodes.retain(|node| !node.columns.is_empty());
+        Ok(nodes)
+    }
+
+    fn field(&mut self, field: &Type, parent: Levels, role: FieldRole) -> Result<FieldNode, ParquetError> {
+        let repetition = field.get_basic_info().repetition();
+        let levels = Levels {
+            definition: parent.definition + i16::from(repetition != Repetition::REQUIRED),
+            repetition: parent.repetition + i16::from(repetition == Repetition::REPEATED),
+        };
+        let first_column = self.next_column;
+        let shape = if field.is_primitive() {
+            self.next_column += 1;
+            FieldShape::Leaf
+        } else {
+            self.group(field, levels, role)?
+        };
+        Ok(FieldNode {
+            name: field.name().to_owned(),
+            repetition,
+            levels,
+            columns: first_column..self.next_column,
+            shape,
+        })
+    }
+
+    fn group(&mut self, group: &Type, levels: Levels, role: FieldRole) -> Result<FieldShape, ParquetError> {
+        let info = group.get_basic_info();
+        let has_one_repeated_child =
+            matches!(group.get_fields(), [child] if child.get_basic_info().repetition() == Repetition::REPEATED);
+        let child_role = match info.converted_type() {
+            _ if !has_one_repeated_child || role == FieldRole::MapChild => FieldRole::Plain,
+            ConvertedType::LIST => FieldRole::ListChild,
+            ConvertedType::MAP | ConvertedType::MAP_KEY_VALUE => FieldRole::MapChild,
+            _ => FieldRole::Plain,
+        };
+        // Older writers let the repeated group be the element itself, and mark that by these names.
+        let is_element = has_one_repeated_child || group.name() == "array" || group.name().ends_with("_tuple");
+        let wraps_element = role == FieldRole::ListChild && !is_element;
+
+        let mut children = self.children(group, levels, child_role)?;
+        Ok(match children.len() {
+            _ if matches!(info.logical_type_ref(), Some(LogicalType::Variant(_))) => FieldShape::Variant(children),
+            _ if role == FieldRole::MapChild => FieldShape::MapEntry(children),
+            1 if child_role == FieldRole::MapChild => FieldShape::Map(Box::new(children.remove(0))),
+            1 if child_role == FieldRole::ListChild || wraps_element => {
+                FieldShape::Wrapper(Box::new(children.remove(0)))
+            }
+            _ => FieldShape::Struct(children),
+        })
+    }
+}
+
+fn read_struct(
+    fields: &[FieldNode],
+    columns: &mut [ColumnCursor],
+    budget: &mut RowBudget,
+) -> Result<Object, ParquetError> {
+    let mut object = Object::new();
+    budget.spend(OBJECT_BYTES);
+    for field in fields {
+        if budget.spend(field.name.len()) {
+            object.insert(field.name.clone(), field.read(columns, budget)?);
+        }
+    }
+    Ok(object)
+}
+
+impl FieldNode {
+    /// Reads the field: null if it is absent, and a list if it is repeated. Over budget, the result is meaningless.
+    fn read(&self, columns: &mut [ColumnCursor], budget: &mut RowBudget) -> Result<Value, ParquetError> {
+        if !budget.spend(VALUE_BYTES) {
+            return Ok(Value::Null);
+        }
+        let is_repeated = self.repetition == Repetition::REPEATED;
+        if columns[self.columns.start].definition_level() < self.levels.definition {
+            // Every column below an absent field has one level and no value.
+            columns[self.columns.clone()].iter_mut().for_each(|column| column.record.position += 1);
+            return Ok(if is_repeated { Value::Array(Vec::new()) } else { Value::Null });
+        }
+        let first = self.read_present(columns, budget)?;
+        if !is_repeated {
+            return Ok(first);
+        }
+        let mut elements = vec![first];
+        while !budget.is_exceeded() && columns[self.columns.start].repetition_level() >= self.levels.repetition {
+            elements.push(self.read_present(columns, budget)?);
+        }
+        Ok(Value::Array(elements))
+    }
+
+    fn read_present(&self, columns: &mut [ColumnCursor], budget: &mut RowBudget) -> Result<Value, ParquetError> {
+        match &self.shape {
+            FieldShape::Leaf => columns[self.columns.start].take_value(),
+            FieldShape::Struct(fields) => read_struct(fields, columns, budget).map(Value::Object),
+            FieldShape::Wrapper(child) => child.read(columns, budget),
+            FieldShape::Map(entries) => {
+                budget.spend(OBJECT_BYTES);
+                Ok(object_of_entries(entries.read(columns, budget)?))
+            }
+            FieldShape::MapEntry(parts) => parts.iter().map(|part| part.read(columns, budget)).collect(),
+            FieldShape::Variant(fields) => {
+                read_struct(fields, columns, budget)?;
+                Ok(values::unsupported("VARIANT"))
+            }
+        }
+    }
+}
+
+/// Turns `[[key, value], ...]` into an object. Keys that are not texts are written as JSON.
+fn object_of_entries(entries: Value) -> Value {
+    let Value::Array(entries) = entries else { return entries };
+    let mut object = Object::new();
+    for entry in entries {
+        let mut parts = match entry {
+            Value::Array(parts) => parts.into_iter(),
+            key => vec![key].into_iter(),
+        };
+        let key = match parts.next().unwrap_or_default() {
+            Value::String(text) => text,
+            other => other.to_string(),
+        };
+        object.insert(key, parts.next().unwrap_or_default());
+    }
+    Value::Object(object)
+}

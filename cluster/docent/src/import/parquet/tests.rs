@@ -1,0 +1,231 @@
+//! Tests of the Parquet reader, on files that they write themselves.
+
+use super::*;
+use crate::import::events::{Defaults, Jsonl};
+use crate::import::file::Input;
+use crate::import::row::Source;
+use crate::import::time::Times;
+use docent_proto::v1::Event;
+use parquet::column::writer::ColumnWriter;
+use parquet::data_type::{ByteArray, FixedLenByteArray, Int96};
+use parquet::file::writer::SerializedFileWriter;
+use parquet::schema::parser::parse_message_type;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The values of one leaf column. Integers are cast to the column's physical type.
+pub(in crate::import) enum TestValues {
+    Integers(Vec<i64>),
+    Floats(Vec<f64>),
+    Bytes(Vec<Vec<u8>>),
+}
+use TestValues::{Bytes, Floats, Integers};
+
+pub(in crate::import) struct TestColumn {
+    values: TestValues,
+    definitions: Vec<i16>,
+    repetitions: Vec<i16>,
+}
+
+impl TestValues {
+    pub(in crate::import) fn texts(texts: &[&str]) -> TestValues {
+        Bytes(texts.iter().map(|text| text.as_bytes().to_vec()).collect())
+    }
+
+    pub(in crate::import) fn required(self) -> TestColumn {
+        self.nested(&[], &[])
+    }
+
+    pub(in crate::import) fn nested(self, definitions: &[i16], repetitions: &[i16]) -> TestColumn {
+        TestColumn { values: self, definitions: definitions.to_vec(), repetitions: repetitions.to_vec() }
+    }
+}
+
+fn map_all<T, U>(values: Vec<T>, convert: impl Fn(T) -> U) -> Vec<U> {
+    values.into_iter().map(convert).collect()
+}
+
+pub(in crate::import) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
+    let schema = Arc::new(parse_message_type(&format!("message table {{ {fields} }}")).unwrap());
+    let mut writer = SerializedFileWriter::new(std::fs::File::create(path).unwrap(), schema, Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    for TestColumn { values, definitions, repetitions } in columns {
+        let def = Some(&definitions[..]).filter(|levels| !levels.is_empty());
+        let rep = Some(&repetitions[..]).filter(|levels| !levels.is_empty());
+        let mut column = group.next_column().unwrap().unwrap();
+        let written = match (column.untyped(), values) {
+            (ColumnWriter::Int32ColumnWriter(to), Integers(ints)) => {
+                to.write_batch(&map_all(ints, |int| int as i32), def, rep)
+            }
+            (ColumnWriter::Int64ColumnWriter(to), Integers(ints)) => to.write_batch(&ints, def, rep),
+            (ColumnWriter::Int96ColumnWriter(to), Integers(days)) => {
+                to.write_batch(&map_all(days, |day| Int96::from(vec![1_000_000_000, 0, day as u32])), def, rep)
+            }
+            (ColumnWriter::FloatColumnWriter(to), Floats(floats)) => {
+                to.write_batch(&map_all(floats, |float| float as f32), def, rep)
+            }
+            (ColumnWriter::DoubleColumnWriter(to), Floats(floats)) => to.write_batch(&floats, def, rep),
+            (ColumnWriter::ByteArrayColumnWriter(to), Bytes(bytes)) => {
+                to.write_batch(&map_all(bytes, ByteArray::from), def, rep)
+            }
+            (ColumnWriter::FixedLenByteArrayColumnWriter(to), Bytes(bytes)) => {
+                to.write_batch(&map_all(bytes, FixedLenByteArray::from), def, rep)
+            }
+            _ => panic!("the values do not fit the column's type"),
+        };
+        written.unwrap();
+        column.close().unwrap();
+    }
+    group.close().unwrap();
+    writer.close().unwrap();
+}
+
+fn all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
+    std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.record)).collect()
+}
+
+fn read_within(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    write_file(file.path(), fields, columns);
+    all_rows(ParquetRows::open_within(file.path(), limits)?)
+}
+
+/// Reads the values of the top-level field `x`.
+fn read_x(fields: &str, columns: Vec<TestColumn>) -> Value {
+    let rows = read_within(PageLimits::default(), fields, columns).unwrap();
+    rows.into_iter().map(|row| row.unwrap().remove("x").unwrap()).collect()
+}
+
+fn read_events(fields: &str, columns: Vec<TestColumn>) -> Vec<Result<Event, Reason>> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    write_file(file.path(), fields, columns);
+    let times = Times::default();
+    let defaults = Defaults { event_type: String::new(), timestamp_ms: None, times, now_ms: i64::MAX, unrated: None };
+    let mut events = Jsonl::open(Input::open(file.path()).unwrap(), &[], defaults).unwrap();
+    std::iter::from_fn(|| events.next_row().unwrap()).map(|row| row.record).collect()
+}
+
+#[test]
+fn typed_columns_keep_their_meaning() {
+    let big = |unscaled: i128| Bytes(vec![unscaled.to_be_bytes().to_vec()]);
+    let cases = [
+        ("fixed_len_byte_array(16) x (UUID)", big(0x0b9c2f1e_7a44_4c1d_9e3b_5d6f7a8b9c0d), {
+            json!("0b9c2f1e-7a44-4c1d-9e3b-5d6f7a8b9c0d")
+        }),
+        ("fixed_len_byte_array(16) x (DECIMAL(38,0))", big(10i128.pow(37)), json!(10i128.pow(37).to_string())),
+        ("fixed_len_byte_array(16) x (DECIMAL(38,9))", big(42_000_000_000), json!("42")),
+        ("int32 x (DECIMAL(9,3))", Integers(vec![-50]), json!("-0.05")),
+        ("int64 x (DECIMAL(18,2))", Integers(vec![0]), json!("0")),
+        ("int64 x (INTEGER(64,false))", Integers(vec![-1]), json!(u64::MAX)),
+        ("int32 x (INTEGER(32,false))", Integers(vec![-1]), json!(u32::MAX)),
+        ("binary x", TestValues::texts(&["sku-1"]), json!("sku-1")),
+        ("binary x (JSON)", TestValues::texts(&[r#"{"a":[1]}"#]), json!({ "a": [1] })),
+        ("int64 x (TIMESTAMP(MILLIS,true))", Integers(vec![1_500]), json!("1970-01-01T00:00:01.5Z")),
+        ("int64 x (TIMESTAMP(MICROS,false))", Integers(vec![-1_000_000]), json!("1969-12-31T23:59:59Z")),
+        ("int64 x (TIMESTAMP(NANOS,true))", Integers(vec![2_000_000_000]), json!("1970-01-01T00:00:02Z")),
+        ("int96 x", Integers(vec![2_440_589]), json!("1970-01-02T00:00:01Z")),
+        ("int32 x (DATE)", Integers(vec![2_932_896]), json!("9999-12-31")),
+        ("int64 x (TIME(NANOS,false))", Integers(vec![61_000_000_000]), json!("00:01:01")),
+        ("float x", Floats(vec![19.99]), json!(19.99)),
+        ("double x", Floats(vec![f64::NAN]), Value::Null),
+        ("fixed_len_byte_array(2) x (FLOAT16)", Bytes(vec![vec![0x80, 0xc4]]), json!(-4.5)),
+    ];
+    for (field, values, expected) in cases {
+        assert_eq!(read_x(&format!("required {field};"), vec![values.required()]), json!([expected]), "{field}");
+    }
+}
+
+#[test]
+fn lists_maps_and_structs_are_assembled() {
+    let list = "optional group x (LIST) { repeated group list { optional int32 element; } }";
+    let column = Integers(vec![1, 2, 3]).nested(&[3, 2, 3, 0, 1, 3], &[0, 1, 1, 0, 0, 0]);
+    assert_eq!(read_x(list, vec![column]), json!([[1, null, 2], null, [], [3]]));
+
+    let older_list = "required group x (LIST) { repeated int32 array; }";
+    assert_eq!(read_x(older_list, vec![Integers(vec![1, 2]).nested(&[1, 1, 0], &[0, 1, 0])]), json!([[1, 2], []]));
+
+    let map = "required group x (MAP) { repeated group key_value {
+        required binary key (UTF8); optional group value { repeated int32 n; }
+    } }";
+    let keys = TestValues::texts(&["a", "b"]).nested(&[1, 1, 0], &[0, 1, 0]);
+    let values = Integers(vec![1, 2]).nested(&[3, 3, 1, 0], &[0, 2, 1, 0]);
+    assert_eq!(read_x(map, vec![keys, values]), json!([{ "a": { "n": [1, 2] }, "b": null }, {}]));
+}
+
+#[test]
+fn ids_are_exact_or_refused_and_an_unused_column_refuses_nothing() {
+    let fields = "required double visitor; required binary sku; required int64 event_id; required binary thumbnail;";
+    let columns = vec![
+        Floats(vec![101.0, 1e17, 7.0]).required(),
+        Bytes(vec![b"sku-1".to_vec(), b"sku-1".to_vec(), vec![0xff]]).required(),
+        Integers(vec![17, 18, 19]).required(),
+        Bytes(vec![vec![0xff]; 3]).required(),
+    ];
+    let events = read_events(fields, columns);
+    let first = events[0].as_ref().unwrap();
+    assert_eq!([&first.user_id, &first.item_id, &first.event_id], ["101", "sku-1", "17"]);
+    assert!(events[1].as_ref().unwrap_err().message.contains("2^53"), "{:?}", events[1]);
+    assert!(events[2].as_ref().unwrap_err().to_string().starts_with("sku: "), "{:?}", events[2]);
+}
+
+type DecoderEnd = fn() -> Result<Option<RowResult>, ParquetError>;
+
+/// Delivers some rows, and then does what `end` does.
+struct FailingDecoder {
+    rows_left: u64,
+    end: DecoderEnd,
+}
+
+impl RowDecoder for FailingDecoder {
+    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError> {
+        if self.rows_left == 0 {
+            return (self.end)();
+        }
+        self.rows_left -= 1;
+        Ok(Some(Ok(Object::new())))
+    }
+}
+
+#[test]
+fn a_decoder_that_ends_early_fails_the_import() {
+    let ends: [DecoderEnd; 3] = [|| Ok(None), || Err(ParquetError::General("damaged".to_owned())), || panic!("a bug")];
+    for end in ends {
+        let decoder = Box::new(FailingDecoder { rows_left: 3, end });
+        let failure = all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
+        let expected = "f cannot be read as a parquet file: it ended after 3 of 6 rows";
+        assert!(failure.to_string().starts_with(expected), "{failure}");
+        assert_eq!(failure.exit, crate::failure::Exit::Failed);
+    }
+}
+
+#[test]
+fn a_file_that_is_cut_short_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), b"PAR1 and nothing else").unwrap();
+    let failure = ParquetRows::open(file.path()).err().unwrap();
+    assert!(failure.to_string().contains("cannot be read as a parquet file: it has no footer"), "{failure}");
+}
+
+#[test]
+fn pages_and_rows_are_bounded() {
+    let limits = PageLimits::default();
+    let text = "x".repeat(1_000);
+    // A row of `count` equal texts, after a row of one.
+    let list_of = |count: usize| {
+        let mut repetitions = vec![1; count + 1];
+        repetitions[..2].fill(0);
+        vec![TestValues::texts(&vec![text.as_str(); count + 1]).nested(&vec![1; count + 1], &repetitions)]
+    };
+    let read = |limits, count| read_within(limits, "repeated binary x (UTF8);", list_of(count));
+    for (limits, message) in [
+        (PageLimits { page_bytes: 999, ..limits }, "a page has"),
+        (PageLimits { held_bytes: 999, ..limits }, "the pages of one row"),
+        (PageLimits { row_values: 99, ..limits }, "more than 99 values in the column x"),
+    ] {
+        let failure = read(limits, 100).unwrap_err();
+        assert!(failure.to_string().contains(message), "{failure}");
+    }
+    assert!(read(PageLimits { row_values: 100, ..limits }, 100).unwrap()[1].is_ok());
+    let rows = read(limits, 40_000).unwrap();
+    assert!(rows[0].is_ok() && rows[1].as_ref().unwrap_err().message.contains("larger than 32 MiB"));
+}

@@ -1,0 +1,219 @@
+//! Converts Parquet values to JSON by their logical type, so that an id or a time means what its writer meant.
+
+use crate::import::lines::LINE_BYTES_MAX;
+use crate::json::read;
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, date};
+use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
+use parquet::data_type::Int96;
+use parquet::schema::types::ColumnDescriptor;
+use serde_json::{Value, json};
+
+/// The key of an object that stands for a value which cannot be converted. Such a value rejects its row only if a field
+/// is taken from it: a column of thumbnails must not stop an import.
+const UNREADABLE_KEY: &str = "\0unreadable";
+/// The widest decimal in use has 256 bits and 76 digits.
+const DECIMAL_BYTES_MAX: usize = 32;
+const DECIMAL_SCALES: std::ops::RangeInclusive<i32> = 0..=76;
+
+const MILLISECOND_NANOS: i64 = 1_000_000;
+const MICROSECOND_NANOS: i64 = 1_000;
+const DAY_NANOS: i128 = 86_400_000_000_000;
+/// The Julian day of 1970-01-01.
+const EPOCH_JULIAN_DAY: i128 = 2_440_588;
+
+/// What the values of a column mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ValueKind {
+    /// A signed number, or text.
+    Plain,
+    Unsigned,
+    Decimal {
+        scale: i32,
+    },
+    Date,
+    TimeOfDay {
+        unit_nanos: i64,
+    },
+    Timestamp {
+        unit_nanos: i64,
+    },
+    Uuid,
+    Json,
+    Float16,
+    Unsupported(&'static str),
+}
+
+impl ValueKind {
+    pub(super) fn of(column: &ColumnDescriptor) -> ValueKind {
+        let nanos = |unit: &TimeUnit| match unit {
+            TimeUnit::MILLIS => MILLISECOND_NANOS,
+            TimeUnit::MICROS => MICROSECOND_NANOS,
+            TimeUnit::NANOS => 1,
+        };
+        // The library derives the converted type from the logical type where there is an equivalent.
+        match (column.logical_type_ref(), column.converted_type()) {
+            (Some(LogicalType::Timestamp(time)), _) => ValueKind::Timestamp { unit_nanos: nanos(&time.unit) },
+            (Some(LogicalType::Time(time)), _) => ValueKind::TimeOfDay { unit_nanos: nanos(&time.unit) },
+            (Some(LogicalType::Uuid), _) => ValueKind::Uuid,
+            (Some(LogicalType::Float16), _) => ValueKind::Float16,
+            (Some(LogicalType::Geometry(_) | LogicalType::Geography(_)), _) => ValueKind::Unsupported("GEOMETRY"),
+            (_, ConvertedType::TIMESTAMP_MILLIS) => ValueKind::Timestamp { unit_nanos: MILLISECOND_NANOS },
+            (_, ConvertedType::TIMESTAMP_MICROS) => ValueKind::Timestamp { unit_nanos: MICROSECOND_NANOS },
+            (_, ConvertedType::TIME_MILLIS) => ValueKind::TimeOfDay { unit_nanos: MILLISECOND_NANOS },
+            (_, ConvertedType::TIME_MICROS) => ValueKind::TimeOfDay { unit_nanos: MICROSECOND_NANOS },
+            (_, ConvertedType::DATE) => ValueKind::Date,
+            (_, ConvertedType::DECIMAL) => ValueKind::Decimal { scale: column.type_scale() },
+            (_, ConvertedType::UINT_8 | ConvertedType::UINT_16 | ConvertedType::UINT_32 | ConvertedType::UINT_64) => {
+                ValueKind::Unsigned
+            }
+            (_, ConvertedType::JSON) => ValueKind::Json,
+            (_, ConvertedType::BSON) => ValueKind::Unsupported("BSON"),
+            (_, ConvertedType::INTERVAL) => ValueKind::Unsupported("INTERVAL"),
+            _ => ValueKind::Plain,
+        }
+    }
+}
+
+fn unreadable(reason: impl Into<String>) -> Value {
+    json!({ UNREADABLE_KEY: reason.into() })
+}
+
+pub(super) fn unsupported(type_name: &str) -> Value {
+    unreadable(format!("the Parquet type {type_name} is not supported; cast the column to text"))
+}
+
+/// Returns why a value, or an element of a list, could not be converted.
+pub(in crate::import) fn unreadable_reason(value: &Value) -> Option<&str> {
+    match value {
+        Value::Array(elements) => elements.iter().find_map(unreadable_reason),
+        other => other.get(UNREADABLE_KEY)?.as_str(),
+    }
+}
+
+pub(super) fn int32(int: i32, kind: ValueKind) -> Value {
+    match kind {
+        ValueKind::Unsigned => int.cast_unsigned().into(),
+        _ => int64(int.into(), kind),
+    }
+}
+
+pub(super) fn int64(int: i64, kind: ValueKind) -> Value {
+    match kind {
+        ValueKind::Unsigned => int.cast_unsigned().into(),
+        ValueKind::Decimal { scale } => decimal(&int.to_be_bytes(), scale),
+        ValueKind::Date => time_text(i128::from(int) * DAY_NANOS, |time| time.date().to_string()),
+        ValueKind::TimeOfDay { unit_nanos } => {
+            time_text(i128::from(int) * i128::from(unit_nanos), |time| time.time().to_string())
+        }
+        ValueKind::Timestamp { unit_nanos } => timestamp(i128::from(int) * i128::from(unit_nanos)),
+        _ => int.into(),
+    }
+}
+
+/// Converts the timestamps of Spark and Hive: nanoseconds of the day, then the Julian day.
+pub(super) fn int96(time: &Int96) -> Value {
+    let words = time.data();
+    let nanos_of_day = i128::from(words[1]) << 32 | i128::from(words[0]);
+    timestamp((i128::from(words[2]) - EPOCH_JULIAN_DAY) * DAY_NANOS + nanos_of_day)
+}
+
+/// Writes RFC 3339, so that no unit has to be guessed later. Times without a zone are taken as UTC.
+fn timestamp(nanos: i128) -> Value {
+    time_text(nanos, |time| format!("{time}Z"))
+}
+
+fn time_text(nanos_since_1970: i128, write: fn(DateTime) -> String) -> Value {
+    let seconds = i64::try_from(nanos_since_1970 / 1_000_000_000).ok();
+    let since_1970 = seconds.map(|seconds| SignedDuration::new(seconds, (nanos_since_1970 % 1_000_000_000) as i32));
+    match since_1970.and_then(|since| DateTime::from(date(1970, 1, 1)).checked_add(since).ok()) {
+        Some(time) => write(time).into(),
+        None => unreadable("the time lies outside the years -9999 to 9999"),
+    }
+}
+
+/// Keeps the shortest digits of the 32-bit number: 19.99, not 19.989999771118164.
+pub(super) fn float(float: f32) -> Value {
+    double(float.to_string().parse().unwrap_or(f64::NAN))
+}
+
+/// NaN is null, because data frames write it for a missing value.
+pub(super) fn double(float: f64) -> Value {
+    if float.is_infinite() { unreadable("the number is infinite") } else { float.into() }
+}
+
+pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
+    if bytes.len() > LINE_BYTES_MAX {
+        return unreadable(format!("the value is longer than {LINE_BYTES_MAX} bytes"));
+    }
+    match (kind, bytes) {
+        (ValueKind::Decimal { scale }, _) => decimal(bytes, scale),
+        (ValueKind::Uuid, _) => uuid(bytes).into(),
+        (ValueKind::Json, _) => read::value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
+        (ValueKind::Float16, &[low, high]) => float(float16(u16::from_le_bytes([low, high]))),
+        (ValueKind::Unsupported(type_name), _) => unsupported(type_name),
+        _ => match std::str::from_utf8(bytes) {
+            Ok(text) => text.into(),
+            Err(_) => unreadable("the column holds bytes that are not UTF-8; cast it to text, for example as hex"),
+        },
+    }
+}
+
+fn uuid(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(36);
+    for (index, byte) in bytes.iter().enumerate() {
+        if [4, 6, 8, 10].contains(&index) {
+            text.push('-');
+        }
+        text.push_str(&format!("{byte:02x}"));
+    }
+    text
+}
+
+/// Decodes an IEEE 754 half-precision number.
+fn float16(bits: u16) -> f32 {
+    let fraction = f32::from(bits & 0x3ff);
+    let magnitude = match i32::from(bits >> 10 & 0x1f) {
+        0 => fraction * 2f32.powi(-24),
+        31 if fraction == 0.0 => f32::INFINITY,
+        31 => f32::NAN,
+        exponent => (1024.0 + fraction) * 2f32.powi(exponent - 25),
+    };
+    if bits >> 15 == 1 { -magnitude } else { magnitude }
+}
+
+/// Writes a big-endian two's complement decimal as exact text without trailing zeros, so that 42.000 is the id `42`.
+fn decimal(bytes: &[u8], scale: i32) -> Value {
+    if bytes.len() > DECIMAL_BYTES_MAX || !DECIMAL_SCALES.contains(&scale) {
+        return unsupported("DECIMAL with more than 76 digits");
+    }
+    let is_negative = bytes.first().is_some_and(|first| *first >= 0x80);
+    // Least significant first. The magnitude of a negative number is its complement plus one.
+    let mut digits: Vec<u8> = Vec::new();
+    for &byte in bytes {
+        multiply_add(&mut digits, 256, u32::from(if is_negative { !byte } else { byte }));
+    }
+    multiply_add(&mut digits, 1, u32::from(is_negative));
+
+    let scale = scale as usize;
+    digits.resize(digits.len().max(scale + 1), 0);
+    let text: String = digits.iter().rev().map(|digit| char::from(b'0' + digit)).collect();
+    let (whole, fraction) = text.split_at(text.len() - scale);
+    let fraction = fraction.trim_end_matches('0');
+    let sign = if is_negative { "-" } else { "" };
+    let point = if fraction.is_empty() { "" } else { "." };
+    format!("{sign}{whole}{point}{fraction}").into()
+}
+
+fn multiply_add(digits: &mut Vec<u8>, factor: u32, addend: u32) {
+    let mut carry = addend;
+    for digit in digits.iter_mut() {
+        carry += u32::from(*digit) * factor;
+        *digit = (carry % 10) as u8;
+        carry /= 10;
+    }
+    while carry > 0 {
+        digits.push((carry % 10) as u8);
+        carry /= 10;
+    }
+}

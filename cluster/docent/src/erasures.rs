@@ -56,7 +56,7 @@ fn parse_line(bytes: &[u8]) -> Result<v1::Erasure, String> {
 /// # Errors
 /// A line that cannot be read ends the import, because going on would bring back what that user had erased.
 pub async fn import(cluster: &Cluster, path: &Path, is_dry_run: bool) -> Result<u64> {
-    let mut lines = Input::open(path)?.lines()?;
+    let mut lines = Input::open_or_empty(path)?.lines()?;
     let mut count = 0;
     let mut batch = Vec::new();
     loop {

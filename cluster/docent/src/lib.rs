@@ -11,6 +11,7 @@
 //! | [`show`] | tables for people, JSON for scripts, progress |
 //! | `local_path` | paths on the command line, which must not be URLs |
 //! | [`target`] | files that are complete or absent |
+//! | `settings_file` | small text files, read within a limit |
 //! | [`schema`] | what events mean, as a file |
 //! | [`scenarios`] | stored steering, as a file |
 //! | [`schedules`] | training schedules, as a file |
@@ -39,6 +40,7 @@ pub mod report;
 pub mod scenarios;
 pub mod schedules;
 pub mod schema;
+mod settings_file;
 pub mod show;
 pub mod snapshot;
 pub mod target;

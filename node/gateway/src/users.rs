@@ -89,7 +89,7 @@ impl Gateway {
             let mut accounts_by_alias = BTreeMap::new();
             for (i, user) in users.into_iter().enumerate() {
                 user.validate().map_err(|error| error.at(&format!("users[{i}]")))?;
-                if let Some(account) = user.merged_into.as_ref().filter(|account| **account != user.user_id) {
+                if let Some(account) = &user.merged_into {
                     accounts_by_alias.insert(user.user_id.clone(), account.clone());
                 }
                 groups.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
@@ -104,11 +104,7 @@ impl Gateway {
             for user_id in &left_out {
                 accounts_by_alias.remove(user_id);
             }
-            let links: Vec<(UserId, UserId)> = accounts_by_alias.into_iter().collect();
-            for links in links.chunks(IMPORTED_MERGES_AT_ONCE) {
-                let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
-                left_out.extend(try_join_all(merges).await?.into_iter().flatten());
-            }
+            left_out.extend(self.import_links(accounts_by_alias).await?);
             Ok(left_out)
         };
         self.admit_write("import_users", work).await
@@ -151,6 +147,17 @@ impl Gateway {
         };
         let write = protocol::write_to_person(&self.user_shards(self.write_deadline()), &user.user_id, import).await?;
         Ok((write.outcome != UserOutcome::Done).then(|| user.user_id.clone()))
+    }
+
+    /// Merges imported aliases into their accounts. Returns the aliases whose merge was refused.
+    pub(crate) async fn import_links(&self, accounts_by_alias: BTreeMap<UserId, UserId>) -> Result<Vec<UserId>> {
+        let links: Vec<_> = accounts_by_alias.into_iter().filter(|(alias, account)| alias != account).collect();
+        let mut refused = Vec::new();
+        for links in links.chunks(IMPORTED_MERGES_AT_ONCE) {
+            let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
+            refused.extend(try_join_all(merges).await?.into_iter().flatten());
+        }
+        Ok(refused)
     }
 
     /// Merges an imported alias into its account. Returns the alias if the merge was refused.

@@ -11,6 +11,7 @@ use crate::user::UserShard;
 use crate::view::Tx;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
+use docent_types::import::UserUpdate;
 use docent_types::merge::MergeLink;
 use docent_types::user::{Consent, UserChange};
 use docent_types::{TenantId, UserId};
@@ -61,6 +62,12 @@ impl UserShard {
             UserCommand::ImportUsers { mut users, .. } if users.len() == 1 => {
                 let user = users.remove(0);
                 let attributes = assignments(user.attributes);
+                (user.user_id, UserChange { attributes, block: user.blocks, ..opt_outs_of(user.consent) })
+            }
+            UserCommand::ImportUpdates { mut updates, .. } if updates.len() == 1 => {
+                let UserUpdate { user, removed_attributes } = updates.remove(0);
+                let mut attributes: BTreeMap<_, _> = removed_attributes.into_iter().map(|name| (name, None)).collect();
+                attributes.extend(assignments(user.attributes));
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_outs_of(user.consent) })
             }
             other => return self.carry_out(tx, index, other),

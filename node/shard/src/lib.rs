@@ -16,6 +16,8 @@
 //! | [`tally`] | reads of a user shard: how many users like each item, by day |
 //! | [`training`] | reads of a user shard: the training input of many users |
 //! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
+//! | [`item_import`] | partial updates of items by imports, and their undo log |
+//! | `user_import` | partial updates of users by imports |
 //! | `guard` | writes that count only while their object is as the client saw it |
 //! | [`merge`] | the state transitions of the protocol that merges a visitor into an account |
 //! | `forwarded` | writes under an alias, applied to its account |
@@ -37,6 +39,7 @@ mod guard;
 pub mod history;
 pub mod ingest_count;
 pub mod item;
+pub mod item_import;
 pub mod key;
 pub mod merge;
 mod once;
@@ -48,6 +51,7 @@ pub mod served;
 pub mod tally;
 pub mod training;
 pub mod user;
+mod user_import;
 pub mod view;
 
 pub use digest::Digest;

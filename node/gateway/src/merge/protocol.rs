@@ -180,6 +180,7 @@ fn is_redirected(outcome: &UserOutcome) -> bool {
     match outcome {
         UserOutcome::Redirected => true,
         UserOutcome::Partial { redirected, .. } => !redirected.is_empty(),
+        UserOutcome::Updated(outcome) => !outcome.redirected.is_empty(),
         _ => false,
     }
 }

@@ -109,6 +109,18 @@ sabotage: build-sabotage ## Prove the provers: each known bug must be caught. AR
 	cp target/release/docent-chaos target/sabotage
 	cargo run --release --locked -p docent-chaos --bin docent-sabotage -- --json target/sabotage/table.json $(ARGS)
 
+FUZZ_SECONDS ?= 60
+FUZZ_TARGETS ?= $(notdir $(wildcard chaos-tests/fuzz/seeds/*))
+.PHONY: fuzz
+fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory. FUZZ_SECONDS=600, FUZZ_TARGETS="filter token"
+	RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/chaos-tests/fuzz/instrument" cargo build --locked -p docent-fuzz --features libfuzzer
+	for target in $(FUZZ_TARGETS); do
+	  mkdir -p "target/fuzz/$$target"
+	  DOCENT_FUZZ_TARGET="$$target" target/debug/docent-fuzz "target/fuzz/$$target" "chaos-tests/fuzz/seeds/$$target" \
+	    -dict=chaos-tests/fuzz/dictionary -artifact_prefix="target/fuzz/$$target-" \
+	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -timeout=60 -entropic_scale_per_exec_time=1 -print_final_stats=1
+	done
+
 check: setup ## Lints and formatting
 	cargo fmt --all --check
 	cargo clippy --release --locked --workspace --all-targets -- -D warnings

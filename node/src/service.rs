@@ -23,7 +23,7 @@ use docent_serving::family::{self, Kept};
 use docent_serving::index::Index;
 use docent_serving::pool::{Pool, Priority};
 use docent_serving::popularity;
-use docent_serving::select::Selected;
+use docent_serving::select::{Selected, is_quick_to_evaluate};
 use docent_serving::together::Together;
 use docent_shard::View;
 use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
@@ -52,8 +52,6 @@ const INLINE_WORK_MAX: usize = 1 << 24;
 const ITEM_WORK_MIN: usize = 128;
 /// Tiers of boosts above which a search is long.
 const PASSES_MAX: usize = 8;
-/// Bytes of about a dozen clauses.
-const SHORT_SELECTION_BYTES: usize = 256;
 
 /// Serves requests about this node's shards.
 #[derive(Clone)]
@@ -64,7 +62,7 @@ pub struct ShardService {
     cuts: Arc<Cuts>,
     digests: Taker,
     threads: Threads,
-    scans: Arc<Together<Search, PerShard<ShardHits>>>,
+    scans: Arc<Together<PendingSearch, PerShard<ShardHits>>>,
     pool: Arc<Pool>,
     tallies: Tallies,
 }
@@ -208,7 +206,7 @@ impl ShardService {
 
     async fn answer_items(&self, request: Request, deadline: Deadline) -> Result<Response> {
         match request {
-            Request::Search(search) => self.search(search).await,
+            Request::Search(search) => self.search(search, deadline).await,
             Request::Read(read) => {
                 let is_long = is_long_read(&read);
                 aside(is_long, || self.read(read))
@@ -223,15 +221,17 @@ impl ShardService {
         }
     }
 
-    async fn search(&self, search: Search) -> Result<Response> {
+    async fn search(&self, search: Search, deadline: Deadline) -> Result<Response> {
         let (service, priority) = (self.clone(), self.priority(&search));
         let hits = match search.wanted.clone() {
-            Wanted::Popular(among) => self.pool.run(priority, move || service.popular(&among, &search)).await,
+            Wanted::Popular(among) => self.pool.run(priority, move || service.popular(&among, &search, deadline)).await,
             // Batched with others, a long history would keep them waiting; a short search costs less than waiting for company.
             Wanted::Model { .. } if priority != Priority::Usual => {
+                let search = PendingSearch { search, deadline };
                 self.pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await
             }
             Wanted::Model { .. } => {
+                let search = PendingSearch { search, deadline };
                 self.scans.ask(search, &self.pool, move |searches| service.scan(searches, priority)).await
             }
         };
@@ -240,15 +240,16 @@ impl ShardService {
 
     /// A window has to be looked for among all items, and an account may have a history of thousands.
     fn priority(&self, search: &Search) -> Priority {
+        let unevaluated_passes = search.selection.as_ref().is_some_and(is_quick_to_evaluate).then_some(PASSES_MAX);
         let passes = match &search.selection {
             None => Some(1),
             Some(selection) => search.shards.iter().try_fold(1, |most, filter| {
                 let (_, items) = self.shards.items(filter.shard).ok()?;
                 let known = items.serving.selected(selection).map(|selected| selected.searches());
-                Some(known.or((selection.bytes() <= SHORT_SELECTION_BYTES).then_some(PASSES_MAX))?.max(most))
+                Some(known.or(unevaluated_passes)?.max(most))
             }),
         };
-        // A long filter that has not been evaluated yet may take a pass over all items for each clause.
+        // A filter of many clauses that has not been evaluated yet may take a pass over all items for each clause.
         let Some(passes @ ..=PASSES_MAX) = passes else { return Priority::Low };
         match &search.wanted {
             Wanted::Popular(Among { window_days: None, category: None }) if search.selection.is_none() => {
@@ -269,21 +270,27 @@ impl ShardService {
         }
     }
 
-    fn popular(&self, Among { window_days, category }: &Among, search: &Search) -> PerShard<ShardHits> {
+    fn popular(
+        &self,
+        Among { window_days, category }: &Among,
+        search: &Search,
+        deadline: Deadline,
+    ) -> PerShard<ShardHits> {
         let popular = |ShardFilter { shard, exclude, seen }: &ShardFilter| {
             let (window_days, category) = (*window_days, category.as_deref());
             let wanted =
                 popularity::Wanted { exclude, seen: seen.as_slice(), window_days, category, ..Default::default() };
-            let selected = self.select(*shard, search.selection.as_ref())?;
+            let selected = self.select(*shard, search.selection.as_ref(), deadline)?;
             let n = search.n.min(HITS_MAX) as usize;
-            let (hits, rest) = self.found(*shard, |items| items.serving.popular(n, &wanted, selected.as_deref()))?;
-            Ok(ShardHits { hits, absent: absent(selected.as_deref()), ..rest })
+            let (hits, rest) =
+                self.found(*shard, |items| items.serving.popular(n, &wanted, selected.as_deref(), deadline))?;
+            Ok(with_attribute_summary(ShardHits { hits, ..rest }, selected.as_deref()))
         };
         search.shards.iter().map(|filter| (filter.shard, popular(filter))).collect()
     }
 
-    fn select(&self, shard: ShardId, selection: Option<&Query>) -> Result<Option<Arc<Selected>>> {
-        selection.map(|selection| self.shards.items(shard)?.1.serving.select(selection)).transpose()
+    fn select(&self, shard: ShardId, selection: Option<&Query>, deadline: Deadline) -> Result<Option<Arc<Selected>>> {
+        selection.map(|selection| self.shards.items(shard)?.1.serving.select(selection, deadline)).transpose()
     }
 
     fn read(&self, Read { tenant, what, shards }: Read) -> Result<Response> {
@@ -322,17 +329,17 @@ impl ShardService {
 
     /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
     /// pass over its rows.
-    fn scan(&self, searches: &[Search], priority: Priority) -> Vec<PerShard<ShardHits>> {
+    fn scan(&self, searches: &[PendingSearch], priority: Priority) -> Vec<PerShard<ShardHits>> {
         let mut parts: Vec<(usize, Asked<'_>)> = Vec::new();
         let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
-        for (at, search) in searches.iter().enumerate() {
+        for (at, &PendingSearch { ref search, deadline }) in searches.iter().enumerate() {
             let Wanted::Model { version, query } = &search.wanted else { continue };
             let (version, n) = (*version, search.n.min(HITS_MAX) as usize);
             for &ShardFilter { shard, ref exclude, ref seen } in &search.shards {
-                let selected = self.select(shard, search.selection.as_ref());
+                let selected = self.select(shard, search.selection.as_ref(), deadline);
                 let search = family::Search { query, exclude, seen: seen.as_slice(), among: None };
                 match selected {
-                    Ok(selected) => parts.push((at, Asked { shard, version, n, search, selected })),
+                    Ok(selected) => parts.push((at, Asked { shard, version, n, search, selected, deadline })),
                     Err(error) => found[at].push((shard, Err(error))),
                 }
             }
@@ -345,17 +352,18 @@ impl ShardService {
                 std::thread::yield_now();
             }
             let (shard, version, n) = alike(&together[0]);
+            // The shared pass goes on for as long as any of its callers waits.
+            let deadline = together.iter().map(|(_, asked)| asked.deadline).fold(together[0].1.deadline, Deadline::max);
             let searches: Vec<_> =
                 together.iter().map(|(_, asked)| (asked.search, asked.selected.as_deref())).collect();
             let hits: Vec<Result<ShardHits>> = match self
-                .found(shard, |items| items.serving.scan(version, &searches, n))
+                .found(shard, |items| items.serving.scan(version, &searches, n, deadline))
             {
                 Ok((all, rest)) => all.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..rest.clone() })).collect(),
                 Err(error) => vec![Err(error); searches.len()],
             };
             for ((at, asked), hits) in together.iter().zip(hits) {
-                let absent = absent(asked.selected.as_deref());
-                found[*at].push((shard, hits.map(|hits| ShardHits { absent, ..hits })));
+                found[*at].push((shard, hits.map(|hits| with_attribute_summary(hits, asked.selected.as_deref()))));
             }
         }
         found
@@ -378,7 +386,10 @@ impl ShardService {
         let started = tokio::time::Instant::now();
         let (found, items) = find(&items)?;
         metrics::histogram!("docent_index_search_seconds").record(started.elapsed().as_secs_f64());
-        Ok((found, ShardHits { hits: Vec::new(), items, applied, is_stale, absent: Vec::new() }))
+        Ok((
+            found,
+            ShardHits { hits: Vec::new(), items, applied, is_stale, absent: Vec::new(), value_kinds: Vec::new() },
+        ))
     }
 
     fn items(&self, tenant: &TenantId, id: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
@@ -402,6 +413,12 @@ impl ShardService {
     }
 }
 
+/// A model search that waits for a thread.
+struct PendingSearch {
+    search: Search,
+    deadline: Deadline,
+}
+
 /// The part of a search that addresses one shard.
 struct Asked<'a> {
     shard: ShardId,
@@ -409,10 +426,17 @@ struct Asked<'a> {
     n: usize,
     search: family::Search<'a>,
     selected: Option<Arc<Selected>>,
+    deadline: Deadline,
 }
 
-fn absent(selected: Option<&Selected>) -> Vec<String> {
-    selected.map(|selected| selected.absent.clone()).unwrap_or_default()
+/// Adds what the shard holds of the attributes that a selection names, from which the gateway makes warnings.
+fn with_attribute_summary(hits: ShardHits, selected: Option<&Selected>) -> ShardHits {
+    match selected {
+        Some(selected) => {
+            ShardHits { absent: selected.absent.clone(), value_kinds: selected.value_kinds.clone(), ..hits }
+        }
+        None => hits,
+    }
 }
 
 impl Staleness {

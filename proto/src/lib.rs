@@ -7,12 +7,14 @@
 //! | [`internal`] | the bodies inside those envelopes |
 //! | [`convert`] | between [`v1`] and the domain's types |
 //! | [`codec`] | what a message may grow to |
+//! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
 
 use bytes::Bytes;
 use docent_types::{Error, Kind, Result};
 
 pub mod codec;
 pub mod convert;
+pub mod decoded_size;
 pub mod internal;
 
 /// The clients' interface.

@@ -28,6 +28,7 @@ mod input;
 mod lab_local;
 mod lab_network;
 mod lab_power;
+mod limits;
 mod meaning;
 mod membership;
 mod metrics;

@@ -69,6 +69,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-chaos", &["api", "model", "proto", "trial"]),
+    ("docent-fuzz", &["types", "api", "proto", "steering", "gateway", "coordinator", "docent"]),
 ];
 
 /// Third-party crates that only these of ours may name.

@@ -1,7 +1,7 @@
 //! Values of attributes and of events' contexts as JSON has them. Docent keeps text: `9.5`, `true`, `red|blue`, `52.5,13.4`.
 
 use docent_types::limits::{TEXT_BYTES_MAX, VECTOR_BYTES_MAX};
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,16 +46,40 @@ impl ToSchema for AttributeChange {}
 
 /// Values by name.
 pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let values = BTreeMap::<String, Text>::deserialize(deserializer)?;
-    Ok(values.into_iter().map(|(name, value)| (name, value.0)).collect())
+    deserializer.deserialize_map(AttributesVisitor(|value: Text| value.0))
 }
 
 /// Values by name; `null` removes one.
 pub(crate) fn changes<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, Option<String>>, D::Error> {
-    let values = BTreeMap::<String, Option<Text>>::deserialize(deserializer)?;
-    Ok(values.into_iter().map(|(name, value)| (name, value.map(|value| value.0))).collect())
+    deserializer.deserialize_map(AttributesVisitor(|value: Option<Text>| value.map(|value| value.0)))
+}
+
+/// Converts each value as it is read, so that the map is built only once.
+struct AttributesVisitor<Read, Stored>(fn(Read) -> Stored);
+
+impl<'de, Read: Deserialize<'de>, Stored> Visitor<'de> for AttributesVisitor<Read, Stored> {
+    type Value = BTreeMap<String, Stored>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
+        let mut attributes = BTreeMap::new();
+        while let Some((name, value)) = entries.next_entry()? {
+            attributes.insert(name, self.0(value));
+        }
+        Ok(attributes)
+    }
+}
+
+/// Writes a number with the fewest digits that read back as the same value. Very large and very small numbers get an
+/// exponent: written out, the five bytes `1e308` would become 309.
+fn number_text(number: f64) -> String {
+    let is_short = number == 0.0 || (1e-5..1e16).contains(&number.abs());
+    if is_short { number.to_string() } else { format!("{number:e}") }
 }
 
 /// One value, or several as one text.
@@ -97,19 +121,18 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Text, E> {
-        Ok(Text(number.to_string()))
+        Ok(Text(number_text(number)))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Text, A::Error> {
         let (mut joined, mut are_texts) = (String::new(), None);
-        while let Some(entry) = entries.next_element::<Entry>()? {
+        while let Some(entry) = entries.next_element::<ListEntry>()? {
             let (text, is_text) = match entry {
-                Entry::Whole(number) => (number.to_string(), false),
-                Entry::Number(number) => (number.to_string(), false),
-                Entry::Text(text) if text.contains('|') => {
+                ListEntry::Number(text) => (text, false),
+                ListEntry::Text(text) if text.contains('|') => {
                     return Err(A::Error::custom("a string in a list must not contain |"));
                 }
-                Entry::Text(text) => (text, true),
+                ListEntry::Text(text) => (text, true),
             };
             match are_texts.replace(is_text) {
                 None => {}
@@ -124,16 +147,47 @@ impl<'de> Visitor<'de> for TextVisitor {
                 return Err(A::Error::custom(format!("the list is longer than {bytes_max} bytes as text")));
             }
         }
+        joined.shrink_to_fit();
         Ok(Text(joined))
     }
 }
 
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "a list must contain strings or numbers")]
-enum Entry {
-    Whole(i64),
-    Number(f64),
+/// An entry of a list, as text. `serde(untagged)` would buffer a nested list of any size before refusing it.
+enum ListEntry {
+    Number(String),
     Text(String),
+}
+
+impl<'de> Deserialize<'de> for ListEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ListEntry, D::Error> {
+        deserializer.deserialize_any(ListEntryVisitor)
+    }
+}
+
+struct ListEntryVisitor;
+
+impl Visitor<'_> for ListEntryVisitor {
+    type Value = ListEntry;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string or a number: a list must contain strings or numbers")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<ListEntry, E> {
+        Ok(ListEntry::Text(text.to_owned()))
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<ListEntry, E> {
+        Ok(ListEntry::Number(number.to_string()))
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<ListEntry, E> {
+        Ok(ListEntry::Number(number.to_string()))
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<ListEntry, E> {
+        Ok(ListEntry::Number(number_text(number)))
+    }
 }
 
 #[cfg(test)]
@@ -148,6 +202,10 @@ mod tests {
             ("\"a|b\"", "a|b"),
             ("9.50", "9.5"),
             ("-3", "-3"),
+            ("0.0", "0"),
+            ("1.7e12", "1700000000000"),
+            ("1e308", "1e308"),
+            ("[-2.5e-300, 1e16, 0.00001]", "-2.5e-300,1e16,0.00001"),
             ("true", "true"),
             ("[\"red\", \"light blue\"]", "red|light blue"),
             ("[52.5, 13]", "52.5,13"),

@@ -42,7 +42,7 @@ pub struct Space {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<bool>,
     /// Choice of values, at most 32.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
     pub one_of: Option<Vec<f64>>,
 }
 

@@ -16,6 +16,7 @@ use hyper::body::{Frame, Incoming, SizeHint};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tower::ServiceExt;
 
@@ -44,7 +45,8 @@ impl Exchange {
     /// One request, one answer.
     pub(crate) async fn serve(self, request: Request<Incoming>) -> Response<Body> {
         let Exchange { routes, memory, connection, queue } = self;
-        let turn = Arc::new(Turn { held: memory.receive(&connection), work: OnceLock::new() });
+        let turn =
+            Arc::new(Turn { held: memory.receive(&connection), work: OnceLock::new(), overdraft: OnceLock::new() });
         connection.touch();
         // One without a body asks for something, be it whether the process lives.
         if !request.body().is_end_stream()
@@ -68,7 +70,8 @@ impl Exchange {
             Body::new(arriving)
         });
         let coding = Coding::negotiate(&mut request, &turn);
-        let kept = Kept::default();
+        request.extensions_mut().insert(turn.clone());
+        let kept = Kept::for_request(&turn.held);
         let Ok(response) = kept.during(routes.oneshot(request)).await;
         let response = coding.apply(response).await;
         drop(turn);
@@ -89,6 +92,21 @@ pub(crate) struct Turn {
     pub(crate) held: Held,
     /// Once everything has come.
     work: OnceLock<Work>,
+    /// Set if the decoded request is not counted in `held`, for lack of room.
+    overdraft: OnceLock<OwnedSemaphorePermit>,
+}
+
+impl Turn {
+    /// Waits until the body may be decoded into about `bytes`, which are then held until the request is answered.
+    ///
+    /// # Errors
+    /// `Overloaded` if that takes too long.
+    pub(crate) async fn reserve_for_decoding(&self, bytes: usize) -> docent_types::Result<()> {
+        if let Some(permit) = self.held.grow_for_decoding(bytes).await? {
+            self.overdraft.get_or_init(|| permit);
+        }
+        Ok(())
+    }
 }
 
 /// A body that is counted as it comes.
@@ -103,13 +121,11 @@ struct Arriving {
 }
 
 impl Arriving {
-    /// From the end of the body on the server has its turn. What was decoded lies beside the bytes then.
+    /// From the end of the body on the server has its turn.
     fn look(&self, is_over: bool) {
         if is_over && self.turn.work.get().is_none() {
             let _first = self.turn.work.set(self.connection.work());
-            let bytes = self.turn.held.arrived();
-            // Nobody is refused for that: everything is there.
-            let _full = self.turn.held.grow(bytes);
+            self.turn.held.arrived();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! gzip for both protocols. A request is bounded and counted as it is decompressed; an answer is compressed only if it is large.
 
-mod messages;
+pub(crate) mod messages;
 
 use crate::exchange::Turn;
 use crate::http::problem::Problem;
@@ -131,8 +131,6 @@ impl Inflater {
             }
             Ok::<_, Problem>(())
         })?;
-        // The decoded form is counted too, and never refused, as with a plain body.
-        let _full = self.turn.held.grow(plain.len());
         Ok(plain)
     }
 

@@ -14,7 +14,7 @@
 
 mod admin;
 mod ask;
-mod body;
+pub(crate) mod body;
 mod data;
 mod experiments;
 mod guard;

@@ -17,7 +17,7 @@ use docent_types::sabotage::{Bug, is};
 use docent_types::schema::check_attributes;
 use docent_types::{Error, ItemId, Kind, NodeId, Position, Result, ShardId, TenantId, codec};
 use futures::future::join_all;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Between two looks at how far the replicas are; a heartbeat carries the commit to them at the latest after 250 ms.
@@ -66,7 +66,8 @@ impl Gateway {
     /// Changes parts of items' metadata and leaves the rest, whoever else changes them at the same moment. Returns those that are not there.
     ///
     /// # Errors
-    /// `Invalid` where an item would not be valid: nothing of its shard is changed then. The first shard's that failed; items of others may be changed.
+    /// `Invalid` where an item would not be valid: nothing of its shard is changed then, unless the batch is so
+    /// large that it is written in parts. The first shard's that failed; items of others may be changed.
     pub async fn change_items(&self, changes: Vec<(ItemId, ItemChange)>) -> Result<Vec<ItemId>> {
         let work = async {
             batch::check("items", changes.len())?;
@@ -81,12 +82,19 @@ impl Gateway {
                 let tenant = tenant.clone();
                 async move {
                     let mut missing = Vec::new();
-                    for changes in batch::split(changes) {
+                    let mut parts = VecDeque::from(batch::split(changes));
+                    while let Some(changes) = parts.pop_front() {
                         let ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
-                        let command = ItemCommand::Change { tenant: tenant.clone(), changes };
+                        let command = ItemCommand::Change { tenant: tenant.clone(), changes: changes.clone() };
                         match self.write_items_once(shard, command, deadline).await?.1 {
                             ItemOutcome::LeftOut(places) => {
                                 missing.extend(places.iter().filter_map(|place| ids.get(*place as usize).cloned()));
+                            }
+                            // Only the changes before this place fit into one write, and nothing was applied.
+                            ItemOutcome::Rejected(place @ 1.., error) if error.kind == Kind::Overloaded => {
+                                for part in changes.chunks(place as usize).rev() {
+                                    parts.push_front(part.to_vec());
+                                }
                             }
                             ItemOutcome::Rejected(place, error) => {
                                 let whose = ids.get(place as usize).map(ItemId::as_str).unwrap_or_default();

@@ -22,6 +22,8 @@
 //! | `catalog` | one request's view of the catalog |
 //! | [`service`] | the port: gRPC (`grpc`) and HTTP/JSON (`http`) over one router |
 //! | `exchange`, `memory` | bytes of requests and answers, counted while they are there |
+//! | [`decoded_size`] | the memory of a decoded request, reserved before it is decoded |
+//! | `repeated_ids` | entries of a batch that name the same user |
 //! | `queue` | large bodies, read one after the other |
 //! | [`origin`] | what a page on the web may not send |
 //! | `cors` | the queries that pages of named origins may send |
@@ -37,6 +39,7 @@ mod batch;
 pub mod caller;
 mod catalog;
 mod cors;
+pub mod decoded_size;
 pub mod events;
 mod exchange;
 pub mod export;
@@ -59,6 +62,7 @@ mod queue;
 pub mod recommend;
 pub mod recovery;
 mod reflection;
+mod repeated_ids;
 mod route;
 pub mod scenarios;
 pub mod schema;
@@ -72,5 +76,7 @@ pub mod warnings;
 
 pub use gateway::{Coordinator, Gateway};
 pub use http::RenderMetrics;
+pub use http::body::parse as parse_json_body;
+pub use recommend::session::Session;
 pub use service::{limits, serve, service};
 pub use settings::GatewaySettings;

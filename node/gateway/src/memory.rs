@@ -8,7 +8,7 @@ use docent_types::{Error, Result};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// A request that holds at most this is small. A quarter of the budget is for small ones alone.
@@ -23,6 +23,9 @@ const GRACE: Duration = Duration::from_secs(1);
 const RATE: usize = 64 << 10;
 /// Polling interval while waiting for free memory.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// A decoded request of at most this size never waits for memory.
+const SMALL_DECODED_BYTES: usize = 64 << 10;
 
 /// The id of no entry.
 const NOBODY: u64 = 0;
@@ -39,6 +42,8 @@ struct Shared {
     ledger: Mutex<Ledger>,
     freed: Notify,
     waiting: Semaphore,
+    /// One permit, for the one request at a time that may be decoded although the budget has no room for it.
+    overdraft: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -64,13 +69,26 @@ pub(crate) struct Held {
 /// Memory reserved for the data behind one answer. It is held until the answer itself is counted, or many answers could
 /// be built before the first is read.
 #[derive(Clone, Default)]
-pub(crate) struct Kept(Arc<Mutex<Vec<Held>>>);
+pub(crate) struct Kept {
+    reservations: Arc<Mutex<Vec<Held>>>,
+    /// The ledger entry of the request's body.
+    body_id: u64,
+}
 
 tokio::task_local! {
     static KEPT: Kept;
 }
 
 impl Kept {
+    /// Starts with nothing kept, for the request whose body is counted in `body`.
+    pub(crate) fn for_request(body: &Held) -> Kept {
+        Kept { reservations: Arc::default(), body_id: body.id }
+    }
+
+    fn reservations(&self) -> MutexGuard<'_, Vec<Held>> {
+        self.reservations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Answers a request; what it [keeps](Held::keep) is held as long as this.
     pub(crate) async fn during<T>(&self, request: impl Future<Output = T>) -> T {
         KEPT.scope(self.clone(), request).await
@@ -78,7 +96,7 @@ impl Kept {
 
     /// The answer is there, of `bytes` if that is known: from now on it is `client` who is waited for, be it to take the first of them.
     pub(crate) fn answered(&self, memory: &Memory, bytes: usize, client: &Connection) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.reservations();
         if bytes > 0 {
             kept.clear();
             kept.push(memory.send(bytes, client));
@@ -91,7 +109,8 @@ impl Memory {
     /// At most `bytes_max`; a client may keep the server waiting for `patience`.
     pub(crate) fn new(bytes_max: usize, patience: Duration, retry_after_ms: u32, hits: Hits) -> Memory {
         let (ledger, freed, waiting) = (Mutex::default(), Notify::new(), Semaphore::new(WAITING_MAX));
-        Memory(Arc::new(Shared { bytes_max, patience, retry_after_ms, hits, ledger, freed, waiting }))
+        let overdraft = Arc::new(Semaphore::new(1));
+        Memory(Arc::new(Shared { bytes_max, patience, retry_after_ms, hits, ledger, freed, waiting, overdraft }))
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -118,16 +137,29 @@ impl Memory {
         self.enter(bytes, Some(client.clone()))
     }
 
-    /// Room for `bytes` that the server is about to make, or as much as one request may have.
+    /// Room for `bytes` that the server is about to make, or as much as one request may have. A request never waits
+    /// for memory that it holds itself.
     ///
     /// # Errors
-    /// `Overloaded` when there is none before the deadline, or too many wait for some.
+    /// `Overloaded` when there is none before the deadline, or too many wait for some; `Invalid` when the request
+    /// holds all that it may have already.
     pub(crate) async fn reserve(&self, bytes: usize, deadline: Deadline) -> Result<Held> {
         let is_small = bytes <= self.0.bytes_max / SMALL_ANSWER;
         let bytes_max = self.bytes_max(if is_small { 0 } else { usize::MAX });
-        let bytes = bytes.min(bytes_max);
+        let mut bytes = bytes.min(bytes_max);
         let mut waiting = None;
         while !self.ledger().make_room(bytes, bytes_max, NOBODY) {
+            let attainable = bytes_max.saturating_sub(self.held_by_current_request());
+            if attainable == 0 {
+                self.0.hits.note("gateway.memory_bytes_max");
+                let message = "the answer is larger than this node's memory limit allows (gateway.memory_bytes_max); \
+                               ask for fewer items or send smaller batches";
+                return Err(Error::invalid("n", message));
+            }
+            if attainable < bytes {
+                bytes = attainable;
+                continue;
+            }
             if waiting.is_none() {
                 waiting = Some(self.0.waiting.try_acquire().map_err(|_| self.full())?);
             }
@@ -137,6 +169,15 @@ impl Memory {
             let _look = tokio::time::timeout(LOOK.min(deadline.remaining()), self.0.freed.notified()).await;
         }
         Ok(self.enter(bytes, None))
+    }
+
+    /// The bytes that the request of this task holds until it is answered.
+    fn held_by_current_request(&self) -> usize {
+        let Ok(kept) = KEPT.try_with(Kept::clone) else { return 0 };
+        let mut ids: Vec<u64> = kept.reservations().iter().map(|held| held.id).collect();
+        ids.push(kept.body_id);
+        let ledger = self.ledger();
+        ids.iter().filter_map(|id| ledger.entries.get(id)).map(|entry| entry.bytes).sum()
     }
 
     /// The limit on total memory use that applies to a request of size `bytes`.
@@ -195,7 +236,7 @@ impl Ledger {
 impl Held {
     /// Holds on until the answer to the request of this task is counted; without a client, until now.
     pub(crate) fn keep(self) {
-        let _alone = KEPT.try_with(|kept| kept.0.lock().unwrap_or_else(PoisonError::into_inner).push(self));
+        let _alone = KEPT.try_with(|kept| kept.reservations().push(self));
     }
 
     /// Holds `bytes` more.
@@ -203,17 +244,68 @@ impl Held {
     /// # Errors
     /// `Overloaded`: there is no room.
     pub(crate) fn grow(&self, bytes: usize) -> Result<()> {
+        if self.try_grow(bytes, usize::MAX) { Ok(()) } else { Err(self.memory.full()) }
+    }
+
+    /// Waits until a body that has arrived may be decoded into about `bytes`.
+    ///
+    /// Decoded requests fill at most half of the budget, so that further bodies can arrive. Beyond that, one request at
+    /// a time gets the returned permit instead of room, and must hold it until it is answered. Without this overdraft
+    /// the waiting bodies could fill the budget and wait for each other, and a request larger than the budget would
+    /// never be served.
+    ///
+    /// # Errors
+    /// `Overloaded` after waiting for `gateway.patience_ms`.
+    pub(crate) async fn grow_for_decoding(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>> {
+        if bytes <= SMALL_DECODED_BYTES {
+            self.try_grow(bytes, usize::MAX);
+            return Ok(None);
+        }
+        let shared = &self.memory.0;
+        let deadline = Deadline::after(shared.patience);
+        let mut overdraft = std::pin::pin!(shared.overdraft.clone().acquire_owned());
+        while !self.try_grow(bytes, shared.bytes_max / 2) {
+            tokio::select! {
+                biased;
+                permit = &mut overdraft => return Ok(permit.ok()),
+                _ = tokio::time::timeout(LOOK, shared.freed.notified()) => {}
+            }
+            if deadline.is_over() {
+                return Err(self.memory.full());
+            }
+        }
+        Ok(None)
+    }
+
+    /// Holds `bytes` more if there is room. Unless the request is small, the total must also stay within `used_max`.
+    fn try_grow(&self, bytes: usize, used_max: usize) -> bool {
         let mut ledger = self.memory.ledger();
-        let held = ledger.entries.get(&self.id).map_or(0, |entry| entry.bytes);
-        if !ledger.make_room(bytes, self.memory.bytes_max(held + bytes), self.id) {
-            return Err(self.memory.full());
+        let total = bytes + ledger.entries.get(&self.id).map_or(0, |entry| entry.bytes);
+        let mut limit = self.memory.bytes_max(total);
+        if total > SMALL_BYTES {
+            limit = limit.min(used_max);
+        }
+        // No client is cut off for a request that would not fit anyway.
+        if total > limit || !ledger.make_room(bytes, limit, self.id) {
+            return false;
         }
         // One that was cut meanwhile goes with its connection.
         if let Some(entry) = ledger.entries.get_mut(&self.id) {
             entry.bytes += bytes;
             ledger.used += bytes;
         }
-        Ok(())
+        true
+    }
+
+    /// Gives back what is held beyond `bytes`.
+    pub(crate) fn shrink_to(&self, bytes: usize) {
+        let mut ledger = self.memory.ledger();
+        let Some(entry) = ledger.entries.get_mut(&self.id) else { return };
+        let excess = entry.bytes.saturating_sub(bytes);
+        entry.bytes -= excess;
+        ledger.used -= excess;
+        drop(ledger);
+        self.memory.0.freed.notify_one();
     }
 
     /// Holds nothing any more, while the client is waited for still.
@@ -229,12 +321,11 @@ impl Held {
         }
     }
 
-    /// The client has sent everything: from now on the server is waited for. Gives the bytes that are held.
-    pub(crate) fn arrived(&self) -> usize {
-        let mut ledger = self.memory.ledger();
-        let Some(entry) = ledger.entries.get_mut(&self.id) else { return 0 };
-        entry.client = None;
-        entry.bytes
+    /// The client has sent everything: from now on the server is waited for.
+    pub(crate) fn arrived(&self) {
+        if let Some(entry) = self.memory.ledger().entries.get_mut(&self.id) {
+            entry.client = None;
+        }
     }
 }
 
@@ -308,13 +399,46 @@ mod tests {
         let (half, whole) = (memory.receive(&client), memory.receive(&client));
         half.grow(1_000).unwrap();
         whole.grow(1_000).unwrap();
-        assert_eq!(whole.arrived(), 1_000);
+        whole.arrived();
         tokio::time::advance(Duration::from_secs(9)).await;
         memory.sweep();
         assert_eq!(memory.ledger().used, 2_000);
         tokio::time::advance(Duration::from_secs(1)).await;
         memory.sweep();
         assert_eq!(memory.ledger().used, 1_000, "the server's own time is not the client's");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_never_waits_for_memory_that_it_holds_itself() {
+        let memory = memory();
+        let deadline = Deadline::after(LONG);
+        let body = memory.receive(&connection().await);
+        body.grow(1_000).unwrap();
+        body.arrived();
+        let request = async {
+            memory.reserve(2 << 20, deadline).await.unwrap().keep();
+            memory.reserve(2 << 20, deadline).await.unwrap().keep();
+            assert_eq!(memory.ledger().used, 3 << 20, "the second reservation got what was left");
+            memory.reserve(2 << 20, deadline).await.err().unwrap()
+        };
+        let error = Kept::for_request(&body).during(request).now_or_never().expect("it must not wait");
+        assert_eq!(error.kind, Kind::Invalid);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_too_large_for_the_budget_are_decoded_one_at_a_time() {
+        let memory = memory();
+        let client = connection().await;
+        let [fitting, first, second, small] = [(); 4].map(|()| memory.receive(&client));
+        assert!(fitting.grow_for_decoding(1 << 20).await.unwrap().is_none());
+        assert_eq!(memory.ledger().used, 1 << 20);
+
+        let overdraft = first.grow_for_decoding(100 << 20).await.unwrap();
+        let mut waiting = Box::pin(second.grow_for_decoding(100 << 20));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(small.grow_for_decoding(1_000).now_or_never().is_some());
+        drop(overdraft);
+        assert!(waiting.await.unwrap().is_some());
     }
 
     #[tokio::test]

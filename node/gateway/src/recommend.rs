@@ -33,6 +33,7 @@ mod why;
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
 use docent_runtime::Deadline;
+use docent_runtime::threads::aside;
 use docent_types::catalog::Catalog;
 use docent_types::query::{Answer, Coverage, Recommend, Subject};
 use docent_types::{Error, Kind, Result, limits};
@@ -103,9 +104,14 @@ impl Gateway {
             let view = self.view_for(&readable, deadline).await?;
             let drafts = requests.iter().map(|request| {
                 let request = request.as_ref().map_err(Error::clone)?;
+                if deadline.is_over() {
+                    let message = "the deadline passed before this query was started; send smaller batches";
+                    return Err(Error::new(Kind::DeadlineExceeded, message));
+                }
                 Draft::new(request, Detail::Full, view.clone(), self.deadline(request.deadline_ms), &*self.shared.clock)
             });
-            let drafts: Vec<Result<Draft<'_>>> = drafts.collect();
+            // A query of a few bytes may name a scenario whose filters take a millisecond to compile.
+            let drafts: Vec<Result<Draft<'_>>> = aside(requests.len() > BATCH_CONCURRENCY, || drafts.collect());
             let items: u32 = drafts.iter().flatten().map(|draft| draft.n).sum();
             at_most(items as usize, "items", limits::BATCH_MAX)?;
             let _turn = self.turn(items, deadline).await?;

@@ -1,5 +1,6 @@
 //! The one query port: gRPC and HTTP/JSON over one router, and what a client may cost.
 
+use crate::decoded_size;
 use crate::exchange::Exchange;
 use crate::gateway::Gateway;
 use crate::grpc::{Grpc, name_kind};
@@ -49,6 +50,7 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: Hosts) ->
         .add_service(grpc)
         .add_service(health::service(gateway))
         .into_axum_router()
+        .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(name_kind))
         .layer(middleware::from_fn_with_state((hosts, origins), origin::check))
 }

@@ -43,8 +43,8 @@ impl Gateway {
         let writes = groups.into_iter().map(|(shard, (places, profiles))| {
             let tenant = tenant.clone();
             async move {
+                let (places, profiles) = crate::repeated_ids::last_profiles(places, profiles);
                 let mut places = places.as_slice();
-                // One after the other: of two profiles of one user the last is to stay.
                 for profiles in batch::split(profiles) {
                     let (these, rest) = places.split_at(profiles.len());
                     let command = UserCommand::PutProfiles { tenant: tenant.clone(), profiles };
@@ -79,7 +79,7 @@ impl Gateway {
                 let tenant = tenant.clone();
                 async move {
                     let mut left_out = Vec::new();
-                    for users in batch::split(users) {
+                    for users in batch::split(crate::repeated_ids::combined_users(users)) {
                         let ids: Vec<UserId> = users.iter().map(|user| user.user_id.clone()).collect();
                         let command = UserCommand::ImportUsers { tenant: tenant.clone(), users, restore_deleted };
                         if let UserOutcome::LeftOut(places) = self.write_user_shard(shard, command, deadline).await? {

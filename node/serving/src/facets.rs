@@ -1,13 +1,16 @@
 //! An inverted index of a shard's metadata: for each field its distinct values, and for each value the items that have it.
 //!
 //! A clause is tested once for each distinct value, not for each item. The index needs no schema, so declaring a type takes
-//! effect at once.
+//! effect at once: every value of an attribute that could be a list of tags is also indexed tag by tag.
 
+use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
 use docent_steering::field::{Field, Quantity};
-use docent_steering::filter::Clause;
+use docent_steering::filter::{Clause, Test};
+use docent_steering::value_kinds::{ValueKind, ValueKinds};
 use docent_types::ItemId;
 use docent_types::item::Item;
+use docent_types::schema::attribute::BETWEEN_TAGS;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -29,20 +32,70 @@ struct Column {
     terms: Vec<Term>,
     /// The place of each text in `terms`.
     places: HashMap<Arc<str>, usize>,
+    /// The tags of the values that are [lists](is_list). Every other value is its own only tag.
+    tags: TagIndex,
+    /// The number of terms of each [`ValueKind`], by its discriminant.
+    terms_by_kind: [usize; ValueKind::ALL.len()],
 }
 
 #[derive(Debug)]
 struct Term {
     text: Arc<str>,
     quantity: Quantity,
+    kind: ValueKind,
+    /// Whether the text [is a list](is_list).
+    is_list: bool,
     /// Numbers of the items, ascending; never empty.
     postings: Vec<u32>,
 }
 
+/// Returns true if reading a text as tags gives anything but the text itself.
+fn is_list(text: &str) -> bool {
+    text.is_empty() || text.contains(BETWEEN_TAGS) || text.trim().len() < text.len()
+}
+
+/// Returns the value of an attribute among an item's entries if it is a list, and otherwise the empty text.
+fn list_of<'a>(entries: &'a [Entry], attribute: &Field) -> &'a str {
+    let entry = entries.iter().find(|(field, text)| **field == *attribute && is_list(text));
+    entry.map_or("", |(_, text)| text)
+}
+
 impl Column {
+    /// Returns lists of the items for which a clause holds. An item may be in several of them.
+    fn matching<'a>(&'a self, clause: &'a Clause) -> Vec<&'a [u32]> {
+        let is_tags = clause.operand.is_tags;
+        let mut matches: Vec<&[u32]> = Vec::new();
+        match &clause.test {
+            Test::TextIn(texts) => {
+                for text in texts {
+                    let term = self.places.get(text.as_str()).map(|place| &self.terms[*place]);
+                    matches.extend(term.filter(|term| !(is_tags && term.is_list)).map(|term| &*term.postings));
+                    if is_tags {
+                        matches.push(self.tags.items_with(text));
+                    }
+                }
+            }
+            Test::StartsWith(prefix) if is_tags => {
+                let single_tags = self.terms.iter().filter(|term| !term.is_list && term.text.starts_with(prefix));
+                matches.extend(single_tags.map(|term| &*term.postings));
+                matches.extend(self.tags.items_with_prefix(prefix));
+            }
+            // Tags are never read as numbers or places.
+            Test::NumberIn(_) | Test::Compare(..) | Test::Distance(..) if is_tags => {}
+            _ => {
+                let passing = self.terms.iter().filter(|term| clause.holds(&term.text, term.quantity));
+                matches.extend(passing.map(|term| &*term.postings));
+            }
+        }
+        matches
+    }
+
     fn add(&mut self, text: &str, number: u32) -> Arc<str> {
         let place = self.places.get(text).copied().unwrap_or_else(|| {
-            let term = Term { text: text.into(), quantity: Quantity::of(text), postings: vec![number] };
+            let quantity = Quantity::of(text);
+            let kind = ValueKind::of(text, quantity);
+            let term = Term { text: text.into(), quantity, kind, is_list: is_list(text), postings: vec![number] };
+            self.terms_by_kind[kind as usize] += 1;
             self.places.insert(term.text.clone(), self.terms.len());
             self.terms.push(term);
             self.terms.len() - 1
@@ -62,7 +115,8 @@ impl Column {
         }
         if postings.is_empty() {
             self.places.remove(text);
-            self.terms.swap_remove(place);
+            let removed = self.terms.swap_remove(place);
+            self.terms_by_kind[removed.kind as usize] -= 1;
             self.places.extend(self.terms.get(place).map(|moved| (moved.text.clone(), place)));
         }
     }
@@ -107,6 +161,17 @@ impl Facets {
         if *old == new {
             return;
         }
+        let is_attribute = |field: &Field| matches!(field, Field::Attribute(_));
+        for (field, _) in old.iter().chain(&new).filter(|(field, text)| is_attribute(field) && is_list(text)) {
+            let old_list = list_of(old, field);
+            let new_list = list_of(&new, field);
+            // An attribute that is a list before and after comes up twice, and the second update changes nothing.
+            if old_list != new_list
+                && let Some(column) = self.columns.get_mut(field)
+            {
+                column.tags.update(number, old_list, new_list);
+            }
+        }
         for (field, text) in old.iter().filter(|entry| !new.contains(entry)) {
             let Some(column) = self.columns.get_mut(field) else { continue };
             column.remove(text, number);
@@ -136,30 +201,83 @@ impl Facets {
         &self.items[number as usize].0
     }
 
-    /// Whether any item has a value for the field.
-    pub(crate) fn has(&self, field: &Field) -> bool {
-        self.columns.contains_key(field)
+    /// The kinds of values that items have for the field, or `None` if no item has the field.
+    pub(crate) fn value_kinds(&self, field: &Field) -> Option<ValueKinds> {
+        let column = self.columns.get(field)?;
+        Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())
     }
 
     /// The items, of the first `len`, for which a clause on their metadata holds.
     pub(crate) fn matching(&self, clause: &Clause, len: usize) -> Bitmap {
         let field = &clause.operand.field;
-        let postings = |terms: &mut dyn Iterator<Item = &Term>| {
-            Bitmap::from_positions(len, terms.flat_map(|term| term.postings.iter().copied()))
-        };
-        match (field, self.columns.get(field), clause.keys()) {
-            (Field::Id, _, Some(ids)) => Bitmap::from_positions(len, ids.iter().filter_map(|id| self.number(id))),
-            (Field::Id, _, None) => Bitmap::from_positions(
+        match (field, self.columns.get(field), &clause.test) {
+            (Field::Id, _, Test::TextIn(ids)) => {
+                Bitmap::from_positions(len, ids.iter().filter_map(|id| self.number(id)))
+            }
+            (Field::Id, _, _) => Bitmap::from_positions(
                 len,
                 (0..len as u32).filter(|at| clause.holds(self.id(*at).as_str(), Quantity::None)),
             ),
             (_, None, _) => Bitmap::none(len),
-            (_, Some(column), Some(keys)) => {
-                postings(&mut keys.iter().filter_map(|key| Some(&column.terms[*column.places.get(key.as_str())?])))
+            (_, Some(column), _) => Bitmap::from_positions(len, column.matching(clause).into_iter().flatten().copied()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_steering::field::Operand;
+    use docent_steering::filter::Filter;
+    use proptest::prelude::*;
+
+    fn item(number: u32, colours: Option<String>) -> Item {
+        let attributes = colours.map(|colours| ("colours".to_owned(), colours)).into_iter().collect();
+        Item { attributes, ..Item::stub(ItemId::new(format!("i{number}")).unwrap()) }
+    }
+
+    fn colours(is_tags: bool) -> Operand {
+        Operand { field: Field::named("colours"), is_tags }
+    }
+
+    #[test]
+    fn a_tag_is_looked_up_without_visiting_each_list() {
+        let mut facets = Facets::default();
+        for number in 0..100 {
+            facets.set(&item(number, Some(format!("red|shade{number}"))));
+        }
+        let clause = Clause { operand: colours(true), test: Test::TextIn(["red".to_owned()].into()) };
+        let matches = facets.columns[&clause.operand.field].matching(&clause);
+        assert_eq!(matches.len(), 1);
+        assert_eq!(matches[0].len(), 100);
+    }
+
+    proptest! {
+        #[test]
+        fn the_index_agrees_with_the_items_while_their_lists_change(
+            writes in prop::collection::vec((0u32..4, prop::option::of("[ab| ]{0,5}")), 1..20),
+            literal in "[ab| ]{0,2}",
+        ) {
+            let mut facets = Facets::default();
+            let mut items = BTreeMap::new();
+            for (number, list) in writes {
+                let item = item(number, list);
+                facets.set(&item);
+                items.insert(item.item_id.clone(), item);
             }
-            (_, Some(column), None) => {
-                postings(&mut column.terms.iter().filter(|term| clause.holds(&term.text, term.quantity)))
+            for is_tags in [false, true] {
+                for test in [Test::Exists, Test::TextIn([literal.clone()].into()), Test::StartsWith(literal.clone())] {
+                    let filter = Filter::new(colours(is_tags), test.clone());
+                    let matching = facets.matching(&Clause { operand: colours(is_tags), test }, facets.len());
+                    for (id, item) in &items {
+                        let number = facets.number(id.as_str()).unwrap();
+                        prop_assert_eq!(matching.contains(number), filter.allows(item, 0.0), "{:?}", filter);
+                    }
+                }
             }
+            let texts = items.values().flat_map(|item| item.attributes.values());
+            let kinds: ValueKinds = texts.map(|text| ValueKind::of(text, Quantity::of(text))).collect();
+            prop_assert_eq!(facets.value_kinds(&Field::named("colours")).unwrap_or_default(), kinds);
         }
     }
 }

@@ -24,4 +24,5 @@ pub mod popularity;
 pub mod seasons;
 pub mod select;
 pub mod table;
+mod tag_index;
 pub mod together;

@@ -7,16 +7,45 @@ use crate::facets::Facets;
 use crate::popularity::Popularity;
 use docent_index::{Bitmap, Numbering, Subset};
 use docent_proto::internal::query::Query;
+use docent_runtime::Deadline;
 use docent_steering::field::{Field, Quantity};
 use docent_steering::filter::{Clause, Filter, Selection, boosted};
-use docent_types::Result;
 use docent_types::query::{ScoredItem, rank};
+use docent_types::{Error, Kind, Result};
 use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Bytes of evaluated selections that a replica keeps: 80 filters over 250,000 items.
 const CACHE_BYTES: u64 = 8 << 20;
+
+/// A selection of at most this many bytes has about a dozen clauses.
+const SHORT_SELECTION_BYTES: usize = 256;
+/// A longer selection is still quick if it is within these limits: it is long because it lists candidates or values.
+const QUICK_SELECTION_BYTES: usize = 64 << 10;
+const QUICK_CLAUSES_MAX: usize = 12;
+const QUICK_BOOSTS_MAX: usize = 3;
+
+/// Returns true if an encoded [`Selection`] has few enough clauses and boosts to be evaluated among ordinary searches.
+pub fn is_quick_to_evaluate(encoded: &Query) -> bool {
+    if encoded.bytes() <= SHORT_SELECTION_BYTES {
+        return true;
+    }
+    let is_simple = |selection: Selection| {
+        selection.fields().count() <= QUICK_CLAUSES_MAX && selection.boosts.len() <= QUICK_BOOSTS_MAX
+    };
+    encoded.bytes() <= QUICK_SELECTION_BYTES && encoded.read().is_ok_and(is_simple)
+}
+
+/// Fails once nobody waits for the result of a search any more. It is called between steps that may each pass over all
+/// items of a shard, so that an abandoned search costs one more such pass at most.
+pub(crate) fn check_deadline(deadline: Deadline) -> Result<()> {
+    if deadline.is_over() {
+        let message = "the search passed its deadline; simplify the filter and boosts, or raise deadline_ms";
+        return Err(Error::new(Kind::DeadlineExceeded, message));
+    }
+    Ok(())
+}
 
 /// A selection, evaluated.
 #[derive(Debug)]
@@ -25,6 +54,8 @@ pub struct Selected {
     pub(crate) tiers: Vec<(Subset, f32)>,
     /// Attributes that the selection names and no item here has, sorted.
     pub absent: Vec<String>,
+    /// For each other attribute that it names, the bits of its [`docent_steering::value_kinds::ValueKinds`].
+    pub value_kinds: Vec<(String, u8)>,
     /// Revisions of the facets, and of popularity if a clause reads it.
     as_of: (u64, Option<u64>),
 }
@@ -102,42 +133,75 @@ impl Selector {
     }
 
     /// Evaluates an encoded [`Selection`]. Locks are held for one clause at a time, so that the log is not held up.
-    pub(crate) fn select(&self, encoded: &Query, popularity: &RwLock<Popularity>) -> Result<Arc<Selected>> {
-        self.cached(encoded, popularity).map_or_else(|| Ok(self.evaluate(encoded, &encoded.read()?, popularity)), Ok)
+    /// Clauses that were evaluated before the deadline stay cached, so a repeated query gets further.
+    pub(crate) fn select(
+        &self,
+        encoded: &Query,
+        popularity: &RwLock<Popularity>,
+        deadline: Deadline,
+    ) -> Result<Arc<Selected>> {
+        match self.cached(encoded, popularity) {
+            Some(selected) => Ok(selected),
+            None => self.evaluate(encoded, &encoded.read()?, popularity, deadline),
+        }
     }
 
     /// One clause, cached by itself: a scenario's clauses recur in queries that differ in a price limit or a user.
-    fn clause(&self, clause: &Clause, popularity: &RwLock<Popularity>, len: usize) -> Bitmap {
+    fn clause(
+        &self,
+        clause: &Clause,
+        popularity: &RwLock<Popularity>,
+        len: usize,
+        deadline: Deadline,
+    ) -> Result<Bitmap> {
         let alone = Selection::default().narrowed(Filter::new(clause.operand.clone(), clause.test.clone()));
         let encoded = Query::new(&alone);
-        let selected = self.cached(&encoded, popularity).unwrap_or_else(|| self.evaluate(&encoded, &alone, popularity));
+        let selected = match self.cached(&encoded, popularity) {
+            Some(selected) => selected,
+            None => self.evaluate(&encoded, &alone, popularity, deadline)?,
+        };
         // Without boosts there is one tier. It is longer than `len` if items have arrived meanwhile.
         let mut members = Bitmap::all(len);
         members.and(selected.tiers[0].0.members());
-        members
+        Ok(members)
     }
 
-    fn evaluate(&self, encoded: &Query, selection: &Selection, popularity: &RwLock<Popularity>) -> Arc<Selected> {
+    fn evaluate(
+        &self,
+        encoded: &Query,
+        selection: &Selection,
+        popularity: &RwLock<Popularity>,
+        deadline: Deadline,
+    ) -> Result<Arc<Selected>> {
         let fields: BTreeSet<&Field> = selection.fields().collect();
         let of_popularity = fields.contains(&Field::Popularity).then(|| read(popularity).revision());
         let facets = self.facets();
         let (as_of, len) = ((facets.revision(), of_popularity), facets.len());
-        let absent = fields.into_iter().filter_map(|field| match field {
-            Field::Attribute(name) if !facets.has(field) => Some(name.clone()),
-            _ => None,
-        });
-        let absent = absent.collect();
+        let mut absent = Vec::new();
+        let mut value_kinds = Vec::new();
+        for field in fields {
+            let Field::Attribute(name) = field else { continue };
+            match facets.value_kinds(field) {
+                Some(kinds) => value_kinds.push((name.clone(), kinds.0)),
+                None => absent.push(name.clone()),
+            }
+        }
         drop(facets);
-        let matching = |clause: &Clause| match clause.operand.field {
-            _ if selection.fields().count() > 1 => self.clause(clause, popularity, len),
-            Field::Popularity => self.by_popularity(clause, &read(popularity), len),
-            _ => self.facets().matching(clause, len),
+        let has_several_clauses = selection.fields().count() > 1;
+        let matching = |clause: &Clause| {
+            check_deadline(deadline)?;
+            match clause.operand.field {
+                _ if has_several_clauses => self.clause(clause, popularity, len, deadline),
+                Field::Popularity => Ok(self.by_popularity(clause, &read(popularity), len)),
+                _ => Ok(self.facets().matching(clause, len)),
+            }
         };
-        let tiers = tiers(selection, |filter| filter.evaluate(matching).unwrap_or_else(|| Bitmap::all(len)));
+        let allowed = |filter: &Filter| Ok(filter.try_evaluate(matching)?.unwrap_or_else(|| Bitmap::all(len)));
+        let tiers = tiers(selection, allowed)?;
         let tiers = tiers.map(|(members, factor)| (Subset::new(self.facets.clone(), members), factor)).collect();
-        let selected = Arc::new(Selected { tiers, absent, as_of });
+        let selected = Arc::new(Selected { tiers, absent, value_kinds, as_of });
         self.cache.lock().unwrap_or_else(PoisonError::into_inner).insert(encoded.clone(), selected.clone());
-        selected
+        Ok(selected)
     }
 
     /// Most items score 0, so only those are looked up for which the clause says something else.
@@ -151,10 +215,13 @@ impl Selector {
 }
 
 /// Splits the allowed items by the product of the boosts that apply to them.
-fn tiers(selection: &Selection, items: impl Fn(&Filter) -> Bitmap) -> impl Iterator<Item = (Bitmap, f32)> {
-    let mut tiers = BTreeMap::from([(1f32.to_bits(), items(&selection.filter))]);
+fn tiers(
+    selection: &Selection,
+    items: impl Fn(&Filter) -> Result<Bitmap>,
+) -> Result<impl Iterator<Item = (Bitmap, f32)>> {
+    let mut tiers = BTreeMap::from([(1f32.to_bits(), items(&selection.filter)?)]);
     for (filter, factor) in &selection.boosts {
-        let matching = items(filter);
+        let matching = items(filter)?;
         for (bits, members) in std::mem::take(&mut tiers) {
             let inside = ((f32::from_bits(bits) * factor).to_bits(), members.clone() & matching.clone());
             let parts = [inside, (bits, members & !matching.clone())];
@@ -164,7 +231,7 @@ fn tiers(selection: &Selection, items: impl Fn(&Filter) -> Bitmap) -> impl Itera
             }
         }
     }
-    tiers.into_iter().map(|(bits, members)| (members, f32::from_bits(bits)))
+    Ok(tiers.into_iter().map(|(bits, members)| (members, f32::from_bits(bits))))
 }
 
 #[cfg(test)]

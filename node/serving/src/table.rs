@@ -4,11 +4,12 @@ use crate::family::{Model, Part, Search, ShardItems};
 use crate::index::Index;
 use crate::popularity::{Popularity, Standing, Wanted};
 use crate::seasons::Seasons;
-use crate::select::{Selected, Selector};
+use crate::select::{Selected, Selector, check_deadline};
 use docent_index::{EngineChoice, Settings, Subset};
 use docent_placement::initial::WORKER_SLOTS;
 use docent_proto::internal::query::Query;
 use docent_proto::internal::shard::TallyPart;
+use docent_runtime::Deadline;
 use docent_shard::Effects;
 use docent_shard::item::{deleted, items};
 use docent_shard::record::decode;
@@ -42,6 +43,9 @@ pub struct ItemTable {
 
 /// After so many rounds in which some user shard did not answer, popularity is told without it.
 const ROUNDS_MAX: u32 = 100;
+
+/// Tiers of boosts that are searched between two looks at the deadline. An index shares one pass among them.
+const SEARCHES_PER_PASS: usize = 8;
 
 /// Proof that no effects are being entered.
 pub type Paused<'a> = MutexGuard<'a, Seasons>;
@@ -191,9 +195,9 @@ impl ItemTable {
     /// Evaluates the filter and boosts of a search.
     ///
     /// # Errors
-    /// `Corrupt` if they cannot be decoded.
-    pub fn select(&self, selection: &Query) -> Result<Arc<Selected>> {
-        self.selector.select(selection, &self.popularity)
+    /// `Corrupt` if they cannot be decoded; `DeadlineExceeded` if the deadline passes first.
+    pub fn select(&self, selection: &Query, deadline: Deadline) -> Result<Arc<Selected>> {
+        self.selector.select(selection, &self.popularity, deadline)
     }
 
     /// The same, if it takes no work.
@@ -207,12 +211,17 @@ impl ItemTable {
         version: u64,
         searches: &[(Search<'_>, Option<&Selected>)],
         n: usize,
+        deadline: Deadline,
     ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
         let index = self.index(version)?;
         let by_tier =
             searches.iter().flat_map(|(search, selected)| subsets(*selected).map(|among| Search { among, ..*search }));
         let item = |hit: docent_index::ScoredItem| Ok(ScoredItem { item_id: ItemId::new(&hit.id)?, score: hit.score });
-        let found = index.search(&by_tier.collect::<Vec<_>>(), n);
+        let mut found = Vec::new();
+        for pass in by_tier.collect::<Vec<_>>().chunks(SEARCHES_PER_PASS) {
+            check_deadline(deadline)?;
+            found.extend(index.search(pass, n));
+        }
         let mut found = found.into_iter().map(|found| found?.into_iter().map(item).collect());
         let lists = searches.iter().map(|(_, selected)| {
             let own: Vec<Result<_>> = found.by_ref().take(subsets(*selected).count()).collect();
@@ -228,23 +237,28 @@ impl ItemTable {
     /// The most popular `n` items of those that are wanted, and how many there are to choose from.
     ///
     /// # Errors
-    /// `Unavailable` while this replica has not heard yet what users like.
+    /// `Unavailable` while this replica has not heard yet what users like; `DeadlineExceeded` after the deadline.
     pub fn popular(
         &self,
         n: usize,
         wanted: &Wanted<'_>,
         selected: Option<&Selected>,
+        deadline: Deadline,
     ) -> Result<(Vec<ScoredItem>, u64)> {
         if !self.is_counted() {
             return Err(Error::new(Kind::Unavailable, "what is popular is still being counted for this replica"));
         }
         // A window has no ranking to walk down. The lock is taken for each tier, so that the log is not held up.
         let depth = if wanted.window_days.is_some() { usize::MAX } else { n };
-        let lists = subsets(selected).map(|among| match among.and_then(|subset| self.listed(subset, depth)) {
-            Some(ids) => self.popularity().top(n, &Wanted { listed: Some(&ids), ..*wanted }),
-            None => self.popularity().top(n, &Wanted { among, ..*wanted }),
-        });
-        Ok((merged(selected, lists.collect(), n), self.popularity().shown()))
+        let mut lists = Vec::new();
+        for among in subsets(selected) {
+            check_deadline(deadline)?;
+            lists.push(match among.and_then(|subset| self.listed(subset, depth)) {
+                Some(ids) => self.popularity().top(n, &Wanted { listed: Some(&ids), ..*wanted }),
+                None => self.popularity().top(n, &Wanted { among, ..*wanted }),
+            });
+        }
+        Ok((merged(selected, lists, n), self.popularity().shown()))
     }
 
     /// A subset's ids, if they are fewer than the items that a walk down the ranking would pass to find `n` of them.

@@ -6,11 +6,21 @@ use crate::view::{Tx, View};
 use crate::{Effects, once, restore};
 use docent_placement::SlotHasher;
 use docent_types::command::{ItemCommand, ItemOutcome};
-use docent_types::error::Result;
+use docent_types::error::{Error, Result};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+
+/// The stored bytes of the items that one command may change. This is part of the replicated behaviour.
+pub const CHANGED_BYTES_MAX: usize = 8 << 20;
+
+/// An item with the changes of a command applied, before it is validated and written.
+struct ChangedItem {
+    record: ItemRecord,
+    /// The place in the command of the last change that names the item.
+    last_place: u32,
+}
 
 /// An item shard. Holds no state: that is in the [`View`].
 ///
@@ -150,6 +160,11 @@ impl ItemShard {
         Ok((outcome, effects))
     }
 
+    /// Applies all changes or none. Each item is read, validated and written once, however often it is named.
+    ///
+    /// A change of a few bytes rewrites a whole item. If the items have more than [`CHANGED_BYTES_MAX`] together, the
+    /// command is rejected as `Overloaded` at the place of the first change that does not fit, and the gateway sends it
+    /// again in parts, between which other writes get their turn.
     fn change(
         &self,
         tx: &mut Tx<'_>,
@@ -157,23 +172,33 @@ impl ItemShard {
         changes: Vec<(ItemId, ItemChange)>,
     ) -> Result<(ItemOutcome, Effects)> {
         let mut effects = Effects::of(tenant);
-        let (mut changed, mut left_out) = (BTreeMap::<ItemId, ItemRecord>::new(), Vec::new());
+        let mut changed = BTreeMap::<ItemId, ChangedItem>::new();
+        let mut left_out = Vec::new();
+        let mut bytes_read = 0;
         for (place, (item_id, change)) in (0..).zip(changes) {
-            let record = match changed.remove(&item_id) {
-                Some(record) => Some(record),
-                None => self.record(tx, &effects.tenant, &item_id)?,
-            };
-            let Some(mut record) = record else {
-                left_out.push(place);
-                continue;
+            let mut record = match changed.remove(&item_id) {
+                Some(earlier) => earlier.record,
+                None => {
+                    let Some(bytes) = tx.get(&self.key(&effects.tenant, Kind::Item, &item_id))? else {
+                        left_out.push(place);
+                        continue;
+                    };
+                    if bytes_read > CHANGED_BYTES_MAX {
+                        let error = Error::overloaded("the items are too large to be changed in one write", 0);
+                        return Ok((ItemOutcome::Rejected(place, error), effects));
+                    }
+                    bytes_read += bytes.len();
+                    decode("item", &bytes)?
+                }
             };
             change.carry_out(&mut record.item);
-            if let Err(error) = record.item.validate() {
-                return Ok((ItemOutcome::Rejected(place, error), Effects::of(effects.tenant)));
-            }
-            changed.insert(item_id, record);
+            changed.insert(item_id, ChangedItem { record, last_place: place });
         }
-        for (item_id, record) in changed {
+        let invalid = changed.values().filter_map(|item| Some((item.last_place, item.record.item.validate().err()?)));
+        if let Some((place, error)) = invalid.min_by_key(|(place, _)| *place) {
+            return Ok((ItemOutcome::Rejected(place, error), effects));
+        }
+        for (item_id, ChangedItem { record, .. }) in changed {
             tx.put(self.key(&effects.tenant, Kind::Item, &item_id), encode(&record));
             effects.items_upserted.push(state(record));
         }

@@ -98,7 +98,8 @@ impl Operand {
     }
 }
 
-pub(crate) fn tags(text: &str) -> impl Iterator<Item = &str> {
+/// Splits a list such as `red|blue` into its trimmed, non-empty tags.
+pub fn tags(text: &str) -> impl Iterator<Item = &str> {
     text.split(BETWEEN_TAGS).map(str::trim).filter(|tag| !tag.is_empty())
 }
 

@@ -6,6 +6,7 @@ use docent_types::ItemId;
 use docent_types::item::Item;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::ops::{BitAnd, BitOr, Not};
 
 /// The IUGG's mean radius.
@@ -82,14 +83,6 @@ impl Clause {
             false => self.test.holds(text, quantity),
         }
     }
-
-    /// Exactly the texts that pass, if they can be listed: an index then looks them up instead of testing all it has.
-    pub fn keys(&self) -> Option<&BTreeSet<String>> {
-        match &self.test {
-            Test::TextIn(texts) if !self.operand.is_tags => Some(texts),
-            _ => None,
-        }
-    }
 }
 
 /// A step of a filter in postfix order.
@@ -142,17 +135,27 @@ impl Filter {
     where
         T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
     {
+        let Ok(value) = self.try_evaluate(|clause| Ok::<T, Infallible>(of(clause)));
+        value
+    }
+
+    /// Like [`Filter::evaluate`], but stops at the first clause for which `of` fails.
+    pub fn try_evaluate<T, E>(&self, mut of: impl FnMut(&Clause) -> Result<T, E>) -> Result<Option<T>, E>
+    where
+        T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
+    {
         let mut stack: Vec<T> = Vec::new();
         for step in &self.0 {
             let value = match step {
-                Postfix::Clause(clause) => of(clause),
-                Postfix::Not => !stack.pop()?,
-                Postfix::And => stack.pop()? & stack.pop()?,
-                Postfix::Or => stack.pop()? | stack.pop()?,
+                Postfix::Clause(clause) => Some(of(clause)?),
+                Postfix::Not => stack.pop().map(T::not),
+                Postfix::And => stack.pop().zip(stack.pop()).map(|(right, left)| left & right),
+                Postfix::Or => stack.pop().zip(stack.pop()).map(|(right, left)| left | right),
             };
+            let Some(value) = value else { return Ok(None) };
             stack.push(value);
         }
-        stack.pop()
+        Ok(stack.pop())
     }
 
     /// Whether it allows an item of this popularity.

@@ -1,12 +1,13 @@
 //! The filter language, as `docs/steering.md` describes it.
 
-use crate::field::{LITERAL_BYTES_MAX, Operand};
+use crate::field::{Field, LITERAL_BYTES_MAX, Operand};
 use crate::filter::{Filter, Order, Test};
+use crate::value_kinds::AttributeComparison;
 use docent_types::schema::Declared;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, Vector};
 use docent_types::schema::attribute::{number, time_ms};
 use docent_types::{Error, Result};
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::{BitAnd, BitOr};
 
 /// Clauses of one filter: each may cost a shard a pass over its items.
@@ -37,6 +38,8 @@ pub struct Parsed {
     pub conjuncts: Vec<Conjunct>,
     /// The first comparison that contradicts the schema. The filter can be evaluated all the same.
     pub mismatch: Option<Error>,
+    /// The comparisons whose result depends on the stored values having the right type.
+    pub comparisons: Vec<AttributeComparison>,
 }
 
 /// The filter that allows what all conjuncts allow.
@@ -49,7 +52,7 @@ pub fn all(conjuncts: &[Conjunct]) -> Filter {
 /// # Errors
 /// `Invalid` for the field `filter`, with the column (in characters, from 1) and what was expected there.
 pub fn parse(text: &str, context: Context<'_>) -> Result<Parsed> {
-    let reader = Reader { text, context, mismatch: OnceCell::new() };
+    let reader = Reader { text, context, mismatch: OnceCell::new(), comparisons: RefCell::default() };
     let conjuncts = language::filter(text, &reader).map_err(|error| {
         let rest: String = text[error.location.offset..].chars().take(16).collect();
         let found = if rest.is_empty() { "the end".to_owned() } else { format!("`{rest}`") };
@@ -57,7 +60,11 @@ pub fn parse(text: &str, context: Context<'_>) -> Result<Parsed> {
         reader.error(error.location.offset, &format!("expected {expected}; found {found}"))
     })?;
     match conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count() {
-        ..=CLAUSES_MAX => Ok(Parsed { conjuncts, mismatch: reader.mismatch.into_inner() }),
+        ..=CLAUSES_MAX => Ok(Parsed {
+            conjuncts,
+            mismatch: reader.mismatch.into_inner(),
+            comparisons: reader.comparisons.into_inner(),
+        }),
         clauses => Err(Error::invalid(
             "filter",
             format!("the filter has {clauses} comparisons; at most {CLAUSES_MAX}, and `in [...]` counts as one"),
@@ -74,6 +81,7 @@ struct Reader<'a> {
     text: &'a str,
     context: Context<'a>,
     mismatch: OnceCell<Error>,
+    comparisons: RefCell<Vec<AttributeComparison>>,
 }
 
 impl Reader<'_> {
@@ -83,6 +91,13 @@ impl Reader<'_> {
         if let Some(actual) = operand.field.value_type(self.context.declared).filter(|actual| !fits(*actual)) {
             let message = format!("{name} has the type {actual}; use it as in {}", example(name, actual));
             self.mismatch.get_or_init(|| self.error(offset, &message));
+        }
+        // Any value can be compared as text. That surprises only where a list was not declared as tags.
+        if let Field::Attribute(attribute) = &operand.field
+            && (wanted != Text || !self.context.declared.contains_key(attribute))
+        {
+            let comparison = AttributeComparison { attribute: attribute.clone(), literal_type: wanted };
+            self.comparisons.borrow_mut().push(comparison);
         }
         Filter::new(operand, test)
     }

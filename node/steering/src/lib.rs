@@ -5,6 +5,7 @@
 //! | [`field`] | the properties of an item that rules can name |
 //! | [`filter`] | filters and their meaning |
 //! | [`grammar`] | the filter language |
+//! | [`value_kinds`] | warnings of comparisons with values of another type |
 //! | [`rules`] | a query's steering merged with its scenario's, compiled |
 //! | [`page`] | positions: pins and caps |
 //! | [`variety`] | diversity, exploration, serendipity and onboarding: the choice for each position |
@@ -18,4 +19,5 @@ pub mod grammar;
 pub mod page;
 pub mod rules;
 pub mod space;
+pub mod value_kinds;
 pub mod variety;

@@ -6,6 +6,7 @@
 use crate::field::{Field, Operand};
 use crate::filter::Selection;
 use crate::grammar::{Conjunct, Context, all, parse};
+use crate::value_kinds::AttributeComparison;
 use crate::variety::Dials;
 use docent_types::steering::{Cap, Pin, Steering};
 use docent_types::{Error, Result};
@@ -17,6 +18,8 @@ pub struct Rules {
     /// The parts of `selection.filter`, for explanations.
     pub conjuncts: Vec<Conjunct>,
     pub selection: Selection,
+    /// The comparisons of attributes in the filters and boosts, to be checked against the values that shards hold.
+    pub comparisons: Vec<AttributeComparison>,
     pub pins: Vec<Pin>,
     pub caps: Vec<(Operand, Cap)>,
     pub dials: Dials,
@@ -50,6 +53,7 @@ impl Rules {
                 Some(error) => return Err(error),
                 None => {}
             }
+            rules.comparisons.extend(parsed.comparisons);
             Ok(parsed.conjuncts)
         };
         for (text, is_stored) in [(&scenario.filter, true), (&query.filter, false)] {

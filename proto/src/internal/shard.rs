@@ -370,6 +370,9 @@ pub struct ShardHits {
     pub is_stale: bool,
     /// Attributes that the selection names and no item of the shard has.
     pub absent: Vec<String>,
+    /// For each other attribute that the selection names, the kinds of values that it has on this shard, as the bits of
+    /// `docent_steering::value_kinds::ValueKinds`.
+    pub value_kinds: Vec<(String, u8)>,
 }
 
 /// An export of one shard, as a stream of [`ExportPage`]s; leader only.

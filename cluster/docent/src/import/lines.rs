@@ -63,6 +63,24 @@ impl Lines {
         if let Some(line) = self.returned.pop_front() {
             return Ok(Some(line));
         }
+        self.read_line()
+    }
+
+    /// Returns the line that is `skipped` lines after the next one, without consuming any.
+    pub fn peek(&mut self, skipped: usize) -> std::io::Result<Option<&Line>> {
+        while self.returned.len() <= skipped {
+            let Some(line) = self.read_line()? else { break };
+            self.returned.push_back(line);
+        }
+        Ok(self.returned.get(skipped))
+    }
+
+    /// The bytes of the next `count` lines that have been peeked at, with their line breaks.
+    pub fn peeked_bytes(&self, count: usize) -> usize {
+        self.returned.iter().take(count).map(|line| line.bytes.len() + 1).sum()
+    }
+
+    fn read_line(&mut self) -> std::io::Result<Option<Line>> {
         let mut bytes = Vec::new();
         let read = Read::by_ref(&mut self.input).take(LINE_BYTES_MAX as u64 + 2).read_until(b'\n', &mut bytes)?;
         if read == 0 {

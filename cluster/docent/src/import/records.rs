@@ -37,12 +37,15 @@ pub struct Records {
     lines: Lines,
     delimiter: String,
     quotes: Quotes,
+    /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which every
+    /// line opens a quote from being searched again for each line.
+    searched_until: u64,
 }
 
 impl Records {
     /// Records of `lines`.
     pub fn new(lines: Lines, delimiter: &str, quotes: Quotes) -> Records {
-        Records { lines, delimiter: delimiter.to_owned(), quotes }
+        Records { lines, delimiter: delimiter.to_owned(), quotes, searched_until: 0 }
     }
 
     /// The next record; blank lines are passed over.
@@ -69,26 +72,38 @@ impl Records {
 
     /// A record whose quote is open at the end of its first line: joined with the lines after it, or refused alone.
     fn spanning(&mut self, first: &Line) -> std::io::Result<Result<Vec<String>, Reason>> {
-        let mut joined = String::from_utf8_lossy(&first.bytes).into_owned();
-        let mut used = Vec::new();
-        while used.len() < RECORD_LINES_MAX && joined.len() < RECORD_BYTES_MAX {
-            let Some(next) = self.lines.next_line()? else { break };
-            let Ok(text) = next.text() else {
-                used.push(next);
-                break;
-            };
-            joined.push('\n');
-            joined.push_str(text);
-            // Only a line with a quote can close the field: without this, a long field is split again for each of its lines.
-            let may_close = text.contains('"');
-            used.push(next);
-            if may_close && let Some(fields) = split(&joined, &self.delimiter, self.quotes) {
-                return Ok(Ok(fields));
+        let mut count = self.searched_until.saturating_sub(first.number) as usize;
+        let mut bytes = first.bytes.len() + self.lines.peeked_bytes(count);
+        while count < RECORD_LINES_MAX && bytes < RECORD_BYTES_MAX {
+            let Some(next) = self.lines.peek(count)? else { break };
+            let Ok(text) = next.text() else { break };
+            count += 1;
+            bytes += text.len() + 1;
+            // The line is tried alone, as the rest of a quoted field, so that the record is split only once.
+            let closes = text.contains('"') && split(&format!("\"{text}"), &self.delimiter, self.quotes).is_some();
+            if closes {
+                let record = self.join(first, count)?;
+                return Ok(split(&record, &self.delimiter, self.quotes).ok_or_else(unclosed_quote));
             }
+            self.searched_until = next.number;
         }
-        self.lines.give_back(used.into_iter());
-        Ok(Err(Reason::of_line("a quote (\") is opened and never closed")))
+        Ok(Err(unclosed_quote()))
     }
+
+    /// Consumes the next `count` lines and joins them to `first`.
+    fn join(&mut self, first: &Line, count: usize) -> std::io::Result<String> {
+        let mut joined = String::from_utf8_lossy(&first.bytes).into_owned();
+        for _ in 0..count {
+            let Some(line) = self.lines.next_line()? else { break };
+            joined.push('\n');
+            joined.push_str(&String::from_utf8_lossy(&line.bytes));
+        }
+        Ok(joined)
+    }
+}
+
+fn unclosed_quote() -> Reason {
+    Reason::of_line("a quote (\") is opened and never closed")
 }
 
 /// Detects the delimiter that splits the first line into the most fields; defaults to a comma.

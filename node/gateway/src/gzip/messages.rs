@@ -20,7 +20,7 @@ static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
 /// A message begins with a flag and its length, big-endian.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
 
@@ -50,7 +50,7 @@ pub(super) fn compress(mut response: Response) -> Response {
 }
 
 /// The length of the first message with its prefix, once the prefix is complete.
-fn message_bytes(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn message_bytes(bytes: &[u8]) -> Option<usize> {
     let [_flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
     Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
 }

@@ -1,7 +1,8 @@
 //! Request bodies: at most 8 MiB, strict JSON (no unknown field), and errors that name field, line and column.
 
 use super::problem::Problem;
-use crate::exchange::refusal;
+use crate::decoded_size;
+use crate::exchange::{Turn, refusal};
 use crate::gzip::Inflater;
 use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
@@ -13,6 +14,7 @@ use docent_types::{Error, Result};
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
 use std::error::Error as _;
+use std::sync::Arc;
 
 /// A request's body, decoded.
 pub(crate) struct Json<T>(pub(crate) T);
@@ -22,12 +24,18 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
 
     async fn from_request(request: Request, _state: &S) -> Result<Json<T>, Problem> {
         let inflater = Inflater::of(&request);
+        let turn = request.extensions().get::<Arc<Turn>>().cloned();
         // Read even if it is refused, so that a client that is still sending gets the answer.
         let mut body = read(request.into_body()).await?;
         if let Some(mut inflater) = inflater? {
             body = inflater.inflate(&body)?;
         }
-        Ok(Json(aside(body.len() > LONG_BYTES, || parse(&body))?))
+        let is_long = body.len() > LONG_BYTES;
+        if let Some(turn) = turn {
+            let decoded_bytes = aside(is_long, || decoded_size::of_json(&body));
+            turn.reserve_for_decoding(decoded_bytes).await?;
+        }
+        Ok(Json(aside(is_long, || parse(&body))?))
     }
 }
 
@@ -90,8 +98,11 @@ async fn read(body: Body) -> Result<Vec<u8>, Problem> {
     refused.map_or(Ok(bytes), Err)
 }
 
-/// Decodes strict JSON.
-pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+/// Decodes a request body as strict JSON.
+///
+/// # Errors
+/// `Invalid`, naming the field, line and column.
+pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     if let Err(error) = std::str::from_utf8(bytes) {
         let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
         return Err(Error::invalid(
@@ -102,6 +113,7 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     axum::Json::from_bytes(bytes).map(|axum::Json(value)| value).map_err(|rejection| {
         // The source says `path.to[3].field: what is wrong at line 1 column 2`, or no path where the JSON itself is broken.
         let text = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
+        let text = shortened(text);
         let named = text.split_once(": ").filter(|(path, _)| !path.contains(' '));
         match (named, unknown_field(&text)) {
             (Some((path, message)), unknown) => {
@@ -111,6 +123,17 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
             (None, None) => Error::invalid(missing_field(&text).unwrap_or("body").to_owned(), text),
         }
     })
+}
+
+/// Cuts the middle out of an error that quotes a long key or value. Its start has the path, and its end the position.
+fn shortened(text: String) -> String {
+    const END_BYTES: usize = 1_024;
+    if text.len() <= 2 * END_BYTES {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(END_BYTES)];
+    let end = &text[text.ceil_char_boundary(text.len() - END_BYTES)..];
+    format!("{start}...{end}")
 }
 
 /// serde's path of an unknown field ends with it, or with its parent: the field's own path either way.
@@ -134,6 +157,14 @@ mod tests {
 
     fn field_of(json: &str) -> String {
         parse::<Events>(json.as_bytes()).map(|_| ()).unwrap_err().field.unwrap()
+    }
+
+    #[test]
+    fn an_error_does_not_send_a_long_value_back() {
+        let body = format!(r#"{{"events":"{}"}}"#, "\u{7f}".repeat(100_000));
+        let error = parse::<Events>(body.as_bytes()).map(|_| ()).unwrap_err();
+        assert_eq!(error.field.as_deref(), Some("events"));
+        assert!(error.message.len() < 3_000 && error.message.contains("line 1"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Pure: how much of the catalogue an answer saw. What did not answer is told, never hidden.
 
 use docent_proto::internal::shard::ShardHits;
+use docent_steering::value_kinds::ValueKinds;
 use docent_types::query::{Coverage, Degraded};
 use docent_types::sabotage::{Bug, is};
 use docent_types::{NodeId, ShardId};
@@ -16,6 +17,8 @@ pub(crate) struct Tally {
     user_state: Option<ShardId>,
     /// Attributes that a rule names and no item of any shard has.
     pub(crate) absent: BTreeSet<String>,
+    /// The kinds of values that any shard has for each attribute that a rule names.
+    pub(crate) value_kinds: BTreeMap<String, ValueKinds>,
 }
 
 impl Tally {
@@ -28,6 +31,9 @@ impl Tally {
     pub(crate) fn answered(&mut self, shard: ShardId, node: NodeId, hits: &ShardHits) {
         let items = self.items.entry(shard).or_default();
         *items = hits.items.max(*items);
+        for (attribute, kinds) in &hits.value_kinds {
+            self.value_kinds.entry(attribute.clone()).or_default().0 |= kinds;
+        }
         if hits.is_stale {
             self.stale.insert(shard, node);
         }
@@ -84,7 +90,7 @@ mod tests {
     }
 
     fn hits(items: u64, is_stale: bool) -> ShardHits {
-        ShardHits { hits: Vec::new(), items, applied: 1, is_stale, absent: Vec::new() }
+        ShardHits { hits: Vec::new(), items, applied: 1, is_stale, absent: Vec::new(), value_kinds: Vec::new() }
     }
 
     #[test]

@@ -149,6 +149,11 @@ impl<'r> Draft<'r> {
         let mut warnings = self.rules.warnings;
         warnings
             .extend(self.tally.absent.iter().map(|name| format!("no item has the attribute {name}; is it misspelt?")));
+        let type_warnings = self.rules.comparisons.iter().filter_map(|comparison| {
+            let kinds = self.tally.value_kinds.get(&comparison.attribute)?;
+            comparison.warning(*kinds)
+        });
+        warnings.extend(type_warnings.collect::<BTreeSet<String>>());
         for (operand, cap) in &self.rules.caps {
             if !items.is_empty() && items.iter().flat_map(|one| &one.item).all(|item| operand.values(item).is_empty()) {
                 warnings.push(format!("no item of this page has a value for the cap by {}", cap.by));

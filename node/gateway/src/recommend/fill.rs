@@ -6,9 +6,10 @@ use super::subject::everything;
 use super::{Detail, hydrate, share};
 use crate::gateway::Gateway;
 use crate::memory::Held;
+use docent_runtime::threads::aside;
 use docent_steering::filter::{Filter, Selection};
 use docent_steering::page::{Page, Progress};
-use docent_types::item::ItemState;
+use docent_types::item::Item;
 use docent_types::query::{RecommendedItem, ScoredItem, Source};
 use docent_types::{Error, ItemId, Kind, Result, limits};
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ use std::collections::BTreeMap;
 const SLACK: usize = 8;
 /// Rounds of a page. Each fills a position or rules out a value, and most do both many times.
 const ROUNDS_MAX: u32 = 128;
+/// Checking more clauses than this, over all items of a round, takes long enough for other queries to notice.
+const INLINE_CLAUSE_CHECKS_MAX: usize = 1_000;
 
 /// Candidates to ask for. Shards return [`limits::ANSWER_ITEMS_MAX`] each at most.
 fn depth(lacking: usize, round: u32, detail: Detail) -> u32 {
@@ -67,7 +70,8 @@ impl Gateway {
             let mut batch = self.retrieve(draft, open, &without, depth).await?;
             let is_last = batch.len() < depth as usize;
             let retrieved = batch.len();
-            let (progress, dropped, mut room) = match draft.goal() {
+            let placed_before = page.items().len();
+            let (progress, dropped, room) = match draft.goal() {
                 // Boxed, so that the future of a plain query stays small.
                 Some(goal) => Box::pin(self.vary(draft, goal, &mut page, batch)).await?,
                 None => {
@@ -77,8 +81,7 @@ impl Gateway {
             };
             let is_spent = is_last && is_whole && retrieved + pinned <= draft.n as usize + dropped.len();
             skipped.extend(dropped);
-            // The first batch is as large as the page. Later ones give their room back, or a query could starve itself.
-            room.take_if(|_| round == 0).into_iter().for_each(Held::keep);
+            hydrate::keep_room_for(room, &page.items()[placed_before..]);
             match progress {
                 Progress::Full => draft.is_exhausted = is_spent && draft.tally.is_whole(),
                 Progress::Hungry if is_last => close(draft, &mut page),
@@ -129,7 +132,8 @@ impl Gateway {
         let probability = (draft.rules.dials.exploration > 0.0).then_some(1.0);
         let pinned = |hit| RecommendedItem { score: 0.0, probability, ..candidate(hit, Source::Pinned) };
         let mut items = hits.into_iter().map(pinned).collect();
-        self.hydrate(draft, &mut items, 40).await?.1.into_iter().for_each(Held::keep);
+        let (_, room) = self.hydrate(draft, &mut items, 40).await?;
+        hydrate::keep_room_for(room, &items);
         for pin in pins {
             match items.iter().position(|item| item.item_id == pin.item_id) {
                 Some(at) => drop(placed.insert(pin.position as usize, items.swap_remove(at))),
@@ -158,15 +162,20 @@ impl Gateway {
         self.lap(draft, "metadata");
         let filters = draft.rules.conjuncts.iter().map(|conjunct| &conjunct.filter).chain([&draft.not_own]);
         let (checked, now_ms) = (filters.filter(|filter| !filter.reads_popularity()), self.shared.clock.now_ms());
-        let is_allowed = |state: &ItemState| {
-            hydrate::is_shown(state, now_ms) && checked.clone().all(|filter| filter.allows(&state.item, 0.0))
-        };
+        // The scan has applied the filters already, and repeating them only catches an item that changed since. That can
+        // take long for many items with long lists of tags, so it stops at the deadline.
+        let query_deadline = draft.deadline;
+        let passes = |item: &Item| checked.clone().all(|filter| query_deadline.is_over() || filter.allows(item, 0.0));
+        let clauses = checked.clone().flat_map(Filter::fields).count();
+        aside(clauses * found.len() > INLINE_CLAUSE_CHECKS_MAX, || {
+            for state in found.values_mut() {
+                state.take_if(|state| !hydrate::is_shown(state, now_ms) || !passes(&state.item));
+            }
+        });
         for item in std::mem::replace(items, Vec::with_capacity(items.len())) {
             match found.remove(&item.item_id) {
-                Some(Some(state)) if is_allowed(&state) => {
-                    items.push(RecommendedItem { item: Some(state.item), ..item })
-                }
-                Some(_) => dropped.push(item.item_id),
+                Some(Some(state)) => items.push(RecommendedItem { item: Some(state.item), ..item }),
+                Some(None) => dropped.push(item.item_id),
                 // An item without a title can be shown; one whose brand is unknown could break a cap.
                 None if draft.rules.caps.is_empty() => items.push(item),
                 None => {

@@ -8,9 +8,13 @@ use crate::route::scatter::{Parts, Question};
 use docent_proto::internal::shard::{Read, Request, Response, What};
 use docent_runtime::Deadline;
 use docent_types::item::{Item, ItemState};
+use docent_types::query::RecommendedItem;
 use docent_types::{ItemId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
+
+/// An item is in memory twice while an answer is written: decoded, and as the bytes for the client.
+const COPIES: usize = 2;
 
 /// Items by id: `None` for one that does not exist, nothing where its shard did not answer.
 pub(crate) type Items = BTreeMap<ItemId, Option<ItemState>>;
@@ -36,7 +40,8 @@ pub(crate) async fn items(
     if ids.is_empty() {
         return Ok((Items::new(), None));
     }
-    let held = gateway.shared.memory.reserve(2 * ids.len() * gateway.shared.item_bytes.load(Relaxed), deadline).await?;
+    let held =
+        gateway.shared.memory.reserve(COPIES * ids.len() * gateway.shared.item_bytes.load(Relaxed), deadline).await?;
     let tenant = gateway.tenant();
     let groups = view.by_item_shard(&tenant, ids.iter().cloned(), |id| id)?;
     let question = Question {
@@ -64,6 +69,15 @@ pub(crate) async fn items(
     let known = gateway.shared.item_bytes.load(Relaxed);
     gateway.shared.item_bytes.store(mean.max(known - known / 16), Relaxed);
     Ok((items, Some(held)))
+}
+
+/// Keeps as much of a reservation as the items that go into the answer need, until the answer is sent. The rest was for
+/// candidates that are dropped by now, and a batch that held on to it would use up the budget.
+pub(super) fn keep_room_for(room: Option<Held>, items: &[RecommendedItem]) {
+    let Some(room) = room else { return };
+    let item_bytes: usize = items.iter().flat_map(|one| &one.item).map(bytes).sum();
+    room.shrink_to(COPIES * item_bytes);
+    room.keep();
 }
 
 /// Bytes of an item's texts, which are nearly all of it.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The position is held without help, because user state is read linearizably at the leader; it is kept for later, weaker reads. The epoch
 /// makes a node that has not heard of an activation yet wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Session {
+pub struct Session {
     /// The newest state of the user that went into an answer.
     pub(crate) user: Option<Position>,
     /// The newest activation.
@@ -21,7 +21,10 @@ const TOKEN_BYTES_MAX: usize = 128;
 
 impl Session {
     /// Reads a client's token.
-    pub(crate) fn parse(token: Option<&str>) -> Result<Session> {
+    ///
+    /// # Errors
+    /// `Invalid` for anything but a token of this format.
+    pub fn parse(token: Option<&str>) -> Result<Session> {
         let Some(token) = token else { return Ok(Session::default()) };
         let bad = || Error::invalid("session", "session is not a token from an earlier answer; leave it out");
         if token.len() > TOKEN_BYTES_MAX || !token.len().is_multiple_of(2) || !token.is_ascii() {
@@ -44,7 +47,7 @@ impl Session {
     }
 
     /// Encodes the session as a hex token.
-    pub(crate) fn token(self) -> String {
+    pub fn token(self) -> String {
         codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }

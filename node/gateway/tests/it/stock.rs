@@ -379,3 +379,20 @@ fn origins_are_named_exactly() {
         assert_eq!(with_origin(origin).validate(0).unwrap_err().field.unwrap(), "gateway.cors_origins");
     }
 }
+
+#[tokio::test]
+async fn a_request_that_decodes_to_more_than_the_budget_is_served_unless_it_is_beyond_all_limits() {
+    let node = Node::start(&Fake::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
+    let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
+    let body = format!(r#"{{"events":[{events}]}}"#);
+    assert!(docent_gateway::decoded_size::of_json(body.as_bytes()) > 1 << 20);
+    let answer = node.send("POST /v1/events", &[], body.as_bytes()).await;
+    assert_eq!(answer.status(), 200);
+
+    // A study (field 1, of 6 MiB) with three million empty dimensions (field 3).
+    let node = Node::start(&Fake::new(), settings()).await;
+    let request = [&[0x0a, 0x80, 0x80, 0x80, 0x03][..], &[0x1a, 0x00].repeat(3 << 20)].concat();
+    let answer = node.call("docent.v1.Docent/StartStudy", "identity", &message(0, &request)).await;
+    let status = Status::from_header_map(answer.headers()).unwrap();
+    assert!(status.message().contains("once decoded"), "{status}");
+}

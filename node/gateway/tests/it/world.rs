@@ -247,7 +247,14 @@ impl World {
         let mut hits: Vec<ScoredItem> = scored.into_iter().filter(|item| !is_excluded(&item.item_id)).collect();
         hits.sort_by(rank);
         hits.truncate(n as usize);
-        ShardHits { hits, items, applied: self.index, is_stale: self.stale.contains(&filter.shard), absent: Vec::new() }
+        ShardHits {
+            hits,
+            items,
+            applied: self.index,
+            is_stale: self.stale.contains(&filter.shard),
+            absent: Vec::new(),
+            value_kinds: Vec::new(),
+        }
     }
 
     fn write_users(&mut self, command: UserCommand) -> UserOutcome {

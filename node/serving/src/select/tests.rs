@@ -8,6 +8,7 @@ use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::AttributeType;
 use proptest::prelude::*;
+use std::time::Duration;
 
 const ITEMS: u8 = 90;
 
@@ -111,6 +112,35 @@ fn shard() -> (ItemIndex, RwLock<Popularity>) {
     (index, RwLock::new(popularity))
 }
 
+fn far_deadline() -> Deadline {
+    Deadline::after(Duration::from_secs(3_600))
+}
+
+#[test]
+fn a_filter_is_not_evaluated_after_its_deadline_and_leaves_no_partial_result() {
+    let selector = Selector::default();
+    let popularity = RwLock::default();
+    selector.facets_mut().set(&Product { id: 1, price: Some(1), colours: vec![1] }.item());
+    let either = Expression::Or(Box::new([Expression::Leaf(0, 5), Expression::Leaf(3, 2)]));
+    let selection = Query::new(&Selection::default().narrowed(either.filter()));
+
+    let error = selector.select(&selection, &popularity, Deadline::after(Duration::ZERO)).unwrap_err();
+    assert_eq!(error.kind, Kind::DeadlineExceeded);
+
+    let selected = selector.select(&selection, &popularity, far_deadline()).unwrap();
+    assert_eq!(selected.tiers[0].0.members().count(), 1);
+}
+
+#[test]
+fn a_list_of_candidates_does_not_queue_behind_filters_of_many_clauses() {
+    let ids: Vec<ItemId> = (0..=255).map(id).collect();
+    let candidates = Selection::default().narrowed(Filter::among(&ids));
+    assert!(is_quick_to_evaluate(&Query::new(&candidates)));
+
+    let many_clauses = (0..32).map(|k| Expression::Leaf(0, k).filter()).reduce(|left, right| left | right).unwrap();
+    assert!(!is_quick_to_evaluate(&Query::new(&Selection::default().narrowed(many_clauses))));
+}
+
 proptest! {
     #[test]
     fn filters_and_boosts_equal_brute_force_while_items_change(
@@ -129,7 +159,7 @@ proptest! {
                 selector.facets_mut().set(&product.item());
                 products.insert(product.id, product);
             }
-            let selected = selector.select(&Query::new(&selection), &popularity).unwrap();
+            let selected = selector.select(&Query::new(&selection), &popularity, far_deadline()).unwrap();
             let lists = selected.tiers.iter().map(|(subset, _)| {
                 let hits = index.search(&[1.0], n, Exclude { among: Some(subset), ..Exclude::default() }).unwrap();
                 hits.iter().map(|hit| ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score: hit.score }).collect()

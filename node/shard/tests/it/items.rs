@@ -237,3 +237,30 @@ fn a_late_copy_of_a_take_down_does_not_undo_a_later_restore() {
     assert_eq!((&done[3].0, done[3].1.items_taken_down.len()), (&ItemOutcome::Done, 0));
     assert!(!all(&state)[&item_id(1)].is_taken_down);
 }
+
+#[test]
+fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
+    let mut state = MemView::default();
+    let retitle = |title: String| (item_id(1), ItemChange { title: Some(Some(title)), ..ItemChange::default() });
+    let changes = vec![retitle("x".repeat(3_000)), retitle("b".to_owned())];
+    let done = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
+    assert_eq!(done[1].0, ItemOutcome::Done);
+    assert_eq!(all(&state)[&item_id(1)].item.title.as_deref(), Some("b"));
+}
+
+#[test]
+fn a_change_of_too_many_large_items_changes_nothing_and_says_how_many_fit() {
+    let mut state = MemView::default();
+    let id = |number: usize| ItemId::new(format!("large{number}")).unwrap();
+    let large = |number| Item { description: Some("x".repeat(16_000)), ..Item::stub(id(number)) };
+    let count = item::CHANGED_BYTES_MAX / 16_000 + 10;
+    let retitle = |count: usize| {
+        let change = ItemChange { title: Some(Some("new".to_owned())), ..ItemChange::default() };
+        ItemCommand::Change { tenant: tenant(), changes: (0..count).map(|at| (id(at), change.clone())).collect() }
+    };
+    let put = ItemCommand::Put { tenant: tenant(), items: (0..count).map(large).collect() };
+    let done = apply_items(&mut state, &[put, retitle(count)], 1);
+    let ItemOutcome::Rejected(fitting, _) = done[1].0 else { panic!("{:?}", done[1].0) };
+    assert!(all(&state).values().all(|state| state.item.title.is_none()));
+    assert_eq!(apply_items(&mut state, &[retitle(fitting as usize)], 1)[0].0, ItemOutcome::Done);
+}

@@ -1,0 +1,100 @@
+//! Request bodies, as JSON and as gRPC messages. The first line of an input names the type of the body.
+//!
+//! Decoding must stay within a small multiple of the memory that the gateway reserves for it.
+
+use crate::{choose_parser, peak_bytes};
+use docent_api::{answers, cluster, events, experiments, items, schedules, schema, steering, studies, users};
+use docent_gateway::{decoded_size, parse_json_body};
+use docent_proto::decoded_size::RequestLayout;
+use docent_proto::{from_bytes, v1};
+use docent_types::item::Item;
+use docent_types::query::Recommend;
+use docent_types::schema::form::Form;
+use docent_types::steering::{ScenarioChanges, Steering};
+use docent_types::training::GivenSettings;
+use serde::de::DeserializeOwned;
+
+/// The estimate leaves out spare capacity, and a vector that doubles is there three times over while it is copied.
+const ESTIMATE_FACTOR: usize = 3;
+/// Room for an error message and the first node of a map.
+const SLACK_BYTES: usize = 16 << 10;
+
+pub(crate) fn run(input: &[u8]) {
+    let Some((name, body)) = choose_parser(input) else { return };
+    match name {
+        "events" => json(body, drop::<events::Events>),
+        "items" => json(body, |batch: items::Items| {
+            for item in batch.items {
+                let _outcome = item.named().and_then(|item| item.validate());
+            }
+        }),
+        "item-changes" => json(body, |batch: items::ItemChanges| {
+            for (id, change) in batch.items.into_iter().flat_map(items::ItemChange::named) {
+                let mut item = Item::stub(id);
+                change.carry_out(&mut item);
+                let _outcome = item.validate();
+            }
+        }),
+        "user" => json(body, drop::<users::User>),
+        "users" => json(body, drop::<users::Users>),
+        "user-change" => json(body, drop::<users::UserChange>),
+        "blocks" => json(body, drop::<users::Blocks>),
+        "consent" => json(body, drop::<users::Consent>),
+        "merge" => json(body, drop::<users::Merge>),
+        "queries" => json(body, drop::<answers::Queries>),
+        "scenario" => json(body, |scenario: steering::Scenario| drop(Steering::from(scenario).validate())),
+        "schema" => json(body, |schema: schema::Schema| drop(Form::from(schema).schema())),
+        "settings" => json(body, drop::<GivenSettings>),
+        "schedule" => json(body, drop::<schedules::NewSchedule>),
+        "study" => json(body, drop::<studies::NewStudy>),
+        "placement" => json(body, |placement: cluster::Placement| drop(placement.change())),
+        "split" => json(body, |_: experiments::Split| {}),
+        method => grpc(method, body),
+    }
+}
+
+fn json<T: DeserializeOwned>(body: &[u8], validate: impl FnOnce(T)) {
+    if let Some(decoded) = decode_within(decoded_size::of_json(body), || parse_json_body(body).ok()) {
+        validate(decoded);
+    }
+}
+
+fn grpc(method: &str, body: &[u8]) {
+    let Some(layout) = RequestLayout::of_method(&format!("/docent.v1.Docent/{method}")) else { return };
+    let estimate = layout.decoded_bytes(body);
+    let bytes = body.to_vec().into();
+    macro_rules! decode {
+        ($message:ty) => {
+            decode_within(estimate, || from_bytes::<$message>("a request", bytes).ok())
+        };
+    }
+    match method {
+        "IngestEvents" => drop(decode!(v1::IngestEventsRequest)),
+        "ImportUsers" => drop(decode!(v1::ImportUsersRequest)),
+        "StartStudy" => drop(decode!(v1::StartStudyRequest)),
+        "PutItems" => {
+            for item in decode!(v1::PutItemsRequest).unwrap_or_default().items {
+                let _outcome = Item::try_from(item).and_then(|item| item.validate());
+            }
+        }
+        "RecommendBatch" => {
+            for query in decode!(v1::RecommendBatchRequest).unwrap_or_default().queries {
+                let _outcome = Recommend::try_from(query).and_then(|query| query.steering.validate());
+            }
+        }
+        "ChangeScenarios" => drop(decode!(v1::ChangeScenariosRequest).map(ScenarioChanges::try_from)),
+        "ApplySchema" => {
+            let schema = decode!(v1::ApplySchemaRequest).and_then(|request| request.schema);
+            let _outcome = schema.map(|schema| Form::try_from(schema).and_then(Form::schema));
+        }
+        _ => {}
+    }
+}
+
+fn decode_within<T>(estimate: usize, decode: impl FnOnce() -> Option<T>) -> Option<T> {
+    let mut decoded = None;
+    let peak = peak_bytes(|| decoded = decode());
+    let allowed = SLACK_BYTES + ESTIMATE_FACTOR * estimate;
+    assert!(peak <= allowed, "decoding took {peak} bytes of memory, and the gateway reserves {estimate}");
+    decoded
+}

@@ -1,0 +1,75 @@
+//! Requests whose cost could be out of proportion to their size, and filters over values of the wrong type.
+
+use crate::steering::{eventually, must};
+use docent_chaos::client::{Client, ids};
+use docent_chaos::lab::{Lab, Options};
+use serde_json::{Value, json};
+
+/// Together these items are larger than what one write may change.
+const LARGE_ITEMS: usize = 80;
+
+#[test]
+fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
+    let node_settings = format!("gateway.memory_bytes_max = {}", 32 << 20);
+    let options = Options {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 1,
+        item_shards: 1,
+        node_settings,
+        ..Options::default()
+    };
+    let lab = Lab::start(&options).unwrap();
+    let client = lab.client(0);
+
+    a_comparison_with_values_of_another_type_warns(&client);
+    put_large_items(&client);
+    a_batch_does_not_wait_for_its_own_memory(&client);
+    a_patch_of_many_large_items_is_applied_in_order(&client);
+}
+
+fn a_comparison_with_values_of_another_type_warns(client: &Client) {
+    let cheap = || client.post("/v1/recommend", &json!({ "user_id": "u", "filter": "price < 20" }));
+    must(client.put("/v1/items/spork", &json!({ "attributes": { "price": "2.50 EUR" } })));
+    eventually("popularity is counted", || cheap().unwrap().0 == 200);
+    let warnings = must(cheap())["warnings"].to_string();
+    assert!(warnings.contains("price is compared with a number"), "{warnings}");
+
+    must(client.put("/v1/items/spork", &json!({ "attributes": { "price": 2.5 } })));
+    let answer = must(cheap());
+    assert_eq!(ids(&answer), ["spork"]);
+    assert!(!answer["warnings"].to_string().contains("is compared with"), "{answer}");
+}
+
+fn put_large_items(client: &Client) {
+    let text = "x".repeat(2_000);
+    let attributes: serde_json::Map<String, Value> = (0..60).map(|at| (format!("a{at}"), json!(text))).collect();
+    for first in (0..LARGE_ITEMS).step_by(20) {
+        let item = |at: usize| json!({ "item_id": format!("i{at}"), "attributes": attributes });
+        let items: Vec<Value> = (first..first + 20).map(item).collect();
+        must(client.put("/v1/items", &json!({ "items": items })));
+    }
+}
+
+/// Each query reads a pool of 50 items, 6 MB, and returns one of them.
+fn a_batch_does_not_wait_for_its_own_memory(client: &Client) {
+    let caps = json!([{ "by": "a0", "max": 1 }]);
+    let query = json!({ "user_id": "u", "n": 1, "diversity": 0.5, "caps": caps, "deadline_ms": 20_000 });
+    let answer = must(client.post("/v1/recommend:batch", &json!({ "queries": vec![query; 6] })));
+    for result in answer["results"].as_array().unwrap() {
+        assert_eq!(result["error"], Value::Null);
+    }
+}
+
+fn a_patch_of_many_large_items_is_applied_in_order(client: &Client) {
+    let change = |at: usize| json!({ "item_id": format!("i{}", at % LARGE_ITEMS), "title": at.to_string() });
+    let mut changes: Vec<Value> = (0..LARGE_ITEMS + 2).map(change).collect();
+    changes.push(json!({ "item_id": "unknown" }));
+    let answer = must(client.patch("/v1/items", &json!({ "items": changes })));
+    assert_eq!(answer["missing"], json!(["unknown"]));
+    for at in [2, LARGE_ITEMS - 1, LARGE_ITEMS + 1] {
+        let item = must(client.get(&format!("/v1/items/i{}", at % LARGE_ITEMS)));
+        assert_eq!(item["title"], at.to_string());
+    }
+}

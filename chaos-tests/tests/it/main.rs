@@ -30,6 +30,7 @@ mod input;
 mod lab_local;
 mod lab_network;
 mod lab_power;
+mod limits;
 mod malformed_requests;
 mod meaning;
 mod membership;

@@ -24,6 +24,8 @@
 //! | [`service`] | the port: gRPC (`grpc`) and HTTP/JSON (`http`) over one router |
 //! | `exchange`, `memory` | bytes of requests and answers, counted while they are there |
 //! | `request_count` | the counter of requests, malformed ones included |
+//! | [`decoded_size`] | the memory of a decoded request, reserved before it is decoded |
+//! | `repeated_ids` | entries of a batch that name the same user |
 //! | `queue` | large bodies, read one after the other |
 //! | [`origin`] | what a page on the web may not send |
 //! | `cors` | the queries that pages of named origins may send |
@@ -39,6 +41,7 @@ mod batch;
 pub mod caller;
 mod catalog;
 mod cors;
+pub mod decoded_size;
 pub mod events;
 mod exchange;
 pub mod export;
@@ -62,6 +65,7 @@ pub mod recommend;
 pub mod recovery;
 mod reflection;
 mod request_count;
+mod repeated_ids;
 mod route;
 pub mod scenarios;
 pub mod schema;
@@ -76,5 +80,7 @@ pub mod warnings;
 
 pub use gateway::{Coordinator, Gateway};
 pub use http::RenderMetrics;
+pub use http::body::parse as parse_json_body;
+pub use recommend::session::Session;
 pub use service::{limits, serve, service};
 pub use settings::GatewaySettings;

@@ -4,6 +4,7 @@
 use crate::batch;
 use crate::gateway::Gateway;
 use crate::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use crate::repeated_ids;
 use crate::route::Repeat;
 use crate::schema::new_values;
 use docent_proto::internal::shard::{Request, Response};
@@ -48,16 +49,12 @@ impl Gateway {
     }
 
     async fn put_profiles(&self, shard: ShardId, profiles: Vec<Profile>, deadline: Deadline) -> Result<()> {
-        // One part after the other, so that the last of two profiles of one user stays.
-        for profiles in batch::split(profiles) {
+        for profiles in batch::split(repeated_ids::last_profiles(profiles)) {
             let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
             let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? else {
                 continue;
             };
-            let redirected = batch::at(&profiles, &redirected);
-            let last_per_user: BTreeMap<_, _> = redirected.iter().map(|profile| (&profile.user_id, profile)).collect();
-            let last_per_user: Vec<&Profile> = last_per_user.into_values().collect();
-            for profiles in last_per_user.chunks(CONCURRENT_OPERATIONS) {
+            for profiles in batch::at(&profiles, &redirected).chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(profiles.iter().map(|profile| self.put_redirected_profile(profile))).await?;
             }
         }
@@ -120,7 +117,7 @@ impl Gateway {
         deadline: Deadline,
     ) -> Result<Vec<UserId>> {
         let mut left_out = Vec::new();
-        for users in batch::split(users) {
+        for users in batch::split(repeated_ids::combined_users(users)) {
             let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
             let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
                 UserOutcome::Partial { erased, redirected } => (erased, redirected),

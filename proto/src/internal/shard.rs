@@ -393,6 +393,9 @@ pub struct ShardHits {
     pub is_stale: bool,
     /// Attributes that the selection names and no item of the shard has.
     pub absent: Vec<String>,
+    /// For each other attribute that the selection names, the kinds of values that it has on this shard, as the bits of
+    /// `docent_steering::value_kinds::ValueKinds`.
+    pub value_kinds: Vec<(String, u8)>,
 }
 
 /// What a gateway asks of a user shard's leader while it takes or ends a snapshot.

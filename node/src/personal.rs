@@ -32,7 +32,6 @@ impl Personal {
 
     /// Reads the user state that a query needs. If `recommend` is off, no personal data leaves the shard except blocks,
     /// which protect the user.
-    #[allow(clippy::too_many_arguments, reason = "one request, spelled out")]
     pub async fn state(
         &self,
         hosted: &Hosted,
@@ -128,7 +127,6 @@ impl Personal {
     }
 
     /// For each candidate the history items that contributed most to its score, strongest first.
-    #[allow(clippy::too_many_arguments, reason = "one request, spelled out")]
     pub async fn explain(
         &self,
         hosted: &Hosted,

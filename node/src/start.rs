@@ -356,7 +356,6 @@ impl Ground {
         ]
     }
 
-    #[allow(clippy::too_many_arguments, reason = "composition")]
     fn spawn_model_tasks(
         &self,
         id: NodeId,

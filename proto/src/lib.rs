@@ -16,14 +16,7 @@ pub mod convert;
 pub mod internal;
 
 /// The clients' interface.
-#[allow(
-    missing_docs,
-    clippy::all,
-    clippy::allow_attributes_without_reason,
-    clippy::too_many_lines,
-    unreachable_pub,
-    reason = "generated code"
-)]
+#[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("docent.v1");
 }
@@ -32,14 +25,7 @@ pub mod v1 {
 pub const V1_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("docent.v1");
 
 /// The members' envelope.
-#[allow(
-    missing_docs,
-    clippy::all,
-    clippy::allow_attributes_without_reason,
-    clippy::too_many_lines,
-    unreachable_pub,
-    reason = "generated code"
-)]
+#[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod transport {
     tonic::include_proto!("docent.internal");
 }

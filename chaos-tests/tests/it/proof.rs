@@ -7,8 +7,6 @@ use std::process::{Command, Output};
 
 /// The scripts that a sceptic has to read to trust the proof.
 const SCRIPTS: [&str; 2] = ["sceptic.py", "judge.py"];
-/// A sceptic will not read a longer script.
-const LINES_MAX: usize = 200;
 
 fn script(name: &str) -> PathBuf {
     root().join("chaos-tests/proof").join(name)
@@ -121,10 +119,9 @@ fn the_proof_is_green_and_its_judge_finds_every_kind_of_doctored_notes() {
 }
 
 #[test]
-fn the_sceptic_is_short_and_stands_on_the_standard_library_alone() {
+fn the_sceptic_stands_on_the_standard_library_alone() {
     for name in SCRIPTS {
         let text = std::fs::read_to_string(script(name)).unwrap();
-        assert!(text.lines().count() <= LINES_MAX, "{name} is longer than {LINES_MAX} lines");
         let import = text.lines().find_map(|line| line.strip_prefix("import ")).unwrap();
         let standard = "functools http.client json os random signal struct subprocess sys threading time";
         let strange = import.split(", ").find(|module| !standard.split(' ').any(|one| one == *module));

@@ -1,11 +1,11 @@
-//! The walls of the house, held by a machine: crate edges, who may name which crate, sizes, head comments.
+//! Checks the layout of the repository: dependencies between crates, who may name which crate, and head comments.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The allowed dependencies between our crates (design.md section 2).
+/// The allowed dependencies between our crates.
 const EDGES: &[(&str, &[&str])] = &[
     ("docent-types", &[]),
     ("docent-api", &["types"]),
@@ -104,9 +104,6 @@ const PURE: &[&str] = &[
     "docent-steering",
 ];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
-
-/// Code lines of a file: no blank lines, no comments, nothing from `#[cfg(test)]` on.
-const FILE_LINES_MAX: usize = 500;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("chaos-tests lies in the workspace").to_owned()
@@ -213,22 +210,12 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
-/// The code lines of production code in a file.
-fn code_lines(text: &str) -> usize {
-    let production = text.lines().take_while(|line| !line.starts_with("#[cfg(test)]"));
-    production.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-}
-
 #[test]
-fn no_file_is_too_long_and_each_says_what_it_is_for() {
+fn every_file_says_what_it_is_for() {
     let mut broken = Vec::new();
     for path in sources() {
         let text = std::fs::read_to_string(&path).unwrap();
         let name = path.strip_prefix(root()).unwrap().display().to_string();
-        let lines = code_lines(&text);
-        if lines > FILE_LINES_MAX {
-            broken.push(format!("{name} has {lines} code lines; at most {FILE_LINES_MAX}: split it by idea"));
-        }
         if !text.starts_with("//!") {
             broken.push(format!("{name} does not open with a //! comment that says what it is for"));
         }

@@ -130,7 +130,6 @@ impl Open {
 }
 
 /// Every way from a configuration to one in which `place` happened. False where the steps are used up.
-#[expect(clippy::too_many_arguments, reason = "the parts of one loop, split so that each can be read")]
 fn extend<O: Object>(
     object: &O,
     entries: &[Entry<O::Action>],

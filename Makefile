@@ -6,8 +6,11 @@ SHELL := /bin/bash
 DATA ?=
 KEEP ?=
 PREV ?= HEAD~1
+# The build that `make sabotage` uses. `dev` shares most of its dependencies with `make test`.
+PROFILE ?= dev
+PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
-.PHONY: help setup build programs demo test quality bench bench-training bench-failover bench-drain soak test-upgrade check
+.PHONY: help setup build programs demo test-unit test quality bench bench-training bench-failover bench-drain soak test-upgrade check
 
 help: ## What there is
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/'
@@ -15,25 +18,44 @@ help: ## What there is
 setup: ## Install missing system packages
 	@.ci/setup
 
-build: setup ## Build the binary for production: target/release/docent
-	cargo build --release --locked -p docent
+build: setup ## Build the binary for production, with link-time optimisation: target/dist/docent
+	cargo build --profile dist --locked -p docent
 
 # All at once: cargo unites features over what is built together, so package by package builds dependencies anew.
-programs: setup ## Build docent and everything that measures and breaks it
+programs: setup ## Build docent and everything that measures and breaks it: target/release
 	cargo build --release --locked --workspace --bins
 
 demo: setup ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
 	cargo build --profile demo --locked -p docent
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
-test: setup ## The whole test suite, real clusters included
-	if cargo nextest --version >/dev/null 2>&1; then
-	  cargo nextest run --release --locked --workspace --profile ci
-	else
-	  cargo test --release --locked --workspace --lib --bins --tests -- --test-threads 2
-	fi
-	# The tests' own build has made these programs.
-	$(SMOKE)
+# Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3), and then the doctests.
+# Always with --workspace: cargo unites features over the selected packages, so another selection would build dependencies anew.
+define run-tests
+if cargo nextest --version >/dev/null 2>&1; then
+  cargo nextest run --locked --workspace --profile ci $(1) --test-threads $(2) -- $(3)
+else
+  cargo test --locked --workspace --no-fail-fast $(1) -- --test-threads $(2) $(3)
+fi
+cargo test --locked --workspace --doc --quiet
+endef
+
+# In-process tests that take several seconds each. They are left to `make test`.
+SLOW_TESTS := \
+  an_isolated_leader_gives_no_reads \
+  from_any_state_with_living_majorities \
+  members_that_ask_all_at_once \
+  our_stores_pass_the_suite_of_openraft \
+  recommendations_are_those_of_the_query_port
+
+# More threads than cores, because many of these tests wait for timers.
+test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout test; no cluster of processes
+	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
+
+# A cluster under load needs about half a core. A larger machine may raise this.
+TEST_THREADS ?= 3
+test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=3 tests run at a time
+	$(call run-tests,--tests,$(TEST_THREADS))
 
 quality: programs ## Quality on every data set beside its baselines; without ARGS also the cost of a query with everything on
 	missed=0
@@ -64,51 +86,51 @@ test-upgrade: ## Upgrade a cluster of another commit's docent of the same format
 	  echo "Data is carried over by export and import: docs/operations.md" >&2
 	  exit 1
 	fi
-	$(MAKE) build
+	$(MAKE) setup
+	cargo build --release --locked -p docent
 	tree=target/previous/tree
 	git worktree remove --force "$$tree" 2>/dev/null || true
 	git worktree prune
 	git worktree add --force --detach "$$tree" "$(PREV)"
 	trap 'git worktree remove --force "$$tree"' EXIT
 	(cd "$$tree" && CARGO_TARGET_DIR="$(CURDIR)/target/previous/build" cargo build --release --locked -p docent)
-	DOCENT_PREVIOUS="$(CURDIR)/target/previous/build/release/docent" cargo test --release --locked -p docent-chaos --test it -- upgrade:: --nocapture --test-threads 1
+	DOCENT_PREVIOUS="$(CURDIR)/target/previous/build/release/docent" cargo test --release --locked -p docent-chaos --test cluster -- upgrade:: --nocapture --test-threads 1
 
 bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
 	target/release/docent-failover --drain $(ARGS)
 
-# What a machine does not allow (network namespaces without root) is told by the smoke and fails `make chaos` alone.
-SMOKE := target/release/docent-chaos suite --profile smoke --may-skip --time-limit 900 --regressions chaos-tests/sim/regressions.txt
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every lab scenario once: at most 30 minutes on two cores. ARGS="--help"
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
 
-chaos-smoke: programs ## A dozen simulated clusters and three short lab scenarios; a part of `make test`
-	$(SMOKE)
+# What a machine does not allow (network namespaces without root) is reported here, and fails only `make chaos`.
+chaos-smoke: programs ## A dozen simulated clusters and four short lab scenarios
+	target/release/docent-chaos suite --profile smoke --may-skip --time-limit 900 --regressions chaos-tests/sim/regressions.txt
 
 .PHONY: proof
 proof: programs ## A Python sceptic judges a cluster that loses a node. VICTIM=2, KEEP=DIR; SABOTAGE=ack-before-quorum must turn red
 	proof=(target/release/docent-proof $(if $(VICTIM),--victim "$(VICTIM)") $(if $(KEEP),--keep "$(KEEP)"))
 	if [ -z "$(SABOTAGE)" ]; then exec "$${proof[@]}"; fi
-	$(MAKE) build-sabotage
+	$(MAKE) build-sabotage PROFILE=release
 	DOCENT_SABOTAGE="$(SABOTAGE)" "$${proof[@]}" --binary target/sabotage/docent
 
+BUILD_PROGRAMS := cargo build --profile $(PROFILE) --locked --workspace --bins
 .PHONY: build-sabotage sabotage
 build-sabotage: setup ## Build docent and its simulation with known bugs: target/sabotage; DOCENT_SABOTAGE=NAME chooses one
 	mkdir -p target/sabotage
-	DOCENT_SABOTAGE_BUILD=yes cargo build --release --locked -p docent -p docent-sim --features docent/sabotage,docent-sim/sabotage
+	DOCENT_SABOTAGE_BUILD=yes $(BUILD_PROGRAMS) --features docent/sabotage,docent-sim/sabotage
 	# Both builds have one name: out of the way with these, before anybody takes them for the others.
 	# After a build that had nothing to do both are links to one file, which mv refuses.
 	rm -f target/sabotage/docent target/sabotage/docent-sim
-	mv target/release/docent target/release/docent-sim target/sabotage
+	mv $(PROFILE_DIR)/docent $(PROFILE_DIR)/docent-sim target/sabotage
 	target/sabotage/docent --version | grep SABOTAGE
-	cargo build --release --locked -p docent
+	$(BUILD_PROGRAMS)
 
-sabotage: build-sabotage ## Prove the provers: each known bug must be caught. ARGS="--bug NAME" for one
-	cargo build --release --locked -p docent-chaos --bin docent-chaos
+sabotage: build-sabotage ## Prove the provers: each known bug must be caught. ARGS="--bug NAME" for one, PROFILE=release
 	# It runs the docent that lies beside it.
-	cp target/release/docent-chaos target/sabotage
-	cargo run --release --locked -p docent-chaos --bin docent-sabotage -- --json target/sabotage/table.json $(ARGS)
+	cp $(PROFILE_DIR)/docent-chaos target/sabotage
+	$(PROFILE_DIR)/docent-sabotage --json target/sabotage/table.json $(ARGS)
 
 check: setup ## Lints and formatting
 	cargo fmt --all --check
-	cargo clippy --release --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets -- -D warnings

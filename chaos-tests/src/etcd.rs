@@ -1,7 +1,7 @@
 //! Three etcd members on loopback (Debian's `etcd-server`): what our failover is measured beside.
 
 use crate::client::Client;
-use crate::lab::free_ports;
+use crate::lab::ports::PortReservations;
 use crate::timers::Etcd as Timers;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -24,6 +24,7 @@ struct Member {
 pub struct Etcd {
     members: Vec<Member>,
     _dir: tempfile::TempDir,
+    _ports: PortReservations,
 }
 
 /// The first line of `etcd --version`.
@@ -40,7 +41,8 @@ impl Etcd {
     /// Three members with these timers and real data directories, once they have a leader.
     pub fn start(timers: Timers) -> Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("docent-etcd-").tempdir()?;
-        let ports = free_ports(6)?;
+        let mut reservations = PortReservations::default();
+        let ports = reservations.reserve_many(6)?;
         let peers = ports.iter().step_by(2).enumerate();
         let all = peers.map(|(i, port)| format!("m{i}=http://127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
         let members = ports.chunks(2).enumerate().map(|(i, ports)| {
@@ -62,7 +64,7 @@ impl Etcd {
             let log = dir.path().join(format!("{name}.log"));
             Member { name, arguments, log, client_addr: format!("127.0.0.1:{}", ports[1]), child: None }
         });
-        let mut etcd = Etcd { members: members.collect(), _dir: dir };
+        let mut etcd = Etcd { members: members.collect(), _dir: dir, _ports: reservations };
         etcd.members.iter_mut().try_for_each(Member::start)?;
         etcd.wait_ready(Duration::from_secs(60))?;
         Ok(etcd)

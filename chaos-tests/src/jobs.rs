@@ -37,7 +37,7 @@ pub fn wait(
         if start.elapsed() > within {
             bail!("the job is not {what}: {found:?}");
         }
-        std::thread::sleep(Duration::from_millis(20)); // between polls of another process
+        std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
 }
 

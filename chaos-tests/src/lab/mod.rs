@@ -1,5 +1,5 @@
-//! A cluster of real processes. One run at a time on a machine: a lock keeps two apart. Everything started is ended by its own process
-//! id, and every file lies in one temporary directory that goes with the lab.
+//! A cluster of real processes. Everything started is ended by its own process id, and every file lies in one temporary
+//! directory that goes with the lab. Labs on loopback run side by side; those with namespaces or disks take turns ([`lock`]).
 //!
 //! By itself a lab runs on loopback, with a directory a member, and needs nothing of the machine. On a better [`Ground`] every member has
 //! a network namespace, a disk, a clock of its own, and faults can be done to them: [`world::LabWorld`].
@@ -7,6 +7,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`member`] | one process, and what it stands on |
+//! | `ports` | loopback ports that no other lab gets |
 //! | [`probe`] | what the machine allows, and why not |
 //! | [`net`], [`rules`], [`lag`] | namespaces on a bridge; what is wrong between them; packets that come late |
 //! | [`disk`] | a file system that can lose power, run full, fall back to read-only |
@@ -21,6 +22,7 @@ pub mod disk;
 pub mod lag;
 pub mod member;
 pub mod net;
+pub(crate) mod ports;
 pub mod probe;
 pub mod repeater;
 pub mod rules;
@@ -36,10 +38,10 @@ use anyhow::{Context, Result, bail, ensure};
 use disk::Shelf;
 use net::Network;
 use nix::fcntl::{Flock, FlockArg};
+use ports::PortReservations;
 use repeater::Repeater;
 use shim::Shim;
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -111,35 +113,26 @@ pub struct Lab {
     options: Options,
     /// The binary for new members.
     binary: PathBuf,
-    only_one: Arc<Flock<File>>,
+    ports: PortReservations,
+    /// Held by a lab with namespaces or disks, and shared with the labs that are started beside it.
+    machine_lock: Option<Arc<Flock<File>>>,
 }
 
 /// The binary under test: beside the test's own.
 pub fn docent() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let found = own.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
-    found.with_context(|| format!("no docent binary beside {}: run `make build` first", own.display()))
+    found.with_context(|| {
+        format!("no docent binary beside {}: run `cargo build -p docent` with the same profile first", own.display())
+    })
 }
 
-/// Waits until no other lab runs on this machine, and keeps others away while it is held.
+/// Takes the lock on what exists once on a machine: fixed ports, network namespaces and mounts. Waits until it is free.
+///
+/// A lab with namespaces or disks takes it by itself, so its caller must not hold it. A lab on loopback ignores it.
 pub fn lock() -> Result<Flock<File>> {
     let file = File::create(std::env::temp_dir().join("docent-lab.lock"))?;
     Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
-}
-
-/// Ports that nobody listens on, below those that the kernel gives to outgoing connections: a member that restarts must find its own free.
-pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
-    let range = 10_000..30_000u16;
-    let first = (std::process::id() as usize).wrapping_mul(97) % range.len();
-    let mut held = Vec::new();
-    for port in range.clone().cycle().skip(first).take(range.len()) {
-        if held.len() == count {
-            break;
-        }
-        held.extend(TcpListener::bind(("127.0.0.1", port)));
-    }
-    ensure!(held.len() == count, "only {} free ports of {count}", held.len());
-    held.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
 
 fn run(arguments: &[&str]) -> Result<String> {
@@ -151,15 +144,18 @@ fn run(arguments: &[&str]) -> Result<String> {
 impl Lab {
     /// Starts a cluster and waits until every shard has a leader.
     pub fn start(options: &Options) -> Result<Lab> {
-        Lab::build(options, Arc::new(lock()?))
+        Lab::build(options, None)
     }
 
-    /// Starts another cluster on the machine that this one has for itself: for what is compared side by side.
+    /// Starts another cluster, which shares this one's machine lock instead of waiting for it.
     pub fn beside(&self, options: &Options) -> Result<Lab> {
-        Lab::build(options, Arc::clone(&self.only_one))
+        Lab::build(options, self.machine_lock.clone())
     }
 
-    fn build(options: &Options, only_one: Arc<Flock<File>>) -> Result<Lab> {
+    fn build(options: &Options, mut machine_lock: Option<Arc<Flock<File>>>) -> Result<Lab> {
+        if machine_lock.is_none() && (options.ground.network || options.ground.disks) {
+            machine_lock = Some(Arc::new(lock()?));
+        }
         let dir = disk::workshop()?;
         let mut lab = Lab {
             coordinators: Vec::new(),
@@ -171,7 +167,8 @@ impl Lab {
             list: String::new(),
             options: options.clone(),
             binary: options.binary.clone().map_or_else(docent, Ok)?,
-            only_one,
+            ports: PortReservations::default(),
+            machine_lock,
         };
         lab.prepare()?;
         for member in lab.coordinators.iter_mut().chain(&mut lab.nodes) {
@@ -187,7 +184,7 @@ impl Lab {
         let count = self.options.coordinators;
         let ports = match self.network {
             Some(_) => vec![INTERNAL_PORT, QUERY_PORT],
-            None => free_ports(count + 2 * self.options.nodes)?,
+            None => self.ports.reserve_many(count + 2 * self.options.nodes)?,
         };
         let sites =
             (0..count).map(|place| self.site(&format!("coordinator-{}", place + 1))).collect::<Result<Vec<_>>>()?;
@@ -288,7 +285,7 @@ impl Lab {
     pub fn launch_node(&mut self, zone: Option<&str>) -> Result<()> {
         let ports = match self.network {
             Some(_) => [INTERNAL_PORT, QUERY_PORT],
-            None => free_ports(2)?.try_into().map_err(|_| anyhow::anyhow!("no two free ports"))?,
+            None => [self.ports.reserve()?, self.ports.reserve()?],
         };
         self.write_node(ports, zone)?;
         self.nodes.iter_mut().last().context("no node was added")?.start()

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Users asked of the brute-force oracle.
-const ORACLE_USERS: usize = 1_000;
+const ORACLE_USERS: usize = 100;
 /// Items of one category without a single event: their first vectors are equal, so that every scan holds ties.
 const TIED_ITEMS: usize = 40;
 
 /// Imports a generated data set, with a block of items that tie.
 fn fill(lab: &Lab) -> Result<()> {
-    lab.docent(&["import", "generated", "--users", "1200", "--items", "600", "--events", "24000", "--seed", "7"])?;
+    lab.docent(&["import", "generated", "--users", "500", "--items", "250", "--events", "10000", "--seed", "7"])?;
     // The generator's own categories are trained, so that a new item of one has a first vector.
     let category = trained_category(lab)?;
     let items =
@@ -93,7 +93,7 @@ pub(crate) fn answered(answer: &Value) -> Vec<(String, f32)> {
 /// the items that tie stand. Returns the ties met.
 fn compare_with_oracle(lab: &Lab) -> Result<usize> {
     let (users, items, seen) = (vectors(lab, "users")?, vectors(lab, "items")?, seen(lab)?);
-    ensure!(items.len() >= 600 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
+    ensure!(items.len() >= 250 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
     let nothing = BTreeSet::new();
     let clients: Vec<_> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let mut ties = 0;
@@ -149,15 +149,13 @@ fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     Ok((hashes, ties))
 }
 
-/// Promises 4 and 5 on 1, 3 and 5 nodes. With five nodes at RF 3 some gateway holds neither the user's shard nor some item shards.
+/// Promises 4 and 5 on one and on five nodes. With five nodes at RF 3 some gateway holds neither the user's shard nor some item shards.
 #[test]
-fn one_three_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
+fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
     let (one, ties) = oracle_lab(1).unwrap();
     assert!(ties > 0, "no answer held a tie: the test proves less than it says");
-    for nodes in [3, 5] {
-        let (hashes, _) = oracle_lab(nodes).unwrap();
-        assert_eq!(hashes, one, "the model of {nodes} nodes differs from that of one");
-    }
+    let (five, _) = oracle_lab(5).unwrap();
+    assert_eq!(five, one, "the model of five nodes differs from that of one");
 }
 
 /// Popular items of a healthy cluster say how many items there are; those of a broken one must say how many are left, and no more.

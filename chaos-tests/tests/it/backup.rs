@@ -102,7 +102,7 @@ fn back_up(dir: &Path) -> Source {
             });
         }
         while next.load(Ordering::Relaxed) < 50 {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
         lab.docent(&["backup", "create", dir.to_str().unwrap(), "--name", "b"]).unwrap();
         assert_eq!(digests(&lab).unwrap().len(), 12, "replicas are compared at one index, under load too");

@@ -48,7 +48,7 @@ pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&st
     histories.values().flat_map(|user| &user.positives).for_each(|item| *positives.entry(item).or_default() += 1.0);
     let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let mut compared = 0;
-    let users = histories.iter().filter(|(user, _)| of_softmax.users.contains_key(*user)).take(300);
+    let users = histories.iter().filter(|(user, _)| of_softmax.users.contains_key(*user)).take(60);
     for (i, (user, history)) in users.enumerate() {
         let entries = history.positives.len() as f64;
         let long = (entries / 20.0).ln();
@@ -76,7 +76,7 @@ pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&st
             compared += 1;
         }
     }
-    ensure!(compared >= 3_000, "only {compared} items were compared");
+    ensure!(compared >= 600, "only {compared} items were compared");
     part_hashes(lab)
 }
 

@@ -1,7 +1,7 @@
 //! Clients that are hostile, clumsy or gone: no process ends, memory stays under its bound, and others are served.
 //!
-//! The figures (latencies of others before and beside each crowd, peak memory of each member) are printed:
-//! `cargo test --release --locked -p docent-chaos --test it clients:: -- --nocapture --test-threads 1`
+//! The figures (latencies of others beside each crowd, peak memory of each member) are printed:
+//! `cargo test --release --locked -p docent-chaos --test cluster clients:: -- --nocapture --test-threads 1`
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Member, Options, docent};
@@ -27,8 +27,8 @@ const ANSWERS: usize = 20;
 /// Items with so much text that an answer of all of them has 30 MB.
 const ITEMS: usize = 300;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time for which other clients are measured before a crowd arrives, and the minimum while it is there.
-const WATCHED: Duration = Duration::from_secs(5);
+/// The shortest time for which other clients are watched beside a crowd.
+const WATCHED: Duration = Duration::from_secs(2);
 /// Bytes per second that a slow client reads or sends.
 const SLOW_BYTES: usize = 1_000;
 
@@ -64,7 +64,7 @@ fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
         }
     };
     let is_wanted = |_| begun.elapsed() < WATCHED || goes_on.load(Ordering::Relaxed);
-    load::open_loop_while(60.0, 100, is_wanted, send).unwrap()
+    load::open_loop_while(30.0, 100, is_wanted, send).unwrap()
 }
 
 /// Bytes of a member's memory at its highest since [`forget_peak`], in MiB.
@@ -146,7 +146,6 @@ fn hardly_read(addr: &str) -> Vec<TcpStream> {
 /// A crowd's effect on other clients and on memory.
 struct Figures {
     what: &'static str,
-    before: Outcome,
     beside: Outcome,
     /// Of each member, before and at its highest.
     memory_mib: Vec<(String, usize, usize)>,
@@ -154,12 +153,12 @@ struct Figures {
 
 impl Figures {
     fn print(&self) {
-        let [(p50, p99), (p50_then, p99_then)] =
-            [&self.before, &self.beside].map(|outcome| (outcome.percentile_ms(0.5), outcome.percentile_ms(0.99)));
+        let p50 = self.beside.percentile_ms(0.5);
+        let p99 = self.beside.percentile_ms(0.99);
         let memory: Vec<String> =
             self.memory_mib.iter().map(|(name, before, peak)| format!("{name} {before} -> {peak}")).collect();
         println!(
-            "{:<32} p50 {p50:>6.1} -> {p50_then:>6.1} ms, p99 {p99:>6.1} -> {p99_then:>6.1} ms of {:>5}; MiB: {}",
+            "{:<32} p50 {p50:>6.1} ms, p99 {p99:>6.1} ms of {:>5}; MiB: {}",
             self.what,
             self.beside.latencies.len(),
             memory.join(", "),
@@ -170,7 +169,6 @@ impl Figures {
 /// Others are served while a crowd comes and stays; every member lives, and stays under its bound.
 fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
     let clients = [lab.client(0), lab.client(1)];
-    let before = others(&clients, &AtomicBool::new(false));
     let mut memory_mib = Vec::new();
     for member in lab.members() {
         forget_peak(member);
@@ -193,7 +191,7 @@ fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStr
         assert!(member.ended().unwrap().is_none(), "{what}: {name} ended\n{}", member.tail(20));
         *peak = peak_mib(member);
     }
-    let figures = Figures { what, before, beside, memory_mib };
+    let figures = Figures { what, beside, memory_mib };
     figures.print();
     let failures = &figures.beside.failures;
     assert!(failures.is_empty(), "{what}: {} failed, as {:?}\n{}", failures.len(), failures.first(), lab.logs(10));

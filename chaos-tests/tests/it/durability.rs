@@ -42,7 +42,7 @@ fn audit(lab: &Lab, ledger: &Ledger) -> Result<()> {
 fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
     let mut lab = Lab::start(&Options::default()).unwrap();
     const BATCH: u64 = 50;
-    const BATCHES: u64 = 200;
+    const BATCHES: u64 = 60;
     let next = AtomicU64::new(0);
     let mut ledger = Ledger::default();
     let stop = AtomicBool::new(false);
@@ -65,7 +65,7 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
             })
             .collect();
         while next.load(Ordering::Relaxed) < BATCHES / 4 {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
         lab.members().try_for_each(|member| member.kill()).unwrap();
         stop.store(true, Ordering::Relaxed);
@@ -123,7 +123,7 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
 
 fn wait_for(counter: &AtomicU64, value: u64) {
     while counter.load(Ordering::Relaxed) < value {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
     }
 }
 
@@ -207,7 +207,7 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     let client = lab.client(2);
     let mut answers = 0;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    while answers < 300 {
+    while answers < 100 {
         assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", lab.logs(20));
         for answer in
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()

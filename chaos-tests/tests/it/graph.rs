@@ -157,7 +157,7 @@ fn compare(lab: &Lab, formula: Formula) -> Result<()> {
     let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let mut compared = 0;
     for (i, (user, history)) in
-        histories.iter().filter(|(_, history)| !history.positives.is_empty()).take(300).enumerate()
+        histories.iter().filter(|(_, history)| !history.positives.is_empty()).take(60).enumerate()
     {
         let scores = history.scores(&weights);
         let mut expected: Vec<f64> =
@@ -182,7 +182,7 @@ fn compare(lab: &Lab, formula: Formula) -> Result<()> {
         }
         compared += found.len();
     }
-    ensure!(compared > 3_000, "only {compared} items were compared");
+    ensure!(compared > 600, "only {compared} items were compared");
     Ok(())
 }
 

@@ -104,7 +104,7 @@ fn lose_power_at_work(world: &mut LabWorld, traffic: &Traffic<'_>, round: u64) -
             });
         }
         while acked.load(Ordering::Relaxed) < 40 {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
         // Every second time, the write that was under way is there in half.
         if round % 2 == 1 {

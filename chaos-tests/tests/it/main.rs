@@ -1,4 +1,4 @@
-//! Integration tests: the walls of the house, and promises proven over real processes.
+//! Tests of the promises on clusters of real processes. They run side by side: see `.config/nextest.toml`.
 
 #![allow(
     clippy::unwrap_used,
@@ -40,9 +40,9 @@ mod readme;
 mod recovery;
 mod rounds;
 mod schedule;
+mod smoke;
 mod steering;
 mod storage;
-mod tidy;
 mod training;
 mod transitions;
 mod troubles;

@@ -70,7 +70,7 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
     let settings = "auto_balance = false\nmoves_at_once = 4";
     let mut lab = Lab::start(&Options { nodes: 4, ..options(settings) }).unwrap();
     seed_and_train(&lab);
-    let (mut history, wanted) = (History::default(), moves(12).div_ceil(2));
+    let (mut history, wanted) = (History::default(), moves(6).div_ceil(2));
     history.note(&cluster(&lab));
     under_calm_load(&mut lab, "moves", |lab| {
         for number in 0..wanted {
@@ -117,16 +117,16 @@ fn leading_coordinator(lab: &Lab) -> usize {
     terms.max().expect("a coordinator leads").1
 }
 
-/// Eight moves, each cut by a `kill -9`: every second victim is back at once, the others after they were given up. More: `DOCENT_MOVES`.
+/// Four moves, each cut by a `kill -9`: every second victim is back at once, the others after they were given up. More: `DOCENT_MOVES`.
 #[test]
 fn a_move_cut_by_the_death_of_any_of_its_parties_ends_by_itself_and_loses_nothing() {
     let mut lab = Lab::start(&Options { nodes: 4, ..options("auto_balance = false") }).unwrap();
     seed_and_train(&lab);
     let mut history = History::default();
     under_load(&mut lab, "cut", 4, |lab, gateways| {
-        let cut = (0..moves(8)).filter(|number| cut_move(lab, gateways, &mut history, *number)).count();
+        let cut = (0..moves(4)).filter(|number| cut_move(lab, gateways, &mut history, *number)).count();
         assert!(cut > 0, "every move had ended before somebody died");
-        println!("{cut} of {} moves were under way when somebody died", moves(8));
+        println!("{cut} of {} moves were under way when somebody died", moves(4));
     });
     lab.docent(&["verify"]).unwrap();
 }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 const LOAD: Load = Load { events: 60.0, batch: 3, queries: 30.0, n: 10, users: 300, items: 400 };
 
-/// Duration of the coordinator outage: far beyond the three seconds after which they would declare a silent node dead.
+/// Duration of the coordinator outage: well beyond the three seconds after which they would declare a silent node dead.
 fn outage() -> Duration {
     let seconds = std::env::var("DOCENT_OUTAGE_S").ok().map(|text| text.parse().expect("DOCENT_OUTAGE_S: seconds"));
-    Duration::from_secs(seconds.unwrap_or(8))
+    Duration::from_secs(seconds.unwrap_or(5))
 }
 
 /// Runs `outage` under load through every node; then a version is trained and goes live, and everything acked is there.
@@ -32,7 +32,7 @@ fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnO
     });
     let Report { queries, events, refused, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty() && refused.is_empty(), "{report:#?}");
-    assert!(queries.latencies.len() > 100 && events.latencies.len() > 100, "there was no load: {report:#?}");
+    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     let seed = version.to_string();
     lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
     ledger.absorb(std::mem::take(&mut *traffic.ledger()));

@@ -82,7 +82,7 @@ const SKIPPED: &[(&str, &str)] = &[
         "docent-chaos run --scenario leader-loss --cluster cluster.toml --yes-break-this-cluster --report report.html",
         "breaks a cluster; drills.rs runs it on one of its own",
     ),
-    ("make chaos", "half an hour of a whole machine; `make chaos-smoke` is a part of `make test`"),
+    ("make chaos", "half an hour of a whole machine; smoke.rs runs a few of its scenarios"),
     ("make quality", "minutes of a whole machine"),
     ("make bench", "minutes of a whole machine"),
     ("make bench-training", "minutes of CPU, and packages from PyPI"),
@@ -98,11 +98,17 @@ const SKIPPED: &[(&str, &str)] = &[
         "builds another commit; a_rolling_upgrade_under_load in upgrade.rs is what it runs",
     ),
     (
-        "DOCENT_OUTAGE_S=60 cargo test --release -p docent-chaos --test it quorum::",
+        "DOCENT_OUTAGE_S=60 cargo test --release -p docent-chaos --test cluster quorum::",
         "a part of this suite at full length",
     ),
-    ("DOCENT_ROUNDS=20 cargo test --release -p docent-chaos --test it rounds::", "a part of this suite at full length"),
-    ("DOCENT_MOVES=200 cargo test --release -p docent-chaos --test it moves::", "a part of this suite at full length"),
+    (
+        "DOCENT_ROUNDS=20 cargo test --release -p docent-chaos --test cluster rounds::",
+        "a part of this suite at full length",
+    ),
+    (
+        "DOCENT_MOVES=200 cargo test --release -p docent-chaos --test cluster moves::",
+        "a part of this suite at full length",
+    ),
 ];
 
 fn blocks() -> Result<Vec<Block>> {

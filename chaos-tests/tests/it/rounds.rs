@@ -76,7 +76,7 @@ fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value)
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
             wait_for(&clients[0], job, |job| job["state"] != "queued" && (is_at(job) || job["state"] == "succeeded"));
             while acked.load(Ordering::Relaxed) < 20 {
-                std::thread::yield_now();
+                std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
             }
         }));
         // In any case: it is what ends the writers.

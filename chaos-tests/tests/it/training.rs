@@ -221,16 +221,12 @@ const LONG: [&str; 3] = [
 
 #[test]
 fn a_job_whose_driver_is_killed_goes_on_with_another_to_the_same_bytes() {
+    // One checkpoint at each barrier: what was done when the driver died is kept, however fast the machine is.
+    let node_settings = "[train]\ncheckpoint_interval_ms = 0\n".to_owned();
+    let mut lab = Lab::start(&Options { coordinators: 1, node_settings, ..Options::default() }).unwrap();
+    fill(&lab);
     for settings in LONG {
         let settings: Value = serde_json::from_str(settings).unwrap();
-        let mut lab = Lab::start(&Options {
-            coordinators: 1,
-            // One at each barrier: what was done when the driver died is kept, however fast the machine is.
-            node_settings: "[train]\ncheckpoint_interval_ms = 0\n".to_owned(),
-            ..Options::default()
-        })
-        .unwrap();
-        fill(&lab);
         let clean = jobs::start(&lab.client(0), &settings).unwrap();
         jobs::finished(&lab.client(0), clean, GUARD).unwrap();
 
@@ -252,7 +248,10 @@ fn a_job_whose_driver_is_killed_goes_on_with_another_to_the_same_bytes() {
         let start = Instant::now();
         while survivor.recommend("1", 3).unwrap()["model"]["version"] != version(id) {
             assert!(start.elapsed() < GUARD, "the model does not go live on two nodes:\n{}", lab.logs(20));
+            std::thread::sleep(Duration::from_millis(20)); // between polls of another process
         }
+        lab.nodes[victim].start().unwrap();
+        lab.wait_ready(GUARD).unwrap();
     }
 }
 

@@ -100,7 +100,8 @@ async fn an_isolated_leader_gives_no_reads_and_takes_back_those_it_began() {
     let nodes = cluster.start_all(3).await;
     let place = leader(&nodes).await;
     nodes[place].propose("x").await.unwrap();
-    let guard = nodes[place].group.read_barrier(LONG).await.unwrap();
+    // The last recheck below waits for a quorum until this deadline.
+    let guard = nodes[place].group.read_barrier(Duration::from_secs(5)).await.unwrap();
     assert!(guard.recheck().await);
     cluster.net.isolate(nodes[place].id, 1..=3);
     // Its old lease may serve a few more reads; then none.

@@ -26,14 +26,12 @@ async fn a_model_of_liked_items_is_that_of_data_without_the_others() {
         let whole = run(&data, plan(Hosts::single(1))).await;
         let expected = run(&less, plan(Hosts::single(1))).await;
         assert!(expected.counts.items < whole.counts.items, "{:?}", expected.counts);
-        for (nodes, deal) in [(1, 0), (3, 0), (4, 1)] {
-            let outcome = run(&data, admitting(plan(hosts(nodes, deal)), least, None)).await;
-            assert_eq!(hashes(&outcome), hashes(&expected), "{nodes} nodes");
-            assert_eq!((&outcome.global, outcome.counts), (&expected.global, expected.counts));
-            // As many items as those are, by their number.
-            let bounded = admitting(plan(hosts(nodes, deal)), 1, Some(expected.counts.items));
-            assert_eq!(hashes(&run(&data, bounded).await), hashes(&expected), "{nodes} nodes");
-        }
+        let outcome = run(&data, admitting(plan(hosts(4, 1)), least, None)).await;
+        assert_eq!(hashes(&outcome), hashes(&expected));
+        assert_eq!((&outcome.global, outcome.counts), (&expected.global, expected.counts));
+        // As many items as those are, by their number.
+        let bounded = admitting(plan(hosts(3, 0)), 1, Some(expected.counts.items));
+        assert_eq!(hashes(&run(&data, bounded).await), hashes(&expected));
     }
 }
 

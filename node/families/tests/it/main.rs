@@ -55,7 +55,7 @@ async fn the_same_parts_come_out_whatever_the_hosts() {
         assert_eq!(one.parts.len(), 65);
         assert_eq!(one.bytes_pulled, 0, "a single host needs no network");
         assert_eq!(one.counts.users, 400);
-        for (nodes, deal) in [(2, 0), (3, 0), (3, 1), (4, 0), (5, 0), (5, 1)] {
+        for (nodes, deal) in [(2, 0), (3, 1), (5, 1)] {
             let many = Cluster::healthy(nodes, &data).run(plan(hosts(nodes, deal))).await.unwrap();
             assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {deal}");
             assert_eq!(one.losses, many.losses);

@@ -1,5 +1,7 @@
 //! Checks the layout of the repository: dependencies between crates, who may name which crate, and head comments.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -49,6 +51,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-coordinator", &["types", "placement", "runtime", "proto", "rpc", "raft", "journal", "meta"]),
     ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "coordinator", "node"]),
     ("docent-trial", &[]),
+    ("docent-tidy", &[]),
     (
         "docent-sim",
         &[
@@ -106,7 +109,7 @@ const PURE: &[&str] = &[
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("chaos-tests lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy lies in the workspace").to_owned()
 }
 
 /// Of this platform alone: a machine that only ever built Docent has no other crates.
@@ -223,6 +226,26 @@ fn every_file_says_what_it_is_for() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// Binaries without tests have `test = false`, which saves compiling them twice. A test added to one would never run.
+#[test]
+fn no_test_is_hidden_in_a_binary_that_is_not_tested() {
+    let metadata = metadata();
+    let sources = sources();
+    let mut hidden = Vec::new();
+    let targets = metadata.workspace_packages().into_iter().flat_map(|package| &package.targets);
+    for target in targets.filter(|target| target.is_bin() && !target.test) {
+        let main_file = target.src_path.as_std_path();
+        let has_own_folder = main_file.ends_with("main.rs") && !main_file.ends_with("src/main.rs");
+        let own_files = if has_own_folder { main_file.parent().unwrap() } else { main_file };
+        for path in sources.iter().filter(|path| path.starts_with(own_files)) {
+            if std::fs::read_to_string(path).unwrap().contains("#[cfg(test)]") {
+                hidden.push(path);
+            }
+        }
+    }
+    assert!(hidden.is_empty(), "remove `test = false` from the binaries of {hidden:#?}");
+}
+
 #[test]
 fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
     let allowed = ["node/index/src/hnsw/", "node/index/src/exact/", "node/model/src/kernel/"];
@@ -304,7 +327,7 @@ fn planted_bugs_are_in_no_ordinary_build() {
     }
     assert!(carriers >= 2, "nobody has the feature any more: what does `make sabotage` prove?");
     let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
-    for recipe in ["build", "demo", "test", "check"] {
+    for recipe in ["build", "demo", "test-unit", "test", "check"] {
         let text = makefile.split(&format!("\n{recipe}:")).nth(1).unwrap();
         let text = text.split("\n\n").next().unwrap();
         if text.contains("sabotage") || text.contains("--all-features") {

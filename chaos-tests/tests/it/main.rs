@@ -1,4 +1,4 @@
-//! Integration tests: the walls of the house, and promises proven over real processes.
+//! Tests of the promises on clusters of real processes. They run side by side: see `.config/nextest.toml`.
 
 #![allow(
     clippy::unwrap_used,
@@ -46,9 +46,9 @@ mod recovery;
 mod round_trip;
 mod rounds;
 mod schedule;
+mod smoke;
 mod steering;
 mod storage;
-mod tidy;
 mod training;
 mod transitions;
 mod troubles;

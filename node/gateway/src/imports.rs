@@ -103,12 +103,18 @@ impl Gateway {
     }
 
     /// Applies the redirected updates to their accounts, and moves those that fail to the other lists of `outcome`.
-    async fn forward_user_updates(&self, updates: &[UserUpdate], options: UpdateOptions, outcome: &mut UpdateOutcome) -> Result<()> {
+    async fn forward_user_updates(
+        &self,
+        updates: &[UserUpdate],
+        options: UpdateOptions,
+        outcome: &mut UpdateOutcome,
+    ) -> Result<()> {
         let mut remaining = std::mem::take(&mut outcome.redirected);
         while !remaining.is_empty() {
             // Two lines of one user never go at the same time, so that the later one has the last word.
             let mut user_ids = BTreeSet::new();
-            let distinct = remaining.iter().take_while(|index| user_ids.insert(&updates[**index as usize].user.user_id));
+            let distinct =
+                remaining.iter().take_while(|index| user_ids.insert(&updates[**index as usize].user.user_id));
             let count = distinct.take(CONCURRENT_OPERATIONS).count();
             let indexes: Vec<u32> = remaining.drain(..count).collect();
 
@@ -120,7 +126,9 @@ impl Gateway {
                     // The merge was refused or the link has ended, so the id's own shard applied the update.
                     UserOutcome::Updated(own) => {
                         outcome.left_out.extend(own.left_out.iter().map(|_| index));
-                        outcome.rejected.extend(own.rejected.into_iter().map(|rejected| RejectedUpdate { index, ..rejected }));
+                        outcome
+                            .rejected
+                            .extend(own.rejected.into_iter().map(|rejected| RejectedUpdate { index, ..rejected }));
                         outcome.removals += own.removals;
                     }
                     _ => {}

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 /// Keeps only the last profile of each user, since it replaces the others.
 pub(crate) fn last_profiles(profiles: Vec<Profile>) -> Vec<Profile> {
-    let by_user: BTreeMap<UserId, Profile> = profiles.into_iter().map(|profile| (profile.user_id.clone(), profile)).collect();
+    let by_user: BTreeMap<UserId, Profile> =
+        profiles.into_iter().map(|profile| (profile.user_id.clone(), profile)).collect();
     by_user.into_values().collect()
 }
 

@@ -92,8 +92,9 @@ impl Gateway {
                 groups.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
             }
 
-            let writes =
-                groups.into_iter().map(|(shard, users)| self.import_into(shard, users, batch_ids, restore_deleted, deadline));
+            let writes = groups
+                .into_iter()
+                .map(|(shard, users)| self.import_into(shard, users, batch_ids, restore_deleted, deadline));
             let mut left_out = Vec::new();
             for result in join_all(writes).await {
                 left_out.extend(result?);

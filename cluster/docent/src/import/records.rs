@@ -51,7 +51,14 @@ pub struct Records {
 impl Records {
     /// Records of `lines`.
     pub fn new(lines: Lines, delimiter: &str, quotes: Quotes) -> Records {
-        Records { lines, delimiter: delimiter.to_owned(), quotes, partition: Vec::new(), is_header_next: false, searched_until: 0 }
+        Records {
+            lines,
+            delimiter: delimiter.to_owned(),
+            quotes,
+            partition: Vec::new(),
+            is_header_next: false,
+            searched_until: 0,
+        }
     }
 
     /// Appends the partition columns that the header lacks: their names to the header, and their values to each record.

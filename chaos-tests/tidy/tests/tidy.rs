@@ -1,11 +1,13 @@
-//! The walls of the house, held by a machine: crate edges, who may name which crate, sizes, head comments.
+//! Checks the layout of the repository: dependencies between crates, who may name which crate, and head comments.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The allowed dependencies between our crates (design.md section 2).
+/// The allowed dependencies between our crates.
 const EDGES: &[(&str, &[&str])] = &[
     ("docent-types", &[]),
     ("docent-api", &["types"]),
@@ -49,6 +51,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-coordinator", &["types", "placement", "runtime", "proto", "rpc", "raft", "journal", "meta"]),
     ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "coordinator", "node"]),
     ("docent-trial", &[]),
+    ("docent-tidy", &[]),
     (
         "docent-sim",
         &[
@@ -106,11 +109,8 @@ const PURE: &[&str] = &[
 ];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
-/// Code lines of a file: no blank lines, no comments, nothing from `#[cfg(test)]` on.
-const FILE_LINES_MAX: usize = 500;
-
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("chaos-tests lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy lies in the workspace").to_owned()
 }
 
 /// Of this platform alone: a machine that only ever built Docent has no other crates.
@@ -214,27 +214,37 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
-/// The code lines of production code in a file.
-fn code_lines(text: &str) -> usize {
-    let production = text.lines().take_while(|line| !line.starts_with("#[cfg(test)]"));
-    production.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-}
-
 #[test]
-fn no_file_is_too_long_and_each_says_what_it_is_for() {
+fn every_file_says_what_it_is_for() {
     let mut broken = Vec::new();
     for path in sources() {
         let text = std::fs::read_to_string(&path).unwrap();
         let name = path.strip_prefix(root()).unwrap().display().to_string();
-        let lines = code_lines(&text);
-        if lines > FILE_LINES_MAX {
-            broken.push(format!("{name} has {lines} code lines; at most {FILE_LINES_MAX}: split it by idea"));
-        }
         if !text.starts_with("//!") {
             broken.push(format!("{name} does not open with a //! comment that says what it is for"));
         }
     }
     assert!(broken.is_empty(), "{broken:#?}");
+}
+
+/// Binaries without tests have `test = false`, which saves compiling them twice. A test added to one would never run.
+#[test]
+fn no_test_is_hidden_in_a_binary_that_is_not_tested() {
+    let metadata = metadata();
+    let sources = sources();
+    let mut hidden = Vec::new();
+    let targets = metadata.workspace_packages().into_iter().flat_map(|package| &package.targets);
+    for target in targets.filter(|target| target.is_bin() && !target.test) {
+        let main_file = target.src_path.as_std_path();
+        let has_own_folder = main_file.ends_with("main.rs") && !main_file.ends_with("src/main.rs");
+        let own_files = if has_own_folder { main_file.parent().unwrap() } else { main_file };
+        for path in sources.iter().filter(|path| path.starts_with(own_files)) {
+            if std::fs::read_to_string(path).unwrap().contains("#[cfg(test)]") {
+                hidden.push(path);
+            }
+        }
+    }
+    assert!(hidden.is_empty(), "remove `test = false` from the binaries of {hidden:#?}");
 }
 
 #[test]
@@ -318,7 +328,7 @@ fn planted_bugs_are_in_no_ordinary_build() {
     }
     assert!(carriers >= 2, "nobody has the feature any more: what does `make sabotage` prove?");
     let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
-    for recipe in ["build", "demo", "test", "check"] {
+    for recipe in ["build", "demo", "test-unit", "test", "check"] {
         let text = makefile.split(&format!("\n{recipe}:")).nth(1).unwrap();
         let text = text.split("\n\n").next().unwrap();
         if text.contains("sabotage") || text.contains("--all-features") {

@@ -15,6 +15,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, RestoreOutcome, UserComman
 use docent_types::event::EventOutcome;
 use docent_types::health::Trouble;
 use docent_types::item::ItemState;
+use docent_types::merge::{MergeActivity, MergeState, MergeStep, VisitorState};
 use docent_types::placement::{Cause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{Measure, Scope};
@@ -61,6 +62,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         Measure,
         Meaning
     );
+    inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(Value, UserCommand, UserOutcome, ItemCommand, ItemOutcome, Answer);
     inner!(
         coordinator::Condition,
@@ -95,6 +97,7 @@ fn layouts_change_with_the_number() {
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
+        layout::<(MergeActivity, MergeState)>(),
         layout::<(docent_shard::served::Window, docent_types::served::Followed, docent_types::outcomes::Outcomes)>(),
         // Messages. Of a shard's answers the parts alone: they hold several kinds of `Result`, which the tracer takes for one.
         layout::<coordinator::Request>(),

@@ -5,7 +5,7 @@
 
 use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
-use crate::merge::{MERGES_MAX, merged_too_often};
+use crate::merge::protocol::{REDIRECTS_MAX, too_many_redirects};
 use crate::users::unfitting;
 use docent_proto::internal::Service;
 use docent_proto::internal::shard::{ReplicaBlocks, Request, Response};
@@ -31,8 +31,8 @@ impl Gateway {
         let mut unread = vec![user_id.clone()];
         let mut merges_followed = 0;
         while let Some(user_id) = unread.pop() {
-            if merges_followed > MERGES_MAX {
-                return Err(merged_too_often());
+            if merges_followed > REDIRECTS_MAX {
+                return Err(too_many_redirects());
             }
             merges_followed += 1;
             for reply in self.ask_read_quorum(view, user_id, deadline).await? {

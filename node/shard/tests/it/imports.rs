@@ -188,6 +188,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
                 events: 0,
                 merged_into: None,
                 merged: Vec::new(),
+                last_erased_ms: None,
             },
             removed_attributes: Vec::new(),
         };

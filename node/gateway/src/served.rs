@@ -120,8 +120,14 @@ impl Gateway {
                 return Err(Error::invalid("n", format!("n must be 1 to {STORED_ANSWERS_MAX}")));
             };
             let (since_ms, deadline) = (self.horizon_ms().ok_or_else(store_is_off)?, self.deadline(0));
-            let account = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into);
-            self.read_answers(account.as_ref().unwrap_or(&user_id), since_ms, n, deadline).await
+            // The answers are read first. In the other order, a merge between the two reads would hide them.
+            let answers = self.read_answers(&user_id, since_ms, n, deadline).await?;
+            if answers.is_empty()
+                && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
+            {
+                return self.read_answers(&account, since_ms, n, deadline).await;
+            }
+            Ok(answers)
         };
         self.admit("recommendation_history", work).await
     }

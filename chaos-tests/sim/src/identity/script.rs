@@ -151,7 +151,8 @@ impl ScriptBuilder<'_> {
             0..25 => self.opt_out(index),
             25..40 => self.new_block(index),
             40..50 => self.step(index, IdentityCall::Recommend {}),
-            50..65 => self.step(index, IdentityCall::ReadUser {}),
+            50..55 => self.step(0, IdentityCall::ReadAnswers {}),
+            55..65 => self.step(index, IdentityCall::ReadUser {}),
             65..85 if !self.events.is_empty() => {
                 let (sender, event_id) = self.chance.pick(&self.events).clone();
                 if self.chance.percent(50) {

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 fn send(address: &str, bytes: &[u8]) {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(bytes).unwrap();
-    socket.shutdown(Shutdown::Write).unwrap();
+    // The server may have reset the connection already.
+    let _reset = socket.shutdown(Shutdown::Write);
     let _reset = socket.read_to_end(&mut Vec::new());
 }
 

@@ -52,9 +52,9 @@ SLOW_TESTS := \
 test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout test; no cluster of processes
 	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
 
-# A cluster under load needs about half a core. A larger machine may raise this.
-TEST_THREADS ?= 3
-test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=3 tests run at a time
+# For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
+TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
+test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
 	$(call run-tests,--tests,$(TEST_THREADS))
 
 quality: programs ## Quality on every data set beside its baselines; without ARGS also the cost of a query with everything on

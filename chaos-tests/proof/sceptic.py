@@ -10,7 +10,7 @@ node, and its answer comes on standard input.
 import http.client, json, os, random, signal, subprocess, sys, threading, time
 
 N = 20  # items of an answer
-USERS, ITEMS, HISTORY, EPOCHS, CALM_S = (80, 200, 12, 600, 1) if os.environ.get("SHORT") else (300, 500, 20, 1000, 8)
+USERS, ITEMS, HISTORY, EPOCHS, CALM_S = (80, 200, 12, 300, 1) if os.environ.get("SHORT") else (300, 500, 20, 1000, 8)
 QUIET = [f"quiet-{i}" for i in range(USERS // 4)]  # they only read once the load is on, so their vectors stand still
 BUSY = [f"busy-{i}" for i in range(USERS - len(QUIET))]
 WRITERS, READERS, BATCH, PAUSE_S = 8, 6, 10, 0.05

@@ -4,11 +4,8 @@ use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 const FILES: [&str; 3] = ["users.jsonl", "items.jsonl", "events.jsonl"];
-/// Counts of items follow their events after two seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn must(answer: anyhow::Result<(u16, Value)>) -> Value {
     let (status, body) = answer.unwrap();
@@ -53,43 +50,25 @@ fn export(lab: &Lab, dir: &Path) -> [Vec<String>; 3] {
     })
 }
 
-/// Exports into `dir` until items know how many events they have.
-fn settled(lab: &Lab, dir: &Path, is_settled: impl Fn(&[Vec<String>; 3]) -> bool) -> [Vec<String>; 3] {
-    let start = Instant::now();
-    loop {
-        let found = export(lab, dir);
-        if is_settled(&found) || start.elapsed() > PATIENCE {
-            return found;
-        }
-        std::fs::remove_dir_all(dir).unwrap();
-        std::thread::sleep(Duration::from_millis(200)); // between polls of another process
-    }
-}
-
 #[test]
 fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refused_comes_back() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
     fill(&lab.client(0));
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let counted = |found: &[Vec<String>; 3]| {
-        let events = |line: &String| serde_json::from_str::<Value>(line).unwrap()["events"].as_u64().unwrap();
-        // The deleted item's 34 events count for nobody.
-        found[1].iter().map(events).sum::<u64>() == 966
-    };
     let (_, schema) = lab.client(0).get("/v1/schema").unwrap();
     let types = json!({ "sniff": { "meaning": "negative", "hides": "3 days" }, "rating": schema["types"]["rating"] });
     must(lab.client(0).put("/v1/schema", &json!({ "types": types })));
     let home = json!({ "filter": "price < 20", "boost": [{ "filter": "on_sale", "factor": 1.1 }] });
     let home = must(lab.client(0).put("/v1/scenarios/home", &home));
-    let first = settled(&lab, &dir.join("first"), counted);
+    let first = export(&lab, &dir.join("first"));
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
 
     let next = lab.beside(&Options { coordinators: 1, nodes: 1, ..Options::default() }).unwrap();
     let source = dir.join("first");
     for round in ["once", "again, as after an interruption"] {
         let said = next.docent(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
-        let found = settled(&next, &dir.join(round), |found| *found == first);
+        let found = export(&next, &dir.join(round));
         for ((found, first), file) in found.iter().zip(&first).zip(FILES) {
             assert_eq!(found, first, "{file}, imported {round}: {said}");
         }

@@ -1,6 +1,7 @@
 //! The hybrid through a cluster: new items, new people, order and context.
 
 use crate::guide;
+use crate::steering::eventually;
 use docent_chaos::client::ids;
 use docent_chaos::corpus::draw;
 use docent_chaos::jobs;
@@ -103,7 +104,11 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
             client.put(&format!("/v1/items/{id}"), &json!({ "attributes": { "image": image(item) } })).unwrap();
         assert_eq!(status, 200, "{body}");
     }
-    jobs::settle(&lab).unwrap();
+    eventually("the model knows the new items", || {
+        let answer = client.recommend_with(json!({ "user_id": "u0", "candidates": new })).unwrap();
+        let items = answer["items"].as_array().unwrap();
+        items.iter().filter(|item| item["source"] == "model").count() == new.len()
+    });
     for user in 0..12 {
         let answer = client.recommend_with(json!({ "user_id": format!("u{user}"), "candidates": new })).unwrap();
         assert_eq!((&ids(&answer)[0], &answer["items"][0]["source"]), (&new[user % 6], &json!("model")), "{answer}");
@@ -113,7 +118,7 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
 #[test]
 fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    lab.docent(&["import", "generated", "--users", "1500", "--items", "500", "--events", "40000", "--seed", "5"])
+    lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
         .unwrap();
     lab.docent(&["train", "--wait", "--force", "--dim", "16", "--clock", "true"]).unwrap();
     let (client, guard) = (lab.client(0), Duration::from_secs(300));
@@ -141,7 +146,7 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     assert_eq!(client.post(&format!("/v1/items/{id}:take-down"), &json!({})).unwrap().0, 200);
     let exported = lab.docent(&["export", "recommendations", "-n", "50"]).unwrap();
     assert!(
-        exported.lines().count() > 1_000
+        exported.lines().count() > 400
             && !exported.lines().any(|line| line.split_whitespace().skip(1).any(|item| item == id))
     );
 

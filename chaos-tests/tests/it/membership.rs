@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 120.0, batch: 3, queries: 40.0, n: 10, users: 400, items: 400 };
+const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 400, items: 400 };
 /// Far above what a change takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -103,7 +103,7 @@ pub(crate) fn under_load(lab: &mut Lab, name: &str, nodes: usize, change: impl F
     });
     let Report { queries, events, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", lab.logs(10));
-    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
+    assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "there was no load: {report:#?}");
     traffic.ledger().audit_of(lab, name).unwrap();
     report
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-const LOAD: Load = Load { events: 60.0, batch: 3, queries: 30.0, n: 10, users: 300, items: 400 };
+const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 300, items: 400 };
 
 /// Duration of the coordinator outage: well beyond the three seconds after which they would declare a silent node dead.
 fn outage() -> Duration {

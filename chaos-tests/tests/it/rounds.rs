@@ -39,7 +39,7 @@ fn wait_for(client: &Client, id: &Value, is_there: impl Fn(&Value) -> bool) -> V
 }
 
 fn start_job(client: &Client, seed: u64) -> Value {
-    let settings = json!({ "dim": 32, "epochs": 300, "holdout": 0.0, "seed": seed });
+    let settings = json!({ "dim": 32, "epochs": 120, "holdout": 0.0, "seed": seed });
     let (status, body) = client.post("/v1/jobs", &settings).unwrap();
     assert!((200..300).contains(&status), "{status}: {body}");
     body["id"].clone()

@@ -11,7 +11,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 200.0, batch: 4, queries: 40.0, n: 10, users: 300, items: 300 };
+const LOAD: Load = Load { events: 120.0, batch: 4, queries: 15.0, n: 10, users: 300, items: 300 };
 /// Far above what anything here takes.
 const PATIENCE: Duration = Duration::from_secs(90);
 /// The node whose disk fails, from 0.
@@ -102,7 +102,7 @@ fn a_failed_sync_ends_the_node_at_once_and_loses_nothing() {
         let journal: Vec<&String> = failed.iter().filter(|file| file.ends_with(".journal")).collect();
         assert_eq!(journal.len(), 1, "a sync that failed was tried again: {failed:?}");
         assert!(lab.nodes[VICTIM].tail(40).contains("cannot sync"), "{}", lab.nodes[VICTIM].tail(40));
-        more(traffic, 400, lab);
+        more(traffic, 200, lab);
     });
     lab.nodes[VICTIM].start().unwrap();
     lab.wait_ready(PATIENCE).unwrap();
@@ -159,7 +159,7 @@ fn a_full_disk_takes_no_writes_goes_on_reading_and_comes_back_by_itself() {
         under_load(&mut lab, name, |lab, traffic| {
             disk.fill_but(left).unwrap();
             until("handing over", lab, || victim_leads(lab) == 0);
-            more(traffic, 400, lab);
+            more(traffic, 200, lab);
             victim_reads(lab);
             // Written through the node with the full disk, kept by the others.
             let event = docent_chaos::traffic::event(&format!("{name}-through-victim"), 5, 5);

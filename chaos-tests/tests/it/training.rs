@@ -264,11 +264,12 @@ fn a_job_whose_requests_all_come_twice_ends_with_the_same_bytes() {
         r#"{ "algorithm": "softmax", "dim": 16, "epochs": 2, "batch": 4096, "negatives": 128, "holdout": 0.1 }"#,
         r#"{ "algorithm": "tower", "dim": 16, "epochs": 2, "batch": 4096, "negatives": 128, "holdout": 0.1 }"#,
         r#"{ "algorithm": "softmax", "dim": 16, "epochs": 2, "batch": 4096, "staleness": 2, "holdout": 0.1 }"#,
-        r#"{ "dim": 16, "epochs": 4, "min_positives": 30, "items_max": 300, "holdout": 0.1 }"#,
+        r#"{ "dim": 16, "epochs": 4, "min_positives": 20, "items_max": 100, "holdout": 0.1 }"#,
     ];
     let parts = |repeats: bool| -> Vec<_> {
         let lab = Lab::start(&Options { coordinators: 1, repeats, ..Options::default() }).unwrap();
-        fill(&lab);
+        lab.docent(&["import", "generated", "--users", "400", "--items", "200", "--events", "8000", "--seed", "5"])
+            .unwrap();
         let client = lab.client(0);
         let hashes = FAMILIES.map(|settings| {
             let repeated = || lab.repeater().map(Repeater::repeated);

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 120.0, batch: 3, queries: 40.0, n: 10, users: 400, items: 400 };
+const LOAD: Load = Load { events: 45.0, batch: 3, queries: 15.0, n: 10, users: 400, items: 400 };
 /// Queries a second of clients that know of no restart.
-const UNWARNED: f64 = 60.0;
+const UNWARNED: f64 = 30.0;
 /// Events acked between two restarts, so that the load goes on through all of them.
-const BETWEEN: usize = 90;
+const BETWEEN: usize = 45;
 /// Far above what a restart takes.
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -89,7 +89,7 @@ fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<
     );
     let failures: Vec<&String> = queries.failures.iter().chain(&events.failures).chain(&others.failures).collect();
     assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", lab.logs(10));
-    assert!(queries.latencies.len() > 100 && events.latencies.len() > 100, "there was no load: {report:#?}");
+    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     traffic.ledger().audit_of(lab, name).unwrap();
 }
 

@@ -15,7 +15,7 @@ pub(crate) fn read(hosted: &Hosted, users: &Users, tenant: &TenantId, user_id: &
     // The view is taken first, so that no entry is applied unseen between it and the tail.
     let view = hosted.store.view()?;
     let Some(tail) = hosted.group.log_tail(applied_index(view.applied()?)?) else {
-        let message = format!("this replica of shard {} is catching up, or its voters are changing", hosted.id);
+        let message = format!("this replica of shard {} is catching up", hosted.id);
         return Err(Error::new(Kind::Unavailable, message));
     };
     let mut pending = Vec::new();
@@ -27,7 +27,7 @@ pub(crate) fn read(hosted: &Hosted, users: &Users, tenant: &TenantId, user_id: &
     let possible = users.machine.possible_blocks(&view, tenant, user_id, pending)?;
     Ok(ReplicaBlocks {
         replica: ReplicaId(hosted.group.replica()),
-        voters: tail.voters.into_iter().map(ReplicaId).collect(),
+        voter_sets: tail.voter_sets.into_iter().map(|voters| voters.into_iter().map(ReplicaId).collect()).collect(),
         items: possible.items.into_iter().collect(),
         merged_into: possible.merged_into.into_iter().collect(),
     })

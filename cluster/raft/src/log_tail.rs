@@ -19,15 +19,16 @@ const MAX_TAIL_BYTES: usize = 16 << 20;
 pub struct LogTail {
     /// The entries in order, committed or not.
     pub commands: Vec<Command>,
-    /// The ids of the voting replicas by the newest membership in the log, ascending.
-    pub voters: Vec<u64>,
+    /// The ids of the voting replicas by the newest membership in the log, ascending. There is one set, or two while
+    /// the voters are changing; a write then needs a majority of each.
+    pub voter_sets: Vec<Vec<u64>>,
 }
 
 impl Group {
     /// Reads all entries after the log index `applied`.
     ///
-    /// Returns `None` if the replica cannot vouch for them: they are too many, they are being replaced by a snapshot or
-    /// by a new leader's, or the voters are changing, in which case no single majority exists.
+    /// Returns `None` if the replica cannot vouch for them: they are too many, or they are being replaced by a snapshot
+    /// or by a new leader's.
     pub fn log_tail(&self, applied: u64) -> Option<LogTail> {
         let journal = self.journal();
         let last = log::last_entry(journal)?.index;
@@ -54,7 +55,7 @@ impl Group {
         }
         let membership = newest_membership
             .unwrap_or_else(|| self.raft().metrics().borrow_watched().membership_config.membership().clone());
-        let [voters] = membership.get_joint_config().as_slice() else { return None };
-        Some(LogTail { commands, voters: voters.iter().copied().collect() })
+        let voter_sets = membership.get_joint_config().iter().map(|voters| voters.iter().copied().collect()).collect();
+        Some(LogTail { commands, voter_sets })
     }
 }

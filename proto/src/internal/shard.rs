@@ -346,8 +346,8 @@ pub struct StateEnd {
 pub struct ReplicaBlocks {
     /// The replica that answers.
     pub replica: ReplicaId,
-    /// The shard's voters by this replica's log, ascending.
-    pub voters: Vec<ReplicaId>,
+    /// The shard's voters by this replica's log, ascending: one set, or the old and the new one during a change.
+    pub voter_sets: Vec<Vec<ReplicaId>>,
     pub items: Vec<ItemId>,
     /// The users into whom this one may have been merged.
     pub merged_into: Vec<UserId>,

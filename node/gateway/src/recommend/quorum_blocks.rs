@@ -86,15 +86,28 @@ impl Gateway {
     }
 }
 
-/// Returns true if voters that agree on the membership have answered, and the others are no majority of it.
+/// Returns true if every acknowledged write must be known to one of the replicas that have answered.
+fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
+    if meet_every_majority(&replies.iter().collect::<Vec<_>>()) {
+        return true;
+    }
+    // A replica that has missed a change of voters must not spoil a quorum that the others form without it.
+    replies.iter().any(|reply| {
+        let agreeing: Vec<_> = replies.iter().filter(|other| other.voter_sets == reply.voter_sets).collect();
+        meet_every_majority(&agreeing)
+    })
+}
+
+/// Returns true if these replicas include at least half of each set of voters that one of them names.
 ///
 /// Then no later membership can be in force either: a majority would have logged the change, and one of these with it.
-fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
-    replies.iter().any(|reply| {
-        let voters = &reply.voters;
-        let agreeing = replies.iter().filter(|other| other.voters == *voters && voters.contains(&other.replica));
-        !voters.is_empty() && 2 * agreeing.count() >= voters.len()
-    })
+fn meet_every_majority(replies: &[&ReplicaBlocks]) -> bool {
+    let voter_sets: Vec<_> = replies.iter().flat_map(|reply| &reply.voter_sets).collect();
+    !voter_sets.is_empty()
+        && voter_sets.into_iter().all(|voters| {
+            let answered = replies.iter().filter(|reply| voters.contains(&reply.replica)).count();
+            !voters.is_empty() && 2 * answered >= voters.len()
+        })
 }
 
 #[cfg(test)]
@@ -103,8 +116,23 @@ mod tests {
     use docent_types::ReplicaId;
 
     fn reply(replica: u64, voters: &[u64]) -> ReplicaBlocks {
-        let voters = voters.iter().copied().map(ReplicaId).collect();
-        ReplicaBlocks { replica: ReplicaId(replica), voters, items: Vec::new(), merged_into: Vec::new() }
+        let voter_sets = vec![voters.iter().copied().map(ReplicaId).collect()];
+        ReplicaBlocks { replica: ReplicaId(replica), voter_sets, items: Vec::new(), merged_into: Vec::new() }
+    }
+
+    #[test]
+    fn a_move_has_a_read_quorum_at_every_stage_while_one_replica_is_dead() {
+        let old = |replica| reply(replica, &[1, 2, 3]);
+        let new = |replica| reply(replica, &[2, 3, 4]);
+        let joint =
+            |replica| ReplicaBlocks { voter_sets: [old(0).voter_sets, new(0).voter_sets].concat(), ..old(replica) };
+        assert!(is_read_quorum(&[joint(2), joint(3)]));
+        assert!(is_read_quorum(&[joint(1), joint(3), joint(4)]));
+        assert!(is_read_quorum(&[old(2), joint(3)]));
+        assert!(is_read_quorum(&[joint(1), joint(3), new(4)]));
+        assert!(is_read_quorum(&[old(1), new(3), new(4)]));
+        assert!(!is_read_quorum(&[joint(1), joint(3)]), "replicas 2 and 4 may have gone on by themselves");
+        assert!(!is_read_quorum(&[joint(3), joint(4)]), "replicas 1 and 2 may never have seen the change");
     }
 
     #[test]

@@ -74,7 +74,9 @@ fn main() -> Result<()> {
     };
     let traffic = Traffic::new("soak", &gateways, load);
     let visitors = Visitors::new(&gateways, load);
-    let (status, body) = lab.client(0).put("/v1/schema", &json!({ "recommendations": { "keep_days": 30 } }))?;
+    let like = json!({ "meaning": "positive", "weight": 1, "hides": "always" });
+    let schema = json!({ "types": { "like": like }, "recommendations": { "keep_days": 30 } });
+    let (status, body) = lab.client(0).put("/v1/schema", &schema)?;
     ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
     traffic.seed(&lab.client(0), 10)?;
     println!(

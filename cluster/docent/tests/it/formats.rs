@@ -28,7 +28,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (24, "d5bd081174be86e4");
+const KNOWN: (u8, &str) = (25, "169f5ed08d94713c");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {

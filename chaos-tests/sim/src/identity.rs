@@ -28,6 +28,10 @@ const ID_PREFIX: &str = "person-";
 const ARRIVAL_INTERVAL_MS: u64 = 1_500;
 /// Longer than an election and shorter than a gateway's write deadline, so that clients abandon merges that go on.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// The share of merges whose client hangs up early. A fault alone rarely falls into the few milliseconds of a merge.
+const ABANDONED_MERGES_PERCENT: u8 = 20;
+/// Such a client hangs up after this many milliseconds.
+const ABANDON_AFTER_MS: std::ops::Range<u64> = 6..24;
 /// Enough to read the largest shards through the slowest line.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -126,9 +130,9 @@ impl IdentityClient {
     async fn call(&self, gateway: &(Member, String), user: &str, call: IdentityCall) -> IdentityOutcome {
         let (gateway, addr) = gateway.clone();
         let request = calls::encode(user, &call);
+        let timeout = self.timeout_of(&call);
         let called_us = us(now());
-        let response =
-            http::ask(&self.net, &addr, request.method, &request.path, request.body.as_ref(), CALL_TIMEOUT).await;
+        let response = http::ask(&self.net, &addr, request.method, &request.path, request.body.as_ref(), timeout).await;
         let outcome = calls::decode(&call, &response);
         let returned_us = us(now());
         let operation = IdentityOperation {
@@ -141,6 +145,15 @@ impl IdentityClient {
         };
         self.recorder.see(now(), Observed::IdentityOperation { operation });
         outcome
+    }
+
+    fn timeout_of(&self, call: &IdentityCall) -> Duration {
+        let mut chance = self.chance.borrow_mut();
+        if matches!(call, IdentityCall::Merge { .. }) && chance.percent(ABANDONED_MERGES_PERCENT) {
+            let spread_ms = ABANDON_AFTER_MS.end - ABANDON_AFTER_MS.start;
+            return Duration::from_millis(ABANDON_AFTER_MS.start + chance.below(spread_ms));
+        }
+        CALL_TIMEOUT
     }
 
     /// Takes a backup or an export through a random node, and records it if it succeeds.

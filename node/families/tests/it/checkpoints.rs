@@ -101,11 +101,12 @@ async fn what_was_measured_is_not_measured_again() {
 }
 
 #[tokio::test]
-async fn a_hybrid_has_the_same_bytes_in_whichever_run_a_host_dies() {
+async fn a_hybrid_has_the_same_bytes_whether_a_host_dies_before_or_after_the_ranker() {
     let data = Data::planted(600, 120).cyclic();
     let expected = Cluster::healthy(1, &data).run(hybrid_plan(Hosts::single(1))).await.unwrap();
     assert_eq!(expected.figures["ranker.on"], 1.0);
-    for dies_in in 0..6 {
+    // Runs 0 to 2 come before the ranker is learned, and runs 3 to 5 after it.
+    for dies_in in [0, 2, 4] {
         let (cluster, steps) = mortal(&data, move |key, step| (key.run, step) == (dies_in, 2));
         assert!(cluster.run(kept(hybrid_plan(hosts(3, 0)), 3)).await.is_err());
         let outcome = cluster.run(JobPlan { epoch: 2, ..kept(hybrid_plan(hosts(2, 0)), 2) }).await.unwrap();

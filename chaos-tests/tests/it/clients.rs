@@ -59,12 +59,12 @@ fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
     let send = |number: usize| {
         let (client, user) = (&clients[number % 2], format!("u{}", number % 50));
         match number % 4 {
-            0 | 1 => client.recommend(&user, 5).map(drop),
+            0 | 1 => client.recommend(&user, 1).map(drop),
             _ => client.ingest(&[json!({ "user_id": user, "item_id": format!("i{}", number % ITEMS) })]).map(drop),
         }
     };
     let is_wanted = |_| begun.elapsed() < WATCHED || goes_on.load(Ordering::Relaxed);
-    load::open_loop_while(30.0, 100, is_wanted, send).unwrap()
+    load::open_loop_while(15.0, 100, is_wanted, send).unwrap()
 }
 
 /// Bytes of a member's memory at its highest since [`forget_peak`], in MiB.

@@ -56,6 +56,7 @@ fn a_person_is_one_under_all_ids_whatever_races_with_the_merge() {
     opt_outs_outlive_an_erasure_under_every_id(&client);
     an_alias_adds_to_its_account_and_lifts_nothing(&client);
     a_refused_merge_leaves_no_trace(&client);
+    an_imported_line_under_an_alias_goes_to_the_account(&lab);
 }
 
 fn racing_opt_outs_are_acknowledged_and_hold(client: &Client) {
@@ -129,6 +130,19 @@ fn an_alias_adds_to_its_account_and_lifts_nothing(client: &Client) {
         assert_eq!(person["consent"], json!({ "collect": true, "recommend": false, "train": false }), "{id}");
         assert_eq!(person["blocks"], json!(["x", "y"]), "{id}");
     }
+}
+
+fn an_imported_line_under_an_alias_goes_to_the_account(lab: &Lab) {
+    let client = lab.client(0);
+    must(client.put("/v1/users/eve", &json!({ "attributes": { "a": "1" } })));
+    assert_eq!(merge(&client, "eves-cookie", "eve"), 200);
+    let line = json!({ "user_id": "eves-cookie", "attributes": { "b": "2" }, "consent": { "train": false } });
+    let file = lab.dir().join("users.jsonl");
+    std::fs::write(&file, line.to_string()).unwrap();
+    lab.docent(&["import", "users", file.to_str().unwrap()]).unwrap();
+    let person = user(&client, "eve").unwrap();
+    assert_eq!(person["attributes"], json!({ "a": "1", "b": "2" }));
+    assert_eq!(person["consent"]["train"], false);
 }
 
 fn a_refused_merge_leaves_no_trace(client: &Client) {

@@ -55,6 +55,7 @@ pub const METRICS: &[(&str, Kind, &str)] = &[
     ("docent_journal_records_total", Counter, "Records written to the journal."),
     ("docent_journal_segments", Gauge, "Files of the journal."),
     ("docent_journal_sync_seconds", Histogram, "Time of a sync of the journal."),
+    ("docent_merges_pending", Gauge, "Merges and erasures that this node is finishing after their gateway stopped."),
     ("docent_models_staged", Gauge, "Model versions that this node can answer with."),
     ("docent_outcome_ratio", Gauge, "Clicks or purchases per shown item in the whole cluster, with the 95 % interval."),
     ("docent_outcome_shown_items", Gauge, "Shown items in the whole cluster that the outcomes are counted over."),

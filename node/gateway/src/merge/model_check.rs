@@ -4,7 +4,7 @@
 //! id. One transition is one call to a shard. An operation is resumed by running it again on the replies that it has
 //! received so far, which makes its state a value that can be compared and hashed.
 //!
-//! Crashes need no transitions of their own. In every reachable state the check assumes that all unfinished operations
+//! A crash needs no step of its own. In every reachable state the check assumes that all unfinished operations
 //! crash there, lets the shard leaders finish what is pending, and then tests the promises. A message that is delayed
 //! past such a recovery is covered by the scenarios that contain [`Operation::Recover`].
 

@@ -408,7 +408,7 @@ impl World {
                 let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
                 Response::ReplicaBlocks(ReplicaBlocks {
                     replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
-                    voters: replicas.iter().map(|replica| replica.id).collect(),
+                    voter_sets: vec![replicas.iter().map(|replica| replica.id).collect()],
                     items: state.map(|state| state.blocks.clone()).unwrap_or_default(),
                     merged_into: state.and_then(|state| state.merged_into.clone()).into_iter().collect(),
                 })

@@ -54,7 +54,11 @@ impl UserShard {
                 UserOutcome::Done => outcome.removals += u32::from(removes_value),
                 UserOutcome::Partial { redirected, .. } if !redirected.is_empty() => outcome.redirected.push(index),
                 UserOutcome::Partial { .. } => outcome.left_out.push(index),
-                UserOutcome::Rejected(error) => outcome.rejected.push(RejectedUpdate { index, error }),
+                UserOutcome::Rejected(mut error) => {
+                    // The index names the update, so the field must not repeat its place in the inner command.
+                    error.field = error.field.map(|field| field.trim_start_matches("users[0].").to_owned());
+                    outcome.rejected.push(RejectedUpdate { index, error });
+                }
                 _ => {
                     let error = Error::new(Kind::Internal, "importing the user had an unexpected outcome");
                     outcome.rejected.push(RejectedUpdate { index, error });

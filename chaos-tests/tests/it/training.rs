@@ -176,7 +176,9 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
 
 #[test]
 fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_bytes() {
-    let mut lab = filled();
+    // One node: a shard whose leader changes between two jobs is rightly read again in full by its new host.
+    let mut lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    fill(&lab);
     let train = |lab: &Lab| {
         let read = || {
             let of = |what: &str| -> f64 {
@@ -196,7 +198,7 @@ fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_byte
     assert!(everybody > 900.0 && items > 400.0, "{everybody} users, {items} items");
     let (again, [few, items]) = train(&lab);
     assert_eq!((again, few, items), (first.clone(), 0.0, 0.0), "nothing changed");
-    let client = lab.client(1);
+    let client = lab.client(0);
     let refusal = json!({ "collect": true, "recommend": true, "train": false });
     assert_eq!(client.put("/v1/users/u1/consent", &refusal).unwrap().0, 200);
     assert_eq!(client.delete("/v1/users/u2").unwrap().0, 200);

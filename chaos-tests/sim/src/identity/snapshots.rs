@@ -134,7 +134,7 @@ impl Contents {
             {
                 let (user_id, _) = key::split_id(parts.rest)?;
                 if super::owns(&user_id) {
-                    user_ids.insert(UserId::new(user_id.into_owned())?);
+                    user_ids.insert(UserId::new(&user_id)?);
                 }
             }
             Ok(ControlFlow::Continue(()))

@@ -1,34 +1,34 @@
-//! A client of one node's query port, over HTTP/JSON: what a user of Docent would write.
+//! An HTTP/JSON client for one node's query port. It uses only the public API, as an application would.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Talks to one node.
+/// A blocking HTTP client for one node. The generic request methods return error statuses instead of failing.
 #[derive(Clone, Debug)]
 pub struct Client {
     base: String,
     agent: ureq::Agent,
 }
 
-/// Idle connections that a client keeps.
+/// The number of idle connections that a client keeps open for reuse.
 const CONNECTIONS_KEPT: usize = 256;
 
-/// A status code and a body.
+/// An HTTP status code and the response body. A body that is not JSON is returned as a JSON string.
 pub type Reply = (u16, Value);
 
 impl Client {
-    /// A client of `addr` (`host:port`) that waits longer than any deadline of a node.
+    /// Creates a client for `addr` (`host:port`) whose timeout is longer than any deadline of a node.
     pub fn new(addr: &str) -> Client {
         Client::with_timeout(addr, Duration::from_secs(30))
     }
 
-    /// A client that gives up after `timeout`: what it asked for may have happened.
+    /// Creates a client whose requests fail after `timeout`. A request that timed out may still have been applied.
     pub fn with_timeout(addr: &str, timeout: Duration) -> Client {
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
-            // As many as a load keeps busy: a connection a request would use up the machine's ports.
+            // Keep as many connections as a load test uses. Opening one per request would exhaust the machine's ports.
             .max_idle_connections(CONNECTIONS_KEPT)
             .max_idle_connections_per_host(CONNECTIONS_KEPT)
             .build();
@@ -47,7 +47,7 @@ impl Client {
         Ok(body.as_str().unwrap_or_default().to_owned())
     }
 
-    /// One of them that has no labels; 0 before it is first told.
+    /// Returns the value of a metric that has no labels, or 0 if the node has not reported it yet.
     pub fn metric(&self, name: &str) -> Result<f64> {
         let text = self.metrics()?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -58,63 +58,63 @@ impl Client {
         read(self.agent.delete(format!("{}{path}", self.base)).call()?)
     }
 
-    /// POST a JSON body.
+    /// Sends a `POST` request with a JSON body.
     pub fn post(&self, path: &str, body: &Value) -> Result<Reply> {
         read(self.agent.post(format!("{}{path}", self.base)).send_json(body)?)
     }
 
-    /// POST raw bytes as JSON.
+    /// Sends a `POST` request with arbitrary bytes, labeled as JSON.
     pub fn post_raw(&self, path: &str, body: &[u8]) -> Result<Reply> {
         let request = self.agent.post(format!("{}{path}", self.base)).header("content-type", "application/json");
         read(request.send(body)?)
     }
 
-    /// PUT a JSON body.
+    /// Sends a `PUT` request with a JSON body.
     pub fn put(&self, path: &str, body: &Value) -> Result<Reply> {
         read(self.agent.put(format!("{}{path}", self.base)).send_json(body)?)
     }
 
-    /// PATCH a JSON body.
+    /// Sends a `PATCH` request with a JSON body.
     pub fn patch(&self, path: &str, body: &Value) -> Result<Reply> {
         read(self.agent.patch(format!("{}{path}", self.base)).send_json(body)?)
     }
 
-    /// The `ETag` of an object.
+    /// Fetches a resource and returns its `ETag`.
     pub fn etag(&self, path: &str) -> Result<String> {
         let response = self.agent.get(format!("{}{path}", self.base)).call()?;
         let tag = response.headers().get("etag").with_context(|| format!("{path} has no ETag"))?;
         Ok(tag.to_str()?.to_owned())
     }
 
-    /// PUT a JSON body if the object still has this `ETag`.
+    /// Sends a `PUT` request that succeeds only if the resource still has the given `ETag`.
     pub fn put_if(&self, path: &str, etag: &str, body: &Value) -> Result<Reply> {
         read(self.agent.put(format!("{}{path}", self.base)).header("if-match", etag).send_json(body)?)
     }
 
-    /// Whether the node says that every shard has a leader.
+    /// Returns true if the node reports on `/readyz` that every shard has a leader.
     pub fn is_ready(&self) -> bool {
         self.get("/readyz").is_ok_and(|(status, _)| status == 200)
     }
 
-    /// Recommendations for a user; fails on any status but 200.
+    /// Requests `n` recommendations for a user. Fails on any status other than 200.
     pub fn recommend(&self, user: &str, n: u32) -> Result<Value> {
         self.recommend_with(json!({ "user_id": user, "n": n }))
     }
 
-    /// A recommend request as it is; fails on any status but 200.
+    /// Sends a recommendation request with the given body. Fails on any status other than 200.
     pub fn recommend_with(&self, request: Value) -> Result<Value> {
         let (status, body) = self.post("/v1/recommend", &request)?;
         ensure!(status == 200, "recommend answered {status}: {body}");
         Ok(body)
     }
 
-    /// Sends events; the outcomes in order. Fails on any status but 200.
+    /// Sends events and returns their outcomes in the same order. Fails on any status other than 200.
     pub fn ingest(&self, events: &[Value]) -> Result<Vec<String>> {
         let results = self.ingest_results(events)?;
         Ok(results.iter().map(|result| result["outcome"].as_str().unwrap_or_default().to_owned()).collect())
     }
 
-    /// As [`Client::ingest`], with all that was said of each event.
+    /// Sends events like [`NodeClient::ingest`], but returns each event's complete result.
     pub fn ingest_results(&self, events: &[Value]) -> Result<Vec<Value>> {
         let (status, body) = self.post("/v1/events", &json!({ "events": events }))?;
         ensure!(status == 200, "events answered {status}: {body}");
@@ -129,7 +129,7 @@ fn read(mut response: ureq::http::Response<ureq::Body>) -> Result<Reply> {
     Ok((status, value))
 }
 
-/// The ids of an answer, best first.
+/// Returns the item ids in a response, best first.
 pub fn ids(answer: &Value) -> Vec<String> {
     let items = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().map(|item| item["id"].as_str().unwrap_or_default().to_owned()).collect()

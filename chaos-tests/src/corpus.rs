@@ -1,4 +1,4 @@
-//! A data set with its metadata, and a cluster that holds it: loaded, trained and asked through the CLI and HTTP alone.
+//! Loads a dataset and its metadata into a cluster, trains on it and queries it, using only the CLI and the HTTP API.
 
 use crate::client::{self, Client};
 use crate::lab::Lab;
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufWriter, Write};
 use std::time::{Duration, Instant};
 
-/// Below the client's time-out, and far above any query's duration.
+/// The query deadline. It is shorter than the client's timeout and far longer than any query takes.
 const DEADLINE_MS: u32 = 25_000;
 /// Time limit for counts and versions to reach every node.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -16,7 +16,7 @@ const QUERIES_PER_BATCH: usize = 25;
 /// Keeps a request with the longest attributes below 8 MiB.
 const OBJECTS_PER_PUT: usize = 1_000;
 
-/// A `like`.
+/// An event of type `like`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub user: u32,
@@ -26,12 +26,12 @@ pub struct Event {
 }
 
 impl Event {
-    /// The context as a JSON object.
+    /// Returns the event's context as a JSON object.
     pub fn context(&self) -> Value {
         self.context.iter().cloned().collect()
     }
 
-    /// The context of a request made at the time of the event, with its UTC `hour` and `weekday`.
+    /// Returns the context for a request made at the time of the event, including its UTC `hour` and `weekday`.
     pub fn context_with_clock(&self) -> Value {
         const FROM_1970: [&str; 7] = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
         let (mut context, hours) = (self.context(), self.time_ms / 3_600_000);
@@ -41,7 +41,7 @@ impl Event {
     }
 }
 
-/// Bodies of `PUT` requests by id, and the schema types of their attributes.
+/// Item and user metadata: the `PUT` request body for each id, and the schema type of each attribute.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     pub items: BTreeMap<u32, Value>,
@@ -50,20 +50,20 @@ pub struct Metadata {
     pub user_attributes: &'static [(&'static str, &'static str)],
 }
 
-/// A reproducible random number for a purpose and a key.
+/// Returns a reproducible pseudo-random number derived from `purpose` and `key`.
 pub fn draw(purpose: &str, key: impl std::fmt::Debug) -> u32 {
     let [a, b, c, d, ..] = *blake3::hash(format!("{purpose} {key:?}").as_bytes()).as_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// A lab with a data set in it.
+/// A test cluster that has a dataset loaded.
 #[derive(Debug)]
 pub struct Cluster {
     pub lab: Lab,
     clients: Vec<Client>,
-    /// Every answer must come from this version.
+    /// The model version that every response must come from.
     version: u64,
-    /// Event counts that some items will show once popularity is counted.
+    /// The event counts that a sample of items will report once the popularity counts are up to date.
     uncounted: BTreeMap<u32, usize>,
 }
 
@@ -77,7 +77,8 @@ pub struct Trained {
 }
 
 impl Cluster {
-    /// Imports the events, with the metadata of their users and items only: no other item can be recommended.
+    /// Imports the events, and the metadata of only those users and items that occur in them, so that no other item can
+    /// be recommended.
     pub fn load(lab: Lab, events: &[Event], metadata: &Metadata) -> Result<Cluster> {
         let clients = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
         let watched = events.iter().rev().step_by(50).take(200);
@@ -96,7 +97,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Puts those of `ids` that have a body. `kind` is `item` or `user`.
+    /// Uploads the entities in `ids` that have an entry in `bodies`. `kind` is `item` or `user`.
     pub fn put(&self, kind: &str, bodies: &BTreeMap<u32, Value>, ids: &BTreeSet<u32>) -> Result<()> {
         let named = |id: &u32| {
             let mut object = bodies.get(id)?.clone();
@@ -109,7 +110,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Imports events; fails unless all are kept.
+    /// Imports events, and fails unless all of them are stored.
     pub fn send(&self, events: &[Event]) -> Result<()> {
         if events.is_empty() {
             return Ok(());
@@ -127,7 +128,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Trains, then waits until popularity is counted and every node answers with the new version.
+    /// Trains a model, then waits until the popularity counts are up to date and every node serves the new version.
     pub fn train(&mut self, flags: &str) -> Result<Trained> {
         let command: Vec<&str> = ["train", "--wait", "--force"].into_iter().chain(flags.split_whitespace()).collect();
         let start = Instant::now();
@@ -163,19 +164,20 @@ impl Cluster {
         Ok(Trained { family, seconds, output })
     }
 
-    /// The first `n` items of `popular` or `onboarding`.
+    /// Returns the first `n` items of the list `name`, which is `popular` or `onboarding`.
     pub fn list(&self, name: &str, n: usize) -> Result<Vec<u32>> {
         retried(|| items(&body(self.clients[0].get(&format!("/v1/{name}?n={n}&deadline_ms={DEADLINE_MS}"))?)?))
     }
 
-    /// The top `n` of every user whom the model knows.
+    /// Exports the top `n` recommendations for every user known to the model.
     pub fn export(&self, n: usize) -> Result<BTreeMap<u32, Vec<u32>>> {
         let path = self.lab.dir().join("top");
         self.lab.docent(&["export", "recommendations", "-n", &n.to_string(), "--out", &path.display().to_string()])?;
         crate::lists::read(&path)?.iter().map(|(user, list)| Ok((user.parse()?, numbers(list)?))).collect()
     }
 
-    /// Answers `(user, request)` pairs in order, on two threads, and prints the first few distinct warnings.
+    /// Sends `(user, request)` pairs from two threads and returns the lists in request order. Prints the first few
+    /// distinct warnings.
     pub fn ask(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
         let work = |requests: &[(u32, Value)], client: &Client| {
             let (mut lists, mut warnings) = (Vec::new(), BTreeSet::new());
@@ -210,7 +212,7 @@ impl Cluster {
         (0..batch.len()).map(|at| &said["results"][at]).map(list).collect()
     }
 
-    /// The items of an answer; fails if it is degraded or not from the version trained last.
+    /// Returns the items in a response. Fails if the response is degraded or is not from the latest trained version.
     pub fn checked(&self, answer: &Value) -> Result<Vec<u32>> {
         let version = &answer["model"]["version"];
         ensure!(*version == self.version, "version {version} answered instead of {}", self.version);
@@ -243,7 +245,7 @@ fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     within(PATIENCE, attempt)
 }
 
-/// Outlasts an election or a stale replica on a busy machine.
+/// Retries `attempt` for long enough to outlast an election or a stale replica on a busy machine.
 fn retried<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     within(Duration::from_secs(5), attempt)
 }

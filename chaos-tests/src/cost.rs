@@ -3,15 +3,15 @@
 use crate::lab::{Lab, Member, cpu_seconds};
 use anyhow::{Context, Result};
 
-/// CPU seconds by process since each began.
+/// The CPU time that each process has used since it started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cost {
-    /// By member, coordinators first, then `client`: every command that was run and has ended.
+    /// CPU seconds per member, coordinators first. The last entry, `client`, covers all commands that have exited.
     pub seconds: Vec<(String, f64)>,
 }
 
 impl Cost {
-    /// As it is now.
+    /// Reads the current CPU time of every process. Fails if a member is not running.
     pub fn now(lab: &Lab) -> Result<Cost> {
         let members = lab.coordinators.iter().chain(&lab.nodes);
         let of_member = |member: &Member| Ok((member.name.clone(), cpu_seconds(member.pid().context("not running")?)?));
@@ -20,29 +20,30 @@ impl Cost {
         Ok(Cost { seconds })
     }
 
-    /// CPU time spent since `before`.
+    /// Returns the CPU time spent since `before` was measured.
     pub fn since(&self, before: &Cost) -> Cost {
         let both = self.seconds.iter().zip(&before.seconds);
         Cost { seconds: both.map(|((name, now), (_, then))| (name.clone(), now - then)).collect() }
     }
 
-    /// CPU seconds of all processes.
+    /// Returns the CPU seconds of all processes, including the client.
     pub fn sum(&self) -> f64 {
         self.seconds.iter().map(|(_, seconds)| seconds).sum()
     }
 
-    /// Everything but the client.
+    /// Returns the CPU seconds of the cluster's members, excluding the client.
     pub fn members(&self) -> f64 {
         self.seconds.iter().filter(|(name, _)| name != "client").map(|(_, seconds)| seconds).sum()
     }
 
-    /// `node-1 3.2, ...`, each in seconds.
+    /// Formats the CPU seconds per process, as in `node-1 3.2, client 1.5`.
     pub fn split(&self) -> String {
         self.seconds.iter().map(|(name, seconds)| format!("{name} {seconds:.1}")).collect::<Vec<_>>().join(", ")
     }
 }
 
-/// CPU seconds of this process's children that ended and were waited for: the tool's runs (fields 16 and 17 of its stat).
+/// Returns the CPU seconds of the child processes that have exited and been waited for, which are the CLI runs. They
+/// are in fields 16 and 17 of `/proc/self/stat`.
 fn ended_children_seconds() -> Result<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     let after_name = stat.rsplit(')').next().context("malformed stat")?;
@@ -50,13 +51,14 @@ fn ended_children_seconds() -> Result<f64> {
     Ok(ticks as f64 / 100.0)
 }
 
-/// Processes that want a core, mean of the last minute: figures from a busy machine mean less.
+/// Returns the one-minute load average. Benchmarks print it because results from a busy machine are less reliable.
 pub fn load_average() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().unwrap_or("unknown").to_owned()
 }
 
-/// The middle of some figures: of an even number the mean of the two in the middle, as one of them would flatter or blacken.
+/// Returns the median, or NaN for an empty slice. For an even count it is the mean of the two middle values, because
+/// picking either one would bias the result.
 pub fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,8 +1,8 @@
-//! Data sets where they are, the generator where they are not.
+//! Locates the optional public datasets, which are stored outside the repository.
 
 use std::path::{Path, PathBuf};
 
-/// A data set beside the repository, if this machine has it.
+/// Returns the path of a dataset in the external data directory, or `None` if this machine does not have it.
 pub fn shared(name: &str) -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent()?;
     let path = root.join("../shared/data").join(name);

@@ -1,4 +1,4 @@
-//! Data sets with a training and a test part: those beside the repository by their protocols, one in a directory, or the generator's.
+//! Train/test splits of datasets. A split comes from a known public dataset, from a directory, or from the generator.
 
 use crate::lists::{self, Lists, read};
 use crate::{data, lab};
@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A training and a test part, both as files of lines `user item item ...`.
+/// A training set and a test set, each stored as a file with lines of the form `user item item ...`.
 #[derive(Clone, Debug)]
 pub struct Split {
     pub name: String,
@@ -21,18 +21,19 @@ pub struct Split {
     pub import: Vec<String>,
     /// The `docent evaluate --split` value for tuning. It matches the way the test set was split off.
     pub held_out: &'static str,
-    /// Whether the thresholds of the acceptance hold for it.
+    /// Whether this is gowalla, the dataset that the acceptance thresholds apply to.
     pub is_gowalla: bool,
 }
 
-/// The data sets beside the repository that have a protocol.
+/// The public datasets for which an evaluation protocol is defined.
 pub const KNOWN: [&str; 3] = ["gowalla", "citeulike", "ml-latest-small"];
 
-/// Share of the ratings before the time that the temporal split parts them by.
+/// The fraction of ratings that fall before the cut-off time of the temporal split.
 const BEFORE: f64 = 0.8;
 
 impl Split {
-    /// gowalla where this machine has it, else (or where `generated` is asked for) generated data, written into `dir`.
+    /// Returns gowalla's split. If `generated` is set or this machine lacks gowalla, generates a dataset in `dir`
+    /// instead.
     pub fn find(dir: &Path, generated: bool) -> Result<Split> {
         if generated {
             return Split::generate(dir);
@@ -48,7 +49,8 @@ impl Split {
         }
     }
 
-    /// One of [`KNOWN`], or a directory with train.txt and test.txt. What has to be written goes into `dir`.
+    /// Returns the split for one of [`KNOWN_DATASETS`], or for a directory containing `train.txt` and `test.txt`. Any
+    /// converted files are written to `dir`.
     pub fn named(dir: &Path, name: &str) -> Result<Split> {
         if KNOWN.contains(&name) {
             let at = data::shared(name).with_context(|| format!("../shared/data/{name} is not here"))?;
@@ -63,7 +65,7 @@ impl Split {
         Split::lists(at, name)
     }
 
-    /// train.txt and test.txt of a directory.
+    /// Returns the split stored in a directory's `train.txt` and `test.txt`.
     fn lists(at: &Path, name: &str) -> Result<Split> {
         let (train, test) = (at.join("train.txt"), at.join("test.txt"));
         ensure!(train.is_file() && test.is_file(), "{} has no train.txt and test.txt", at.display());
@@ -71,7 +73,7 @@ impl Split {
         Ok(Split { name: name.to_owned(), train, test, import, held_out: "random", is_gowalla: name == "gowalla" })
     }
 
-    /// The warm part: pairs of a user and an item, split at random by their authors.
+    /// Converts CiteULike's warm-item split, in which the publishers divided the user-item pairs at random.
     fn citeulike(at: &Path, dir: &Path) -> Result<Split> {
         let pairs = |name: &str| -> Result<Lists> {
             let path = at.join(name);
@@ -87,7 +89,8 @@ impl Split {
         Ok(Split { is_gowalla: false, ..Split::lists(dir, "citeulike, warm items")? })
     }
 
-    /// Ratings up to the time that four fifths of them lie before; what users who are known then like later is the test.
+    /// Splits MovieLens by time. The oldest 80 % of the ratings are the training set. The test set holds the later
+    /// ratings of 3.5 or more by users who occur in the training set.
     fn movielens(at: &Path, dir: &Path) -> Result<Split> {
         let path = at.join("ratings.csv");
         let text_of = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -110,7 +113,7 @@ impl Split {
                 test.entry(user.clone()).or_default().push(item.clone());
             }
         }
-        // Who was not there before is a new user: nobody's model tells what such a one likes.
+        // Drop users without training data, because no model can predict what they like.
         test.retain(|user, _| train.contains_key(user));
         lists::write(&dir.join("train.txt"), &train)?;
         lists::write(&dir.join("test.txt"), &test)?;
@@ -121,7 +124,7 @@ impl Split {
         Ok(Split { name, import, held_out: "time", ..Split::lists(dir, "")? })
     }
 
-    /// The generator's events, the last fifth of each user's held out; written into `dir`.
+    /// Generates a dataset in `dir` and holds out the last fifth of each user's items.
     pub fn generate(dir: &Path) -> Result<Split> {
         let out = dir.join("generated");
         let flags = ["--users", "3000", "--items", "2000", "--events", "150000", "--seed", "7", "--format", "jsonl"];
@@ -165,7 +168,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let split = Split::named(dir.path(), name).unwrap();
             let (train, test) = (read(&split.train).unwrap(), read(&split.test).unwrap());
-            // Few of MovieLens' users come back after a time: most rated everything on one day.
+            // Few MovieLens users return after the cut-off time, because most rated everything on a single day.
             assert!(test.len() > 20, "{name}: {} users", test.len());
             for (user, items) in &test {
                 let seen: BTreeSet<&String> = train.get(user).into_iter().flatten().collect();

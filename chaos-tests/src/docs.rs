@@ -1,9 +1,10 @@
-//! The commands of a document: blocks that a test runs, named by a comment before them (`<!-- test: NAME -->`).
+//! Extracts the code blocks that tests run from the documentation. Each block is named by a comment on the line before
+//! it: `<!-- test: NAME -->`.
 
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 
-/// A named block of a document.
+/// A named code block in a Markdown document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     /// The name given in the block's comment; `skip` if the block is not run.
@@ -11,15 +12,15 @@ pub struct Block {
     pub text: String,
 }
 
-/// The workspace root.
+/// Returns the workspace's root directory.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
 }
 
-/// Every block that a reader would run or copy.
+/// Returns the named code blocks of `document`, a path relative to the workspace root.
 ///
 /// # Errors
-/// Where one has no name, or the document cannot be read.
+/// Fails if the document cannot be read, or if a shell, Python or TOML block has no name and would go untested.
 pub fn blocks(document: &str) -> Result<Vec<Block>> {
     let text = std::fs::read_to_string(root().join(document))?;
     let (mut found, mut before) = (Vec::new(), "");
@@ -42,10 +43,10 @@ pub fn blocks(document: &str) -> Result<Vec<Block>> {
     Ok(found)
 }
 
-/// The text of one block.
+/// Returns the text of the code block called `name`.
 ///
 /// # Errors
-/// Where the document has none of that name.
+/// Fails if the document has no block with that name.
 pub fn block(document: &str, name: &str) -> Result<String> {
     let block = blocks(document)?.into_iter().find(|block| block.name == name);
     Ok(block.with_context(|| format!("{document} has no block {name}"))?.text)

@@ -1,5 +1,8 @@
-//! A planned drain as clients see it: a node gives its leaderships and replicas away under load, and takes others back. Every shard has
-//! a writer of its own, and the gauges of every node are read all the time; all times are seconds since the drill began.
+//! Measures how a planned drain affects clients.
+//!
+//! Under load, a node transfers its leaderships and replicas to other nodes, and is then resumed and rebalanced. Each
+//! user shard has a dedicated writer, and every node's Raft gauges are polled throughout. All times are in seconds
+//! since the drill started.
 
 use crate::client::Client;
 use crate::gateways::Gateways;
@@ -15,14 +18,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two writes of a shard's writer.
+/// The pause between two writes of a shard's writer.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
-/// Between two looks at a node's gauges: a time without a leader is told too long by at most two of these and two answers.
+/// The pause between polls of a node's gauges. A leaderless period is overestimated by at most two such pauses plus two
+/// response times.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
-/// Margins of a hand-over window, in seconds: before the old leader was last seen, and after the new one was first
-/// seen.
+/// The margins around a leadership transfer, in seconds: before the old leader was last seen, and after the new one was
+/// first seen.
 const AROUND: (f64, f64) = (0.25, 0.75);
-/// Time-out for the load to rebalance.
+/// How long to wait for the replicas to be rebalanced.
 const EVEN_MAX: Duration = Duration::from_secs(120);
 
 /// Observations of one shard.
@@ -41,16 +45,16 @@ struct Sighting {
     term: u64,
 }
 
-/// A shard that was handed over.
+/// One leadership transfer of a shard.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandOver {
     /// The shard's name, such as `users/3`.
     pub shard: String,
     /// The time the new leader was first seen, in seconds.
     pub at: f64,
-    /// Between the last sight of the old leader and the first of the new one; 0 where they overlap.
+    /// Seconds between the last observation of the old leader and the first of the new one, or 0 if they overlap.
     pub unled: f64,
-    /// The longest time without an acked write around it; `None` for an item shard, which has no writer.
+    /// The longest gap between acknowledged writes around the transfer. `None` for item shards, which have no writer.
     pub unwritten: Option<f64>,
 }
 
@@ -59,11 +63,11 @@ pub struct HandOver {
 pub struct Round {
     /// The node that was drained.
     pub node: u64,
-    /// Shards that it led.
+    /// The number of shards that the node led.
     pub led: usize,
-    /// Replicas that it gave away.
+    /// The number of replicas that were moved off the node.
     pub moved: u64,
-    /// Seconds taken by `docent nodes drain --wait`, and then by the return to an even load.
+    /// Seconds taken by `docent nodes drain --wait`, and seconds taken by the rebalancing afterwards.
     pub took: (f64, f64),
 }
 
@@ -79,13 +83,13 @@ pub struct Watch {
 /// Results over all rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// Every change of a leader.
+    /// Every observed change of leader.
     pub hand_overs: Vec<HandOver>,
-    /// The longest time without an acked write in every second in which a shard's leader stayed: what the machine does by itself.
+    /// The longest gap between acknowledged writes in each second without a transfer. This is the machine's own noise.
     pub calm: Spread,
-    /// First tries of the writers that were not acked.
+    /// A description of each write that was not acknowledged on its first attempt.
     pub refused: Vec<String>,
-    /// Writes of the writers.
+    /// The number of acknowledged writes.
     pub written: usize,
 }
 
@@ -94,7 +98,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Watch {
-    /// Writes to every shard of `homes` and looks at every node until [`Watch::stop`].
+    /// Writes to every given shard and polls every node's gauges until [`DrainMonitor::stop`] is called.
     pub fn run(&self, gateways: &Gateways, homes: &BTreeMap<String, Vec<usize>>) {
         let began = Instant::now();
         std::thread::scope(|scope| {
@@ -107,12 +111,12 @@ impl Watch {
         });
     }
 
-    /// Ends [`Watch::run`].
+    /// Makes [`DrainMonitor::run`] return.
     pub fn stop(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// One event after the other through all gateways in turn, each under an id of its own and tried once.
+    /// Writes one event at a time, rotating through the gateways. Each event has a unique id and is not retried.
     fn write(&self, gateways: &Gateways, (place, shard): (usize, &str), users: &[usize], began: Instant) {
         let mut number = place;
         while !self.is_over.load(Ordering::SeqCst) {
@@ -147,7 +151,7 @@ impl Watch {
         }
     }
 
-    /// Returns the findings and the writers' ledger.
+    /// Returns the measurements and the record of acknowledged events.
     pub fn findings(self) -> (Findings, Ledger) {
         let tracks = self.tracks.into_inner().unwrap_or_else(PoisonError::into_inner);
         let mut findings = Findings {
@@ -182,7 +186,7 @@ impl Track {
         spans.windows(2).map(hand_over).collect()
     }
 
-    /// The longest time between two acks that lies in the window or reaches into it.
+    /// Returns the longest gap between consecutive acknowledgements that overlaps the given time window.
     fn gap(&self, (from, until): (f64, f64)) -> Option<f64> {
         let pairs = self.acks.windows(2).map(|pair| (pair[0].0, pair[1].0));
         let gaps =
@@ -190,7 +194,7 @@ impl Track {
         gaps.max_by(f64::total_cmp)
     }
 
-    /// The longest gap of every second with no hand-over near.
+    /// Returns the longest gap between acknowledgements for each second that is not close to a transfer.
     fn calm(&self, hand_overs: &[HandOver]) -> Vec<f64> {
         let end = self.acks.last().map_or(0.0, |(at, _)| *at) as u64;
         let is_calm = |second: &u64| hand_overs.iter().all(|hand_over| (hand_over.at - *second as f64).abs() > 3.0);
@@ -198,14 +202,14 @@ impl Track {
     }
 }
 
-/// The drill: a cluster under load whose nodes are drained in turn.
+/// A drill that repeatedly drains a node of a cluster under load.
 #[derive(Debug)]
 pub struct Drill<'a> {
     pub lab: &'a Lab,
 }
 
 impl Drill<'_> {
-    /// Drains the node that leads most shards through the tool, takes it back, and waits until the load is even again.
+    /// Uses the CLI to drain the node that leads the most shards, resumes it, and waits until the cluster is balanced.
     pub fn round(&self) -> Result<Round> {
         let state = self.cluster()?;
         let (node, led) = most_leading(&state).context("no node leads")?;
@@ -227,7 +231,7 @@ impl Drill<'_> {
         Ok(state)
     }
 
-    /// Waits until no replica is on its way and all nodes have as many, one more or less.
+    /// Waits until no replica move is in progress and the nodes' replica counts differ by at most one.
     pub fn wait_even(&self) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -264,8 +268,10 @@ fn most_leading(state: &Value) -> Option<(u64, usize)> {
 }
 
 impl Findings {
-    /// Prints the figures; what is wrong with them, where `bound` is the longest time without a leader (p99), in seconds: by the gauges,
-    /// and by how much longer than usual a shard's writer waits.
+    /// Prints the measurements and returns the violations.
+    ///
+    /// `bound` is the allowed p99 time without a leader, in seconds. It is checked both against the gauges and against
+    /// how much longer than usual a shard's writer had to wait.
     pub fn tell(&self, bound: f64) -> Vec<String> {
         let unled = Spread::of(self.hand_overs.iter().map(|hand_over| hand_over.unled));
         let unwritten = Spread::of(self.hand_overs.iter().filter_map(|hand_over| hand_over.unwritten));
@@ -292,7 +298,7 @@ impl Findings {
         if unled.at(0.99) > bound {
             wrong.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.at(0.99)));
         }
-        // A busy machine lets a writer wait without any hand-over; that is not the hand-over's.
+        // On a busy machine writers stall even without a transfer, so that delay is not blamed on transfers.
         let usual = self.calm.at(0.99);
         if unwritten.at(0.99) > bound + usual {
             wrong.push(format!(
@@ -316,7 +322,7 @@ mod tests {
         let hand_overs = track.hand_overs("users/0");
         assert_eq!(hand_overs.len(), 1);
         assert!((hand_overs[0].unled - 0.21).abs() < 1e-9 && (hand_overs[0].unwritten.unwrap() - 0.4).abs() < 1e-9);
-        // An old leader that is seen beside the new one: nobody was without.
+        // The old leader is still observed after the new one, so the shard was never leaderless.
         let both = Track { sightings: vec![seen(1.0, 1), seen(1.2, 2), seen(1.4, 1)], ..Track::default() };
         assert_eq!(both.hand_overs("users/0")[0].unled, 0.0);
         assert_eq!(both.hand_overs("users/0")[0].unwritten, None);

@@ -1,9 +1,11 @@
-//! A cluster that an engineer named, as a world: processes reached by commands or process ids, everything else by the query ports.
+//! The fault backend for drills, which run against an existing cluster that an operator describes in a file.
 //!
-//! | module | owns |
+//! Processes are controlled through shell commands or process ids. Everything else goes through the nodes' query ports.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | [`file`] | the file that names it |
-//! | [`process`] | ending, pausing and starting its processes |
+//! | [`cluster_file`] | parsing the file that describes the cluster |
+//! | [`process`] | killing, pausing and starting the cluster's processes |
 
 pub mod file;
 pub mod process;
@@ -25,7 +27,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// A named cluster.
+/// Injects faults into an existing cluster.
 #[derive(Debug)]
 pub struct Drill {
     processes: Vec<Process>,
@@ -34,16 +36,16 @@ pub struct Drill {
     tool: PathBuf,
     election_timeout_max_ms: u64,
     coordinator_leader: Option<Member>,
-    /// Nodes that are being drained by us.
+    /// The nodes that this drill started to drain. Healing resumes only these.
     draining: BTreeSet<Member>,
     restarts: u64,
 }
 
 impl Drill {
-    /// The cluster of a file, which must be the one that answers at its addresses, whole.
+    /// Connects to the cluster that the file describes, and verifies that the description is complete.
     ///
     /// # Errors
-    /// Nobody answers, or it is another cluster, or has members that the file does not list.
+    /// Fails if no node responds, if the cluster id differs, or if the file and the cluster list different nodes.
     pub fn of(cluster: &Cluster) -> Result<Drill> {
         let tool = match &cluster.tool {
             Some(tool) => tool.clone(),
@@ -68,7 +70,7 @@ impl Drill {
         Ok(drill)
     }
 
-    /// A drill reasons about a whole cluster: one that is partly named would be judged by a wrong picture.
+    /// Checks the cluster id and the list of nodes. With an incomplete list, the checkers would draw wrong conclusions.
     fn recognise(&self, cluster: &Cluster) -> Result<()> {
         let view = self.view()?;
         if let Some(wanted) = &cluster.cluster_id {
@@ -87,10 +89,10 @@ impl Drill {
         }
     }
 
-    /// The cluster as its nodes tell it.
+    /// Fetches the cluster's topology from the first running node that responds.
     ///
     /// # Errors
-    /// No node answers.
+    /// Fails if no node responds.
     pub fn view(&self) -> Result<Topology> {
         topology::look_through(self.up().map(|(_, addr)| addr.as_str()))
     }
@@ -121,7 +123,7 @@ impl Drill {
                     told.push(what);
                     done.insert(process.member);
                 }
-                // A command that failed may have reached the process all the same.
+                // A failed command may still have affected the process.
                 Err(error) => return Applied::indeterminate(format!("{}: {error:#}", process.member)),
             }
         }
@@ -136,7 +138,7 @@ impl Drill {
         applied
     }
 
-    /// An order to the cluster's placement; refused orders have changed nothing.
+    /// Sends a placement request and returns the response body. A rejected request changes nothing.
     fn order(&self, body: &Value) -> Result<Value> {
         let (_, addr) = self.up().next().context("no node is up")?;
         let (status, answer) = Client::new(addr).post("/v1/placement", body)?;
@@ -257,7 +259,7 @@ impl World for Drill {
             Fault::Resume(on) => self.node_order("resume", on, &scene, seed),
             Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &scene, seed),
             Fault::Heal { on, layer } => {
-                // Everybody of the file, also where nobody tells the roles any more.
+                // Use the members in the file, so that healing also works when no node can report the topology.
                 let everybody = self.processes.iter().map(|process| process.member).collect();
                 let on = if *on == Target::All { &everybody } else { on };
                 let scene = if scene.actors.is_empty() { self.bare_scene() } else { scene };
@@ -309,7 +311,7 @@ impl Stage for Drill {
     }
 }
 
-/// Erases the users and removes the items of a drill; what came of it, in words.
+/// Erases the users and deletes the items that a drill created. Returns a summary for the operator.
 pub fn sweep(gateways: &[(Member, String)], workload: &Workload, prefix: &str) -> String {
     let users = (0..workload.users).map(|user| Call::EraseUser { user: format!("{prefix}u{user}") });
     let items = (0..workload.items).map(|item| Call::DeleteItem { item: format!("{prefix}i{item}") });

@@ -1,4 +1,4 @@
-//! Three etcd members on loopback (Debian's `etcd-server`): what our failover is measured beside.
+//! Runs a three-member etcd cluster (Debian's `etcd-server`) on loopback, as the baseline for the failover benchmark.
 
 use crate::client::Client;
 use crate::lab::ports::PortReservations;
@@ -19,7 +19,7 @@ struct Member {
     child: Option<Child>,
 }
 
-/// A running etcd cluster; its files go with it.
+/// A running etcd cluster. Dropping it kills the members and deletes their files.
 #[derive(Debug)]
 pub struct Etcd {
     members: Vec<Member>,
@@ -27,10 +27,10 @@ pub struct Etcd {
     _ports: PortReservations,
 }
 
-/// The first line of `etcd --version`.
+/// Returns the first line of `etcd --version`.
 ///
 /// # Errors
-/// etcd is not installed.
+/// Fails if etcd is not installed.
 pub fn version() -> Result<String> {
     let output = Command::new("etcd").arg("--version").output();
     let output = output.context("etcd is not installed: `make bench-failover` fetches it, or use --without-etcd")?;
@@ -38,7 +38,7 @@ pub fn version() -> Result<String> {
 }
 
 impl Etcd {
-    /// Three members with these timers and real data directories, once they have a leader.
+    /// Starts three members with the given timers and on-disk data directories, and waits until they accept writes.
     pub fn start(timers: Timers) -> Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("docent-etcd-").tempdir()?;
         let mut reservations = PortReservations::default();
@@ -84,10 +84,10 @@ impl Etcd {
         Ok(())
     }
 
-    /// The index of the leading member.
+    /// Returns the index of the current leader.
     ///
     /// # Errors
-    /// None says so.
+    /// Fails if no member reports that it is the leader.
     pub fn leader(&self) -> Result<usize> {
         let leads = |member: &Member| {
             let (_, said) = Client::new(&member.client_addr).post("/v3/maintenance/status", &json!({})).ok()?;
@@ -96,13 +96,13 @@ impl Etcd {
         self.members.iter().position(|member| leads(member) == Some(true)).context("no etcd member leads")
     }
 
-    /// Client addresses of all but one.
+    /// Returns the client addresses of all members except the one at index `dead`.
     pub fn survivors(&self, dead: usize) -> Vec<String> {
         let others = self.members.iter().enumerate().filter(|(i, _)| *i != dead);
         others.map(|(_, member)| member.client_addr.clone()).collect()
     }
 
-    /// The client-facing address of each member.
+    /// Returns the client address of each member.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_addr.clone()).collect()
     }
@@ -112,16 +112,16 @@ impl Etcd {
         self.members[index].kill()
     }
 
-    /// The member again, on its data; waits until all are there.
+    /// Restarts a member on its existing data and waits until every member accepts writes.
     pub fn restart(&mut self, index: usize) -> Result<()> {
         self.members[index].start()?;
         self.wait_ready(Duration::from_secs(60))
     }
 }
 
-/// Writes one key through a member; whether it was acknowledged.
+/// Writes one key through a member and returns whether the write was acknowledged.
 pub fn put(client: &Client) -> bool {
-    // "probe" and "v" in base64, as etcd's JSON gateway wants them.
+    // etcd's JSON gateway requires base64. These values decode to "probe" and "v".
     let body = json!({ "key": "cHJvYmU=", "value": "dg==" });
     client.post("/v3/kv/put", &body).is_ok_and(|(status, said)| status == 200 && said["header"].is_object())
 }
@@ -129,7 +129,7 @@ pub fn put(client: &Client) -> bool {
 impl Member {
     fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        // Like our own members it does not outlive the process that started it, however that one ends.
+        // As with Docent's members, the kernel kills etcd when this process exits, even if it crashes.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "etcd"]).args(&self.arguments).stdin(Stdio::null());
         self.child = Some(command.stdout(log.try_clone()?).stderr(log).spawn().context("setpriv (util-linux)")?);
@@ -147,7 +147,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // A process that is gone already is what we want.
+        // An error is ignored, because the process may already have exited.
         let _gone = self.kill();
     }
 }

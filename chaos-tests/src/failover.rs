@@ -1,5 +1,7 @@
-//! The death of the node that leads most shards, as its clients see it: how long no write, how long nothing personal, and where the time
-//! goes. All times are seconds since just before the SIGKILL.
+//! Measures what clients experience when the node that leads the most shards is killed.
+//!
+//! The drill records how long writes and personalized responses are unavailable, and how much of that time the election
+//! takes. All times are in seconds since just before the SIGKILL.
 
 use crate::client::Client;
 use crate::gateways::Gateways;
@@ -13,35 +15,35 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A probe's patience with one request: what it is short of, the time to the first success is late at most.
+/// The timeout of one probe request. The time to the first success is overestimated by at most this much.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Between two tries of a probe.
+/// The pause between two attempts of a probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(5);
-/// Between two looks at the gauges of a survivor.
+/// The pause between polls of a surviving node's gauges.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
-/// An outage longer than this is told as one without an end.
+/// An outage that lasts longer than this is reported as never ending.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
-/// Time-out for a restarted node to become ready and catch up.
+/// How long to wait for a restarted node to become ready and catch up.
 const RETURN_MAX: Duration = Duration::from_secs(120);
 
-/// One shard that lost its leader. `None` is "not within 30 s".
+/// The recovery timeline of a shard that lost its leader. A time is `None` if the step did not happen within 30 s.
 #[derive(Clone, Debug, Default)]
 pub struct Outage {
     /// The shard's name, such as `users/3`.
     pub shard: String,
-    /// A survivor stood for election: the dead leader was found out and most would vote.
+    /// When a survivor started an election, having detected the failure and learned that a majority would vote.
     pub stood: Option<f64>,
-    /// A survivor led.
+    /// When a survivor became the leader.
     pub led: Option<f64>,
-    /// The new leader, as an index into `written` and `personal`.
+    /// The new leader, as an index into `first_ack_s` and `first_personalized_s`.
     pub leader: Option<usize>,
-    /// The first write that was acked, through each survivor.
+    /// For each survivor, when the first write through it was acknowledged.
     pub written: Vec<Option<f64>>,
-    /// The first personal answer, through each survivor.
+    /// For each survivor, when it returned its first personalized response.
     pub personal: Vec<Option<f64>>,
 }
 
-/// Seconds until a survivor of a group stood for election, and until one led.
+/// When a surviving replica of a Raft group first campaigned, and when one became the leader.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     stood: Option<f64>,
@@ -51,27 +53,27 @@ struct Seen {
 /// The result of killing and restarting one node.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// The victim's name.
+    /// The name of the node that was killed.
     pub victim: String,
-    /// User shards that it led.
+    /// The outage of each user shard that the node led.
     pub outages: Vec<Outage>,
-    /// All shards that it led.
+    /// The number of shards that the node led, including item shards.
     pub led: usize,
-    /// Until the victim was ready and caught up, from its start.
+    /// Seconds from the restart until the node was ready and had caught up.
     pub returned: f64,
 }
 
-/// The time by which all, or the first, of the clients were served; `None` if that never came.
+/// Returns the earliest of the times, or `None` if all are missing.
 pub fn first(times: &[Option<f64>]) -> Option<f64> {
     times.iter().flatten().copied().min_by(f64::total_cmp)
 }
 
-/// The latest of the times; `None` if any is missing.
+/// Returns the latest of the times, or `None` if any is missing.
 pub fn last(times: &[Option<f64>]) -> Option<f64> {
     times.iter().copied().collect::<Option<Vec<f64>>>()?.into_iter().max_by(f64::total_cmp)
 }
 
-/// Repeats `attempt` until it succeeds; when that was.
+/// Repeats `attempt` until it succeeds and returns the seconds elapsed since `since`, or `None` after 30 s.
 pub fn first_success(since: Instant, mut attempt: impl FnMut(usize) -> bool) -> Option<f64> {
     for number in 0.. {
         if attempt(number) {
@@ -85,20 +87,20 @@ pub fn first_success(since: Instant, mut attempt: impl FnMut(usize) -> bool) -> 
     None
 }
 
-/// The drill: a cluster under load whose leaders are killed.
+/// A drill that repeatedly kills a leader node of a cluster under load.
 #[derive(Debug)]
 pub struct Drill<'a> {
     pub lab: &'a mut Lab,
-    /// Its nodes as clients know them.
+    /// The nodes that clients may send requests to.
     pub gateways: &'a Gateways,
-    /// Records the probes' events in its ledger.
+    /// The background traffic. The probes' events are added to its record of acknowledged events.
     pub traffic: &'a Traffic<'a>,
     /// Some users of each shard.
     pub homes: &'a BTreeMap<String, Vec<usize>>,
 }
 
 impl Drill<'_> {
-    /// Kills the node that leads most shards, watches, starts it again, and waits until it has caught up.
+    /// Kills the node that leads the most shards, measures the outages, restarts it, and waits until it has caught up.
     pub fn round(&mut self, number: usize) -> Result<Round> {
         let views = self.views()?;
         let (victim, view) =
@@ -165,7 +167,7 @@ impl Drill<'_> {
                 }
                 outages.push(outage);
             }
-            // The watchers of the gauges end by themselves once all groups are led.
+            // The threads that poll the gauges exit on their own once every group has a leader.
             Ok(outages)
         })?;
         self.traffic.ledger().absorb(ledgers.into_inner().unwrap_or_default());
@@ -197,7 +199,8 @@ impl Drill<'_> {
     }
 }
 
-/// Notes when a survivor first shows a higher term, and when it leads, until every group is led by somebody.
+/// Polls one survivor until every group has a leader, recording when it first reports a higher term and when it first
+/// reports being the leader.
 fn look((place, addr): (usize, &str), killed: Instant, terms: &BTreeMap<u64, u64>, found: &Mutex<BTreeMap<u64, Seen>>) {
     let client = Client::with_timeout(addr, Duration::from_secs(2));
     while killed.elapsed() < OUTAGE_MAX {
@@ -222,7 +225,7 @@ fn look((place, addr): (usize, &str), killed: Instant, terms: &BTreeMap<u64, u64
     }
 }
 
-/// One event after the other, each under an id of its own and each tried once, until one is acked.
+/// Sends new events one at a time until one is acknowledged, and returns the seconds elapsed since the kill.
 fn writes(client: &Client, prefix: &str, users: &[usize], killed: Instant, ledgers: &Mutex<Ledger>) -> Option<f64> {
     let mut ledger = Ledger::default();
     let acked = first_success(killed, |i| {

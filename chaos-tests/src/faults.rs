@@ -1,5 +1,8 @@
-//! Faults of one node's disk, as the operating system would show them: syncs that fail, a file system that runs full, bytes that change.
-//! What a machine does not allow (tracing, mounting) is told as a reason, so that a test can skip by name.
+//! Injects disk faults into one node at the operating-system level: failing syncs, a full file system and corrupted
+//! bytes.
+//!
+//! Some machines do not allow tracing or mounting. The checks for those return a reason, so that a test can say why it
+//! was skipped.
 
 use crate::lab::Member;
 use anyhow::{Context, Result, bail, ensure};
@@ -9,17 +12,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Between polls of another process.
+/// The pause between polls of another process.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Every sync of a running process fails with EIO, by `strace`, until this is dropped or the process ends.
+/// Uses `strace` to make every sync of a running process fail with EIO, until it is dropped or the process exits.
 #[derive(Debug)]
 pub struct FailingSyncs {
     tracer: Child,
     trace: PathBuf,
 }
 
-/// The reason sync failures cannot be injected on this machine, if any.
+/// Returns the reason why sync failures cannot be injected on this machine, if there is one.
 pub fn why_no_tracing() -> Option<String> {
     let mut subject = Command::new("sleep").arg("30").spawn().ok()?;
     let tried = Command::new("strace")
@@ -33,12 +36,12 @@ pub fn why_no_tracing() -> Option<String> {
             Err(error) => Some(format!("strace may not trace here: {error:#}")),
         },
     };
-    // A sleep that is gone already is what we want.
+    // An error is ignored, because the `sleep` process may already have exited.
     let _gone = subject.kill().and_then(|()| subject.wait());
     why
 }
 
-/// Waits until `tracer` has hold of the process.
+/// Waits until `tracer` has attached to the process `pid`.
 fn attached(tracer: &mut Child, pid: u32) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -56,7 +59,7 @@ fn attached(tracer: &mut Child, pid: u32) -> Result<()> {
 }
 
 impl FailingSyncs {
-    /// From now on every `fsync` and `fdatasync` of the process fails. What it tried is written to `trace`.
+    /// Makes every subsequent `fsync` and `fdatasync` of the process fail. The failed calls are logged to `trace`.
     pub fn of(pid: i32, trace: PathBuf) -> Result<FailingSyncs> {
         let mut command = Command::new("strace");
         command.args(["-f", "-y", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:error=EIO", "-o"]);
@@ -65,7 +68,7 @@ impl FailingSyncs {
         Ok(FailingSyncs { tracer, trace })
     }
 
-    /// The files whose sync was tried and failed, in order; one that was tried again is there again.
+    /// Returns the file of each failed sync, in order. A file appears again if its sync was retried.
     pub fn failed(&self) -> Result<Vec<String>> {
         let text = fs::read_to_string(&self.trace)?;
         let file = |line: &str| Some(line.split_once("sync(")?.1.split_once('<')?.1.split_once('>')?.0.to_owned());
@@ -75,25 +78,26 @@ impl FailingSyncs {
 
 impl Drop for FailingSyncs {
     fn drop(&mut self) {
-        // It ends with the process that it traces; otherwise it is ended here.
+        // `strace` exits together with the traced process, so it may already be gone.
         let _gone = self.tracer.kill().and_then(|()| self.tracer.wait());
     }
 }
 
-/// A small file system of its own over a directory, until this is dropped.
+/// A small file system mounted over a directory. Dropping it unmounts the file system.
 #[derive(Debug)]
 pub struct SmallDisk {
     dir: PathBuf,
 }
 
-/// The reason file systems cannot be mounted on this machine, if any.
+/// Returns the reason why file systems cannot be mounted on this machine, if there is one.
 pub fn why_no_mounting() -> Option<String> {
     let dir = tempfile::tempdir().ok()?;
     SmallDisk::over(dir.path(), 1 << 20).err().map(|error| format!("no tmpfs can be mounted (root can): {error:#}"))
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs of `bytes` over `dir`, with what lay there on it. Nobody may use the directory meanwhile.
+    /// Mounts a tmpfs of size `bytes` over `dir` and moves the directory's contents onto it. No process may use the
+    /// directory during the call.
     pub fn over(dir: &Path, bytes: u64) -> Result<SmallDisk> {
         let before = dir.with_extension("before");
         fs::rename(dir, &before)?;
@@ -115,13 +119,13 @@ impl SmallDisk {
         Ok(disk)
     }
 
-    /// Bytes that a process may still write.
+    /// Returns the number of bytes that can still be written.
     pub fn free(&self) -> Result<u64> {
         let stat = nix::sys::statvfs::statvfs(&self.dir)?;
         Ok(stat.blocks_available() * stat.fragment_size())
     }
 
-    /// Somebody else's file takes all room but `left` bytes, a little at a time.
+    /// Grows a filler file in small steps until only `left` bytes are free, as an unrelated process might.
     pub fn fill_but(&self, left: u64) -> Result<()> {
         let file = File::options().create(true).append(true).open(self.filler())?;
         let zeros = vec![0; 64 << 10];
@@ -137,7 +141,7 @@ impl SmallDisk {
         }
     }
 
-    /// That file goes.
+    /// Deletes the filler file, which frees its space.
     pub fn clear(&self) -> Result<()> {
         Ok(fs::remove_file(self.filler())?)
     }
@@ -149,7 +153,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a node that a failed test left running lets go of it when it ends.
+        // Unmount lazily, because a failed test may have left a node running that still uses the file system.
         let _unmounted = tool("umount", &["-l".as_ref(), self.dir.as_ref()]);
     }
 }
@@ -160,7 +164,7 @@ fn tool(name: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a member has ended by itself; how it did.
+/// Waits until a member exits on its own, and returns its exit status.
 pub fn end_of(member: &mut Member, within: Duration) -> Result<ExitStatus> {
     let pid = member.pid().context("not running")?;
     let start = Instant::now();
@@ -168,7 +172,7 @@ pub fn end_of(member: &mut Member, within: Duration) -> Result<ExitStatus> {
         ensure!(start.elapsed() < within, "{} still runs after {within:?}:\n{}", member.name, member.tail(20));
         std::thread::sleep(POLL);
     }
-    // Its signal reaches nobody any more: this only collects the status.
+    // The process has already exited, so this call only collects its status.
     member.terminate()
 }
 
@@ -177,7 +181,7 @@ fn is_zombie(pid: i32) -> Result<bool> {
     Ok(stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')))
 }
 
-/// Files under `dir` whose names end in `suffix`, by name.
+/// Returns the files under `dir` whose names end in `suffix`, sorted by path.
 pub fn files(dir: &Path, suffix: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
@@ -192,7 +196,7 @@ pub fn files(dir: &Path, suffix: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Flips bits of `count` bytes from `offset` on.
+/// Corrupts `count` bytes of a file, starting at `offset`, by flipping bits.
 pub fn flip(path: &Path, offset: u64, count: usize) -> Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let mut bytes = vec![0; count];
@@ -201,12 +205,12 @@ pub fn flip(path: &Path, offset: u64, count: usize) -> Result<()> {
     Ok(file.write_all_at(&bytes, offset)?)
 }
 
-/// Cuts a file off.
+/// Truncates a file to `length` bytes.
 pub fn cut(path: &Path, length: u64) -> Result<()> {
     Ok(File::options().write(true).open(path)?.set_len(length)?)
 }
 
-/// A file's length in bytes without trailing zeros: a journal keeps zeros ahead of its writer.
+/// Returns a file's length in bytes, excluding trailing zeros, because the journal preallocates zeroed space.
 pub fn written(path: &Path) -> Result<u64> {
     let bytes = fs::read(path)?;
     Ok(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))

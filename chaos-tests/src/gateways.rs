@@ -1,4 +1,4 @@
-//! The nodes that clients may use now: what a load balancer in front of a cluster knows.
+//! Tracks which nodes clients may currently use, as a load balancer in front of the cluster would.
 
 use crate::client::Client;
 use anyhow::{Context, Result};
@@ -6,29 +6,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-/// Longer than any deadline of a node.
+/// The default client timeout, which is longer than any deadline of a node.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One life of one node as its clients see it.
+/// A client's handle to one node. A restarted node gets a new handle.
 #[derive(Debug)]
 pub struct Gateway {
     /// Zero-based node index.
     pub index: usize,
-    /// Its query address.
+    /// The address of the node's query port.
     pub addr: String,
-    /// Connections of this life only.
+    /// A client whose connections all belong to this run of the node's process.
     pub client: Client,
     is_condemned: AtomicBool,
 }
 
 impl Gateway {
-    /// Whether its end has begun: what fails through it from then on is no failure of a living node.
+    /// Returns true once the test has started to stop this node. From then on, requests through it are allowed to fail.
     pub fn is_condemned(&self) -> bool {
         self.is_condemned.load(Ordering::SeqCst)
     }
 }
 
-/// Nodes in use.
+/// The set of nodes that clients may send requests to.
 #[derive(Debug)]
 pub struct Gateways {
     nodes: RwLock<Vec<Option<Arc<Gateway>>>>,
@@ -36,32 +36,32 @@ pub struct Gateways {
 }
 
 impl Gateways {
-    /// All of these addresses.
+    /// Creates a pool of the given addresses with the default timeout.
     pub fn new(addrs: &[String]) -> Gateways {
         Gateways::with_timeout(addrs, TIMEOUT)
     }
 
-    /// All of these addresses, through clients that give up after `timeout`.
+    /// Creates a pool of the given addresses whose clients time out after `timeout`.
     pub fn with_timeout(addrs: &[String], timeout: Duration) -> Gateways {
         let nodes = addrs.iter().enumerate().map(|(index, addr)| Some(gateway(index, addr, timeout)));
         Gateways { nodes: RwLock::new(nodes.collect()), timeout }
     }
 
-    /// The `number`th living one, counted round.
+    /// Returns the alive node at index `number`, modulo the number of alive nodes.
     ///
     /// # Errors
-    /// None lives.
+    /// Fails if no node is alive.
     pub fn pick(&self, number: usize) -> Result<Arc<Gateway>> {
         let living = self.living();
         living.get(number % living.len().max(1)).cloned().context("no node is alive")
     }
 
-    /// Every living one.
+    /// Returns all nodes that are not marked down.
     pub fn living(&self) -> Vec<Arc<Gateway>> {
         self.nodes.read().unwrap_or_else(PoisonError::into_inner).iter().flatten().cloned().collect()
     }
 
-    /// No request leaves for this node any more; those under way may fail.
+    /// Stops routing requests to a node. Requests that are already in flight may fail.
     pub fn condemn(&self, index: usize) {
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(gateway) = nodes.get_mut(index).and_then(Option::take) {
@@ -69,14 +69,14 @@ impl Gateways {
         }
     }
 
-    /// One more node.
+    /// Adds a node to the pool.
     pub fn add(&self, addr: &str) {
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
         let index = nodes.len();
         nodes.push(Some(gateway(index, addr, self.timeout)));
     }
 
-    /// The node is back, with new connections.
+    /// Resumes routing requests to a node, using new connections.
     pub fn revive(&self, index: usize, addr: &str) {
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(node) = nodes.get_mut(index) {

@@ -1,4 +1,4 @@
-//! Training jobs, followed from outside as an operator would.
+//! Starts and polls training jobs through the HTTP API, as an operator would.
 
 use crate::client::Client;
 use crate::lab::{Lab, cpu_seconds};
@@ -6,21 +6,21 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Queues a job; gives its id.
+/// Queues a training job and returns its id.
 pub fn start(client: &Client, settings: &Value) -> Result<u64> {
     let (status, body) = client.post("/v1/jobs", settings)?;
     ensure!((200..300).contains(&status), "{status}: {body}");
     body["id"].as_u64().with_context(|| format!("a job without an id: {body}"))
 }
 
-/// A job as the cluster lists it.
+/// Returns a job's entry in `/v1/jobs`.
 pub fn job(client: &Client, id: u64) -> Result<Value> {
     let (_, body) = client.get("/v1/jobs")?;
     let jobs = body["jobs"].as_array().context("no jobs")?;
     jobs.iter().find(|job| job["id"] == id).cloned().with_context(|| format!("no job {id}: {body}"))
 }
 
-/// Polls a job until `is_there`, in vain for no longer than the guard `within`; a node that does not answer just now is asked again.
+/// Polls a job until the predicate accepts it, and returns the job. Failed polls are retried until the timeout.
 pub fn wait(
     client: &Client,
     id: u64,
@@ -41,7 +41,7 @@ pub fn wait(
     }
 }
 
-/// Waits for a job's end; gives it when it succeeded.
+/// Waits for a job to finish and returns it. Fails if the job did not succeed.
 pub fn finished(client: &Client, id: u64, within: Duration) -> Result<Value> {
     let is_over = |job: &Value| ["succeeded", "failed", "cancelled"].iter().any(|state| job["state"] == *state);
     let job = wait(client, id, "over", within, is_over)?;
@@ -49,13 +49,13 @@ pub fn finished(client: &Client, id: u64, within: Duration) -> Result<Value> {
     Ok(job)
 }
 
-/// Whether a running job has done this share of its passes, rounds or epochs.
+/// Returns true if the job is running and has completed the given fraction of its epochs, and at least one.
 pub fn has_done(job: &Value, share: f64) -> bool {
     let count = |name: &str| job["progress"][name].as_f64().unwrap_or(0.0);
     job["state"] == "running" && count("epoch") >= (count("epochs") * share).floor().max(1.0)
 }
 
-/// The time at which a finished job's input was linked, and the duration of each pass of its last model, in seconds.
+/// Returns when a finished job completed its shuffle, and how long each epoch of its last model took, in seconds.
 pub fn passes(job: &Value) -> Result<(f64, Vec<f64>)> {
     let course = job["course"].as_array().context("a job without a course")?;
     let seconds = |step: &Value| step["seconds"].as_f64().unwrap_or(0.0);
@@ -73,7 +73,7 @@ pub fn course(job: &Value) -> String {
     steps.filter_map(step).collect::<Vec<String>>().join(", ")
 }
 
-/// blake3 of every part of a version: of the items' by slot range, then of the global one.
+/// Returns the BLAKE3 hash of every part of a model version: the item parts in slot order, then the global part.
 pub fn part_hashes(client: &Client, version: u64) -> Result<Vec<(u64, String)>> {
     let (_, body) = client.get("/v1/models")?;
     let models = body["models"].as_array().context("no models")?;
@@ -88,7 +88,7 @@ pub fn part_hashes(client: &Client, version: u64) -> Result<Vec<(u64, String)>> 
     Ok(hashes)
 }
 
-/// Maps a cluster node id to its index in the lab.
+/// Maps a node id to the node's index in the test cluster.
 pub fn place(lab: &Lab, client: &Client, node: u64) -> Result<usize> {
     let (_, cluster) = client.get("/v1/cluster")?;
     let nodes = cluster["nodes"].as_array().context("no nodes")?;
@@ -97,19 +97,21 @@ pub fn place(lab: &Lab, client: &Client, node: u64) -> Result<usize> {
     lab.nodes.iter().position(|member| addr == member.query_addr).with_context(|| format!("node {node} is not here"))
 }
 
-/// CPU seconds of every node that runs, since it began.
+/// Returns the CPU seconds that each node has used since it started, or 0 for a node that is not running.
 pub fn nodes_cpu(lab: &Lab) -> Result<Vec<f64>> {
     lab.nodes.iter().map(|node| node.pid().map_or(Ok(0.0), cpu_seconds)).collect()
 }
 
-/// Waits until the nodes have nothing more to do. An import leaves counts to publish and tables to merge, and a job its version to serve: what they spend
-/// on that would count as that of what is measured next.
+/// Waits until the nodes are idle.
+///
+/// After an import, nodes still publish counts and compact tables, and after a job they load the new version. That work
+/// would otherwise be attributed to the next measurement.
 pub fn settle(lab: &Lab) -> Result<()> {
     /// Length of one CPU usage sample.
     const WINDOW: Duration = Duration::from_secs(2);
-    /// The share of one processor below which all of them together are idle.
+    /// The nodes count as idle when together they use less than this fraction of one core.
     const IDLE: f64 = 0.2;
-    /// Far above what an import of 50 million events leaves.
+    /// The timeout, which is far longer than the background work after importing 50 million events takes.
     const GUARD: Duration = Duration::from_secs(1_200);
     let start = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! Our own evaluator and the independent one (`shared/data/evaluate.py`), on the same files.
+//! Scores the same recommendation files with Docent's evaluator and with an independent reference evaluator,
+//! `evaluate.py`, which is stored with the external datasets.
 
 use crate::{data, lists};
 use anyhow::{Context, Result, ensure};
@@ -8,28 +9,29 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Half of the judge's last digit, and a little for the order of sums.
+/// Half a unit in the sixth decimal, which is the last that the reference evaluator prints, plus a margin for the order
+/// of summation.
 const SIX_DIGITS: f64 = 5.1e-7;
 
-/// Means over users with test items, of the first k of each list.
+/// Top-k ranking metrics, averaged over the users who have test items. `T` is a user's set of test items.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Figures {
-    /// Users with test items.
+    /// The number of users who have test items.
     pub users: u64,
-    /// `hits / |T|`.
+    /// Recall, computed as `hits / |T|`.
     pub recall: f64,
-    /// With log2(rank + 1) and the ideal over min(k, |T|).
+    /// NDCG with the discount `log2(rank + 1)` and an ideal list of `min(k, |T|)` hits.
     pub ndcg: f64,
-    /// Share of users with a hit.
+    /// The fraction of users with at least one hit.
     pub hit_rate: f64,
-    /// 1 / rank of the first hit.
+    /// The reciprocal rank of the first hit.
     pub mrr: f64,
-    /// Mean precision at the hits' ranks, over min(k, |T|).
+    /// The sum of the precisions at the ranks of the hits, divided by `min(k, |T|)`.
     pub map: f64,
 }
 
 impl Figures {
-    /// Whether both say the same to six digits.
+    /// Returns true if both cover the same number of users and all metrics agree to six decimals.
     pub fn equals(&self, other: &Figures) -> bool {
         let pairs = [
             (self.recall, other.recall),
@@ -42,7 +44,8 @@ impl Figures {
     }
 }
 
-/// Docent's evaluator (`docent_model::metrics`). As the judge it refuses repeated items and items of the training part.
+/// Scores the lists with Docent's evaluator (`docent_model::metrics`). Like the reference evaluator, it rejects lists
+/// that repeat an item or contain one of the user's training items.
 pub fn ours(predicted: &Path, train: &Path, test: &Path, k: usize) -> Result<Figures> {
     let (predicted, train, test) = (lists::read(predicted)?, lists::read(train)?, lists::read(test)?);
     let empty = Vec::new();
@@ -61,7 +64,7 @@ pub fn ours(predicted: &Path, train: &Path, test: &Path, k: usize) -> Result<Fig
     Ok(Figures { users: means.users as u64, recall, ndcg, hit_rate, mrr, map })
 }
 
-/// The independent judge; `None` where the data folder is not here.
+/// Scores the lists with the reference evaluator. Returns `None` if this machine does not have the script.
 pub fn independent(predicted: &Path, train: &Path, test: &Path, k: usize, items: usize) -> Result<Option<Figures>> {
     let Some(script) = data::shared("evaluate.py") else { return Ok(None) };
     let mut command = Command::new("python3");

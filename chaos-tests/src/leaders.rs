@@ -4,17 +4,17 @@ use crate::client::Client;
 use anyhow::Result;
 use std::collections::BTreeMap;
 
-/// One replica as its node's gauges have it.
+/// The state of one replica, as reported by its node's gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Replica {
-    /// Whether it believes that it leads.
+    /// Whether the replica believes that it is the leader.
     pub is_leader: bool,
     pub term: u64,
     /// The last applied log index.
     pub applied: u64,
 }
 
-/// Replicas of a node by raft group.
+/// A node's replicas, keyed by Raft group id.
 pub type Replicas = BTreeMap<u64, Replica>;
 
 /// Reads the state of a node's replicas from its metrics.
@@ -39,7 +39,7 @@ fn parse(text: &str) -> Replicas {
     replicas
 }
 
-/// `users/3` or `items/0` of a raft group, as positions have it.
+/// Returns the shard name for a Raft group id, such as `users/3` or `items/0`, as it appears in log positions.
 pub fn shard(group: u64) -> String {
     let space = match group >> 16 {
         1 => "users",
@@ -49,19 +49,19 @@ pub fn shard(group: u64) -> String {
     format!("{space}/{}", group & 0xffff)
 }
 
-/// The inverse of [`shard`].
+/// Parses a shard name into its Raft group id.
 fn group(shard: &str) -> Option<u64> {
     let (space, index) = shard.split_once('/')?;
     let space = ["users", "items"].iter().position(|known| *known == space)? as u64 + 1;
     Some((space << 16) + index.parse::<u64>().ok()?)
 }
 
-/// The groups that a node leads.
+/// Returns the Raft groups that a node leads.
 pub fn led(replicas: &Replicas) -> Vec<u64> {
     replicas.iter().filter(|(_, replica)| replica.is_leader).map(|(group, _)| *group).collect()
 }
 
-/// Whether a replica of each group has applied what another had.
+/// Returns true if, for every group in `others`, `replicas` has applied at least as many log entries.
 pub fn has_caught_up(replicas: &Replicas, others: &[Replicas]) -> bool {
     let has = |group: &u64, other: &Replica| replicas.get(group).is_some_and(|own| own.applied >= other.applied);
     others.iter().all(|other| other.iter().all(|(group, other)| has(group, other)))

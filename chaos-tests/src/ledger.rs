@@ -1,4 +1,4 @@
-//! The test's own record of acked events, used to check that "acked means kept".
+//! The test's own record of acknowledged events, used to check that the cluster stores each of them exactly once.
 
 use crate::client::Client;
 use crate::lab::Lab;
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Event ids by what the cluster said of them.
+/// The ids of the events that were sent, divided into acknowledged events and events with an unknown outcome.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     acked: BTreeSet<String>,
@@ -14,7 +14,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Notes the outcome of one event.
+    /// Records the outcome of one event.
     pub fn note(&mut self, event_id: &str, outcome: &str) {
         match outcome {
             outcome if is_ack(outcome) => {
@@ -26,7 +26,8 @@ impl Ledger {
         }
     }
 
-    /// Sends a batch and notes what was acked: of every event, or why of none. A failed request leaves every event of it unknown.
+    /// Sends a batch and records the outcomes. Fails unless every event was acknowledged. If the request itself fails,
+    /// all its events are recorded as unknown.
     pub fn send(&mut self, client: &Client, events: &[Value]) -> Result<()> {
         let answer = client.ingest(events);
         self.note_all(events, answer.as_ref().ok().map(Vec::as_slice));
@@ -36,7 +37,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Notes the outcomes of a batch, `None` where the request had no answer. Whether all are acked.
+    /// Records the outcomes of a batch and returns whether every event was acknowledged. `outcomes` is `None` if the
+    /// request failed.
     pub fn note_all(&mut self, events: &[Value], outcomes: Option<&[String]>) -> bool {
         let outcome = |place: usize| outcomes.and_then(|all| all.get(place)).map_or("unknown", String::as_str);
         for (place, event) in events.iter().enumerate() {
@@ -45,10 +47,10 @@ impl Ledger {
         (0..events.len()).all(|place| is_ack(outcome(place)))
     }
 
-    /// Holds this ledger against everything that the cluster exports.
+    /// Compares this record with an export of all the cluster's events.
     ///
     /// # Errors
-    /// Names the first events that are lost, doubled or were never sent.
+    /// Fails with a list of the first events that were lost, duplicated or never sent.
     pub fn audit(&self, lab: &Lab) -> Result<()> {
         let exported = lab.docent(&["export", "events"])?;
         let mut malformed = 0;
@@ -64,10 +66,11 @@ impl Ledger {
         Ok(())
     }
 
-    /// As [`Ledger::audit`], over the events whose ids begin with `name`: the others belong to other ledgers.
+    /// Works like [`AckedEvents::audit`], but ignores events whose ids lack the given prefix, because other writers
+    /// sent them.
     ///
     /// # Errors
-    /// As [`Ledger::audit`].
+    /// Fails in the same cases as [`AckedEvents::audit`].
     pub fn audit_of(&self, lab: &Lab, name: &str) -> Result<()> {
         let exported = lab.docent(&["export", "events"])?;
         let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
@@ -78,14 +81,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// Takes in another ledger's notes.
+    /// Adds the events of another record to this one.
     pub fn absorb(&mut self, other: Ledger) {
         self.acked.extend(other.acked);
         self.unknown.extend(other.unknown);
         self.unknown.retain(|id| !self.acked.contains(id));
     }
 
-    /// Number of acked events.
+    /// Returns the number of acknowledged events.
     pub fn acked(&self) -> usize {
         self.acked.len()
     }
@@ -103,7 +106,7 @@ impl Ledger {
     }
 }
 
-/// Whether the event is kept.
+/// Returns true if the outcome means that the event is stored.
 fn is_ack(outcome: &str) -> bool {
     matches!(outcome, "accepted" | "duplicate")
 }

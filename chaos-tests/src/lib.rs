@@ -1,26 +1,26 @@
-//! Real clusters under test: separate processes, real sockets, real disks.
+//! A harness that tests and benchmarks real clusters, with separate processes, real sockets and real disks.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`lab`] | a cluster of processes, on loopback or each in a network, on a disk and by a clock of its own; every fault of them |
-//! | [`client`] | a client of one node's query port, and the wire's answers |
-//! | [`data`], [`datasets`], [`lists`] | data sets where they are and by their protocols, the generator where they are not |
-//! | [`corpus`] | a data set with metadata in a cluster: loading, training, checked answers |
-//! | [`docs`] | the commands of a document, which tests run |
-//! | [`ledger`] | what was acked, kept by the test itself |
-//! | [`jobs`] | training jobs as an operator follows them |
-//! | [`judge`], [`tuned`] | our metrics beside the independent judge's; the settings that they are measured with |
-//! | [`load`], [`cost`], [`spread`] | open-loop load, CPU time by process, percentiles |
-//! | [`soak`] | what members keep over time, and whether it has a ceiling |
-//! | [`gateways`], [`traffic`] | the nodes that clients may use now; events and queries through them, every event accounted for |
+//! | [`test_cluster`] | a local cluster of processes, each optionally with its own network, disk and clock |
+//! | [`client`] | an HTTP client for one node's query port |
+//! | [`shared_data`], [`datasets`], [`item_lists`] | public and generated datasets, and their train/test splits |
+//! | [`corpus`] | loading a dataset with its metadata into a cluster, training on it, and validated queries |
+//! | [`docs`] | extraction of the code blocks that tests run from the documentation |
+//! | [`acked_events`] | the test's own record of acknowledged events |
+//! | [`jobs`] | starting and polling training jobs |
+//! | [`evaluators`], [`tuned_settings`] | Docent's evaluator and the reference evaluator; tuned model settings |
+//! | [`load`], [`cpu_usage`], [`percentiles`] | open-loop load, CPU time per process, and percentiles |
+//! | [`soak`] | resource usage over time, and a check that it levels off |
+//! | [`gateway_pool`], [`traffic`] | the nodes available to clients, and event and query traffic through them |
 //! | [`visitors`] | a steady load of visitors who are merged into users |
-//! | [`leaders`], [`failover`], [`drain`] | who leads which shard; a node's death, and its planned drain, as clients see them |
-//! | [`scenarios`], [`run`], [`workload`] | a scenario on a cluster: phases, clients, watchers, history, verdicts |
-//! | [`report`] | a run as a page that a person reads |
-//! | [`drill`], [`logs`] | a cluster that an engineer named, as a world; its logs |
-//! | [`faults`] | a node's disk: syncs that fail, a file system that runs full, bytes that change |
-//! | [`etcd`], [`timers`] | the yardstick beside it, with timers that find a dead leader as late as ours |
-//! | [`prove`] | a build with known bugs before the worlds: each must be caught |
+//! | [`leaders`], [`failover`], [`drain`] | shard leaders, and the outage that a node crash or a drain causes |
+//! | [`scenarios`], [`run`], [`workload`] | running a chaos scenario: phases, clients, history and verdicts |
+//! | [`report`] | the HTML report of a run |
+//! | [`drill`], [`logs`] | a fault backend for an operator's own cluster, and log tailing |
+//! | [`disk_faults`] | failing syncs, full file systems and corrupted files |
+//! | [`etcd`], [`election_timers`] | etcd as the failover baseline, with timers matched to Docent's |
+//! | [`mutation_test`] | a check that the tests catch every planted bug |
 #![allow(clippy::disallowed_methods, reason = "the lab drives and measures real processes in real time")]
 
 pub mod client;

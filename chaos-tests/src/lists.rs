@@ -1,14 +1,15 @@
-//! Lists of items a user, as files of lines `user item item ...`.
+//! Reads and writes per-user item lists, stored as lines of the form `user item item ...`.
 
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// Items by user, both as they are spelled.
+/// Item ids by user id.
 pub type Lists = BTreeMap<String, Vec<String>>;
 
-/// The last fifth of every list, for users with at least five items.
+/// Splits off the last fifth of each list and returns the training and test lists. Users with fewer than five items get
+/// no test list.
 pub(crate) fn hold_out(lists: Lists) -> (Lists, Lists) {
     let split = |(user, mut items): (String, Vec<String>)| {
         let held_out = items.split_off(items.len() - items.len() / 5);
@@ -27,7 +28,7 @@ pub fn write(path: &Path, lists: &Lists) -> Result<()> {
     std::fs::write(path, text).with_context(|| path.display().to_string())
 }
 
-/// Reads lines `user item item ...`; white space of any kind separates.
+/// Reads lines of the form `user item item ...`, separated by any whitespace. Fails if a user has two lines.
 pub fn read(path: &Path) -> Result<Lists> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let mut lists = Lists::new();

@@ -1,38 +1,41 @@
-//! Open-loop load: requests leave on a fixed schedule whether or not earlier ones were answered, and waiting counts as latency.
+//! An open-loop load generator. Requests are sent on a fixed schedule, whether or not earlier ones have completed, and
+//! any time that a request waits to be sent counts as latency.
 
 use crate::spread::Spread;
 use anyhow::{Context, Result, ensure};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Requests that may wait at a time; enough for a second of answers that take a second at 100/s.
+/// The default limit on requests in flight. It sustains 100 requests per second when each takes a second.
 const WORKERS: usize = 100;
 
 /// The result of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Latencies of the answers, ascending.
+    /// The latencies of the successful requests, in ascending order.
     pub latencies: Vec<Duration>,
     /// Error messages, unordered.
     pub failures: Vec<String>,
-    /// The longest that a request left after its time: the driver's own lateness, contained in its latency.
+    /// The longest delay between a request's scheduled time and its sending. It is included in that request's latency.
     pub late_max: Duration,
 }
 
 impl Outcome {
-    /// The latency that `share` of the answers did not exceed, in milliseconds.
+    /// Returns the latency at the given quantile (0 to 1), in milliseconds.
     pub fn percentile_ms(&self, share: f64) -> f64 {
         Spread::of(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).at(share)
     }
 }
 
-/// Sends request 0, 1, ... at `rate` a second for `time`; latency counts from when a request was due.
+/// Calls `send` with 0, 1, ... at `rate` calls per second for the given duration. Latency is measured from the time at
+/// which a request was scheduled.
 pub fn open_loop(rate: f64, time: Duration, send: impl Fn(usize) -> Result<()> + Sync) -> Result<Outcome> {
     let total = (rate * time.as_secs_f64()) as usize;
     open_loop_while(rate, WORKERS, |number| number < total, send)
 }
 
-/// As [`open_loop`], for as long as `is_wanted` says so of the next request; at most `workers` requests wait at a time.
+/// Works like [`open_loop`], but continues for as long as the predicate accepts the next request number. At most
+/// `workers` requests are in flight.
 pub fn open_loop_while(
     rate: f64,
     workers: usize,
@@ -48,7 +51,8 @@ pub fn open_loop_while(
     drive(workers, due, send)
 }
 
-/// Sends what `next` says, a number and when it is due, until it says nothing; at most `workers` requests wait at a time.
+/// Sends the requests that `next` yields, each a number and a scheduled time, until it returns `None`. At most
+/// `workers` requests are in flight.
 pub fn drive(
     workers: usize,
     next: impl Fn() -> Option<(usize, Instant)> + Sync,

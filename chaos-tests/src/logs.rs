@@ -1,4 +1,4 @@
-//! Logs of members as they grow: every complaint is a record of the run.
+//! Tails the members' log files, so that every warning, error and panic is recorded in the run's history.
 
 use docent_trial::Member;
 use docent_trial::history::{Level, Observed};
@@ -6,29 +6,29 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// A member's log on this machine.
+/// An incremental reader of one member's local log file.
 #[derive(Debug)]
 pub struct Log {
     path: PathBuf,
-    /// Up to where it was read.
+    /// The number of bytes read so far.
     read: u64,
-    /// The beginning of a line whose end was not there.
+    /// The start of a line whose newline has not been written yet.
     rest: Vec<u8>,
 }
 
 impl Log {
-    /// From its beginning on.
+    /// Creates a reader that starts at the beginning of the file.
     pub fn new(path: PathBuf) -> Log {
         Log { path, read: 0, rest: Vec::new() }
     }
 
-    /// From its end on: what stood there before is nothing of ours.
+    /// Creates a reader that starts at the current end of the file, skipping lines from before this run.
     pub fn at_end(path: PathBuf) -> Log {
         let read = std::fs::metadata(&path).map_or(0, |meta| meta.len());
         Log { path, read, rest: Vec::new() }
     }
 
-    /// Whole lines that came since the last call; none where it cannot be read.
+    /// Returns the complete lines written since the last call, or no lines if the file cannot be read.
     pub fn new_lines(&mut self) -> Vec<String> {
         let Ok(mut file) = File::open(&self.path) else { return Vec::new() };
         if file.metadata().is_ok_and(|meta| meta.len() < self.read) {
@@ -50,14 +50,14 @@ impl Log {
     }
 }
 
-/// The last lines of a log; nothing where it cannot be read.
+/// Returns the last `lines` lines of a log, or an empty string if it cannot be read.
 pub fn tail(path: &Path, lines: usize) -> String {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// A record of a line that complains; `None` for the others.
+/// Converts a warning, error or panic line into an observation. Returns `None` for any other line.
 pub fn observed(member: Member, line: String) -> Option<Observed> {
     let level = if line.contains("panicked at") {
         Level::Panic
@@ -71,7 +71,7 @@ pub fn observed(member: Member, line: String) -> Option<Observed> {
     Some(Observed::Log { member, level, line })
 }
 
-/// Whether a coordinator says that it leads now.
+/// Returns true if the log line announces that its coordinator has become the leader.
 pub fn tells_leader_of_coordinators(line: &str) -> bool {
     line.contains("this coordinator leads")
 }

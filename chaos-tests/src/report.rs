@@ -1,13 +1,16 @@
-//! A run as a page that a person reads: what was done, the verdict first, then the timeline drawn, and everything that it takes to run it
-//! again. One file without a single outer resource; it prints, follows the reader's light or dark, and has a table behind each chart.
-//! Its size is bounded whatever the history's: curves are drawn from [`story::POINTS_MAX`] points, lists are cut and say so.
+//! Renders a chaos run as an HTML report: the verdict, the injected faults, charts, and the command that repeats the
+//! run.
 //!
-//! | module | owns |
+//! The report is a single file without external resources. It is printable, supports light and dark mode, and offers
+//! the data of each chart as a table. Its size is bounded however long the history is: curves have at most
+//! [`chart_data::MAX_POINTS`] points, and long lists are truncated with a note.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | [`story`] | pure: what is drawn, of a history |
-//! | [`chart`] | the drawings, as SVG |
-//! | [`figure`] | a drawing with its words and its table |
-//! | [`page`] | the page around them |
+//! | [`chart_data`] | extracting the data to draw from a history, without I/O |
+//! | [`chart`] | drawing the charts as SVG |
+//! | [`figure`] | combining a chart with its description and data table |
+//! | [`page`] | the surrounding HTML page |
 
 mod chart;
 mod figure;
@@ -17,10 +20,10 @@ mod story;
 use crate::run::Trial;
 use anyhow::Result;
 
-/// The page of a run.
+/// Returns the HTML report of a run.
 ///
 /// # Errors
-/// A chart cannot be drawn.
+/// Fails if a chart cannot be drawn.
 pub fn page(trial: &Trial) -> Result<String> {
     let story = story::Story::of(trial);
     let charts = chart::Charts::draw(&story)?;

@@ -1,17 +1,18 @@
-//! The runner: a scenario on a cluster of real processes, from the first event to the verdicts.
+//! Runs a chaos scenario against a cluster of real processes and checks the recorded history.
 //!
-//! Phases: baseline, chaos under load, heal, converge, audit. The world does the faults; clients and watchers are threads here; everything
-//! is written on one tape, and what is judged is only what is on it.
+//! A run has five phases: baseline, chaos under load, heal, converge and audit. The backend injects the faults, while
+//! clients and monitors run as threads of this process. All of them write to one history, which is the only input of
+//! the checkers.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`stage`] | what is asked of a world of real processes |
-//! | [`gates`] | the nodes that clients use, and when which of them was in trouble |
-//! | [`tape`] | the history while it grows |
-//! | [`topology`], [`watch`] | the cluster as its nodes tell it; looking at it all the time |
-//! | [`phases`] | carrying out a schedule, healing, waiting until everything came back |
-//! | [`audit`] | what is there in the end |
-//! | [`figures`] | what a report tells: times, rates, curves |
+//! | [`process_backend`] | the interface that a backend of real processes implements |
+//! | [`gateway_tracker`] | the nodes that clients use, and the periods in which each was faulty |
+//! | [`history_writer`] | recording the history during the run |
+//! | [`topology`], [`monitor`] | fetching the cluster's topology, and polling it continuously |
+//! | [`phases`] | executing the schedule, healing, and waiting for recovery |
+//! | [`audit`] | reading the cluster's final state |
+//! | [`metrics`] | the durations, rates and time series that a report shows |
 
 pub mod audit;
 pub mod figures;
@@ -39,20 +40,21 @@ use tape::Tape;
 use topology::Topology;
 use watch::Watch;
 
-/// Events of each user before the baseline.
+/// The number of events written for each user before the baseline phase.
 const SOWN: u32 = 8;
 
+/// The options of one chaos run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
-    /// Of the schedule and the load.
+    /// The random seed of the fault schedule and the workload.
     pub seed: u64,
     /// The file to which the history is streamed during the run.
     pub history: Option<&'a Path>,
-    /// Stands before every id that clients write; empty where the cluster is the run's own.
+    /// The prefix of every id that clients write. It is empty if the cluster was started for this run.
     pub prefix: &'a str,
-    /// Somebody wants the run to end: it heals and tells no verdict.
+    /// Set this to cancel the run. A cancelled run heals the cluster and produces no verdict.
     pub is_cancelled: &'a AtomicBool,
-    /// Prints what happens.
+    /// Whether to print progress to standard error.
     pub is_loud: bool,
 }
 
@@ -64,21 +66,21 @@ pub struct Trial {
     /// The property that the scenario demonstrates.
     pub shows: String,
     pub world: WorldKind,
-    /// Of the schedule and the load.
+    /// The random seed of the fault schedule and the workload.
     pub seed: u64,
-    /// Whether every judge that was asked passed it.
+    /// Whether the history passed every checker that the scenario lists.
     pub is_passed: bool,
     pub judgement: Judgement,
     pub figures: Figures,
-    /// Everything that happened.
+    /// The recorded operations, faults and observations.
     #[serde(skip)]
     pub history: History,
 }
 
-/// Runs a scenario; the cluster is healed whatever happens.
+/// Runs a scenario and checks its history. The cluster is healed afterwards, even after an error or a panic.
 ///
 /// # Errors
-/// The run could not be carried out, or was cancelled: there is no verdict.
+/// Fails without a verdict if the run could not be completed or was cancelled.
 pub fn run(stage: &mut dyn Stage, scenario: &Scenario, options: &Options<'_>) -> Result<Trial> {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| record(stage, scenario, options)));
     let (history, is_healed) = match outcome {
@@ -94,7 +96,7 @@ pub fn run(stage: &mut dyn Stage, scenario: &Scenario, options: &Options<'_>) ->
     Ok(judged(scenario, history))
 }
 
-/// Lets every judge that a scenario names judge a history.
+/// Runs the scenario's checkers on a recorded history and computes the run's metrics.
 pub fn judged(scenario: &Scenario, history: History) -> Trial {
     let verdict = |checker: &Checker| (*checker, judge(*checker, &history, &scenario.expect));
     let judgement = Judgement { verdicts: scenario.expect.checkers.iter().map(verdict).collect() };
@@ -158,7 +160,8 @@ fn header(stage: &dyn Stage, scenario: &Scenario, options: &Options<'_>, view: &
     }
 }
 
-/// Events for every user and, where the scenario wants it and the cluster is our own, a model.
+/// Writes the initial events of every user, then trains a model if the scenario needs one and none is live. A drill
+/// never trains, because that would change what an operator's cluster serves.
 fn prepare(stage: &dyn Stage, scenario: &Scenario, clients: &Clients<'_>, tape: &Tape, view: &Topology) -> Result<()> {
     clients.sow(SOWN)?;
     if !scenario.cluster.has_model || view.live_version > 0 {
@@ -174,10 +177,10 @@ fn prepare(stage: &dyn Stage, scenario: &Scenario, clients: &Clients<'_>, tape: 
     Ok(())
 }
 
-/// Whether a named cluster is large enough for a scenario.
+/// Checks that an existing cluster has enough nodes and coordinators for a scenario.
 ///
 /// # Errors
-/// What it lacks.
+/// The error states how many are needed and how many exist.
 pub fn suits(scenario: &Scenario, view: &Topology) -> Result<()> {
     let has = [
         ("nodes", view.nodes.len(), scenario.cluster.nodes),
@@ -191,7 +194,7 @@ pub fn suits(scenario: &Scenario, view: &Topology) -> Result<()> {
     Ok(())
 }
 
-/// The phases in order, for a person.
+/// Returns a short description of a phase for progress output.
 pub fn described(phase: Phase) -> &'static str {
     match phase {
         Phase::Baseline => "load alone",

@@ -1,16 +1,16 @@
-//! The scenarios that this program carries: every file of `chaos-tests/scenarios`, and those that an engineer writes.
+//! Loads chaos scenarios, either the built-in ones from `chaos-tests/scenarios` or a file that the user supplies.
 
 use anyhow::{Context, Result, bail};
 use docent_trial::{Scenario, WorldKind};
 use std::path::Path;
 
-/// The files, as they were when this was built.
+/// The contents of the built-in scenario files, embedded at build time.
 const FILES: &[&str] = include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
 
-/// Every scenario that came with this program, by name.
+/// Returns all built-in scenarios, sorted by name.
 ///
 /// # Errors
-/// One of them is wrong: a defect of this build.
+/// Fails if a built-in scenario is invalid, which is a bug in this build.
 pub fn all() -> Result<Vec<Scenario>> {
     let read =
         |text: &&str| Scenario::from_toml(text).with_context(|| text.lines().next().unwrap_or_default().to_owned());
@@ -19,10 +19,10 @@ pub fn all() -> Result<Vec<Scenario>> {
     Ok(all)
 }
 
-/// The scenario of a name, or of a file.
+/// Returns the built-in scenario with the given name, or else reads the scenario from a file at that path.
 ///
 /// # Errors
-/// There is no such name, or the file is no scenario: with the field that is wrong.
+/// Fails if neither exists, or if the file is invalid. In that case the error names the offending field.
 pub fn find(name_or_file: &str) -> Result<Scenario> {
     if let Some(scenario) = all()?.into_iter().find(|scenario| scenario.name == name_or_file) {
         return Ok(scenario);
@@ -43,10 +43,10 @@ pub fn find(name_or_file: &str) -> Result<Scenario> {
     }
 }
 
-/// Names and worlds of what can be run.
+/// Returns the name of each built-in scenario, paired with each backend that it can run on.
 ///
 /// # Errors
-/// As [`all`].
+/// Fails if a built-in scenario is invalid.
 pub fn built() -> Result<Vec<(String, WorldKind)>> {
     let worlds = |scenario: Scenario| {
         let Scenario { name, worlds, .. } = scenario;

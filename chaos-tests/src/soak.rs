@@ -5,11 +5,11 @@ use anyhow::{Context, Result, anyhow};
 use plotters::prelude::*;
 use std::path::Path;
 
-/// The first part of a run says nothing: caches fill, the first models are made.
+/// The initial fraction of a run that is ignored, because caches are filling and the first models are being trained.
 const WARM_UP: f64 = 1.0 / 3.0;
-/// Growth of less than this share of a figure between the first and the last window is the machine's noise.
+/// Relative growth between the first and the last window that is below this fraction counts as noise.
 const SLACK: f64 = 0.10;
-/// A curve levels off when it grows by less than this share of its earlier growth.
+/// A series is leveling off when its latest growth is less than this fraction of its earlier growth.
 const SLOWING: f64 = 0.6;
 const SIZE: (u32, u32) = (960, 260);
 const INKS: [RGBColor; 6] = [
@@ -21,14 +21,14 @@ const INKS: [RGBColor; 6] = [
     RGBColor(0x65, 0x6d, 0x76),
 ];
 
-/// One look at one process.
+/// The resource usage of one process at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Usage {
-    /// Resident memory that no file backs, in MiB: what pressure cannot take back.
+    /// Anonymous resident memory in MiB. Unlike file-backed pages, it cannot be dropped under memory pressure.
     pub memory_mib: f64,
     /// Open file descriptors.
     pub descriptors: f64,
-    /// Allocated blocks of its data directory, in MiB.
+    /// The disk space allocated to the data directory, in MiB.
     pub disk_mib: f64,
 }
 
@@ -36,7 +36,7 @@ impl Usage {
     /// Samples the current usage of `member`.
     ///
     /// # Errors
-    /// It does not run, or `/proc` cannot be read.
+    /// Fails if the member is not running or `/proc` cannot be read.
     pub fn of(member: &Member) -> Result<Usage> {
         let pid = member.pid().with_context(|| format!("{} does not run", member.name))?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -51,7 +51,7 @@ impl Usage {
     }
 }
 
-/// Bytes of the blocks below `path`. Files come and go while it looks; those that are gone count nothing.
+/// Returns the bytes allocated to the files under `path`. Files that are deleted during the scan are not counted.
 fn allocated(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
@@ -63,20 +63,20 @@ fn allocated(path: &Path) -> u64 {
     entries.flatten().map(of_entry).sum()
 }
 
-/// A figure of a process over time: seconds since the start, and the value.
+/// One metric of one process over time, as pairs of seconds since the start and value.
 pub type Curve = Vec<(f64, f64)>;
 
-/// One drawing: a figure of every member.
+/// A chart of one metric for every member.
 #[derive(Clone, Debug)]
 pub struct Figure {
-    /// `resident memory, MiB`.
+    /// The metric and its unit, such as `resident memory, MiB`.
     pub name: &'static str,
     /// One curve per member.
     pub curves: Vec<(String, Curve)>,
 }
 
 impl Figure {
-    /// Those that went above `bound`, as findings.
+    /// Returns a violation for each member whose value ever exceeded `bound`.
     pub fn above(&self, bound: f64) -> Vec<String> {
         let most = |curve: &Curve| curve.iter().map(|(_, value)| *value).fold(0.0, f64::max);
         let most = self.curves.iter().map(|(member, curve)| (member, most(curve)));
@@ -86,7 +86,7 @@ impl Figure {
     }
 }
 
-/// Everything seen in a run.
+/// All usage samples of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     looks: Vec<Look>,
@@ -95,16 +95,16 @@ pub struct Record {
 #[derive(Clone, Debug)]
 struct Look {
     at_s: f64,
-    /// Acked by then.
+    /// The number of events acknowledged by that time.
     events: u64,
     members: Vec<(String, Usage)>,
 }
 
 impl Record {
-    /// Looks at every member. `events` is how many were acked by then.
+    /// Samples the usage of every member. `events` is the number of events acknowledged so far.
     ///
     /// # Errors
-    /// As [`Usage::of`].
+    /// Fails if a member is not running or `/proc` cannot be read.
     pub fn look(&mut self, lab: &Lab, at_s: f64, events: u64) -> Result<()> {
         let members = lab.coordinators.iter().chain(&lab.nodes);
         let members = members.map(|member| Ok((member.name.clone(), Usage::of(member)?))).collect::<Result<_>>()?;
@@ -112,7 +112,8 @@ impl Record {
         Ok(())
     }
 
-    /// The drawings. Disk is for the events that are kept, so it is told by the event; the rest is absolute.
+    /// Returns one chart per metric. Disk usage is shown per event, because it is expected to grow with the number of
+    /// stored events. The other metrics are absolute.
     pub fn figures(&self) -> Vec<Figure> {
         let figure = |name, value: fn(&Usage, u64) -> f64| {
             let members = self.looks.first().map(|look| look.members.as_slice()).unwrap_or_default();
@@ -132,12 +133,12 @@ impl Record {
 /// The medians of a curve over four equal windows after the warm-up.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Trend {
-    /// Ascending in time.
+    /// The median of each window, oldest first.
     pub medians: [f64; 4],
 }
 
 impl Trend {
-    /// `None` for a curve with too few points to say anything.
+    /// Computes the trend of a series. Returns `None` if any window has fewer than three points.
     pub fn of(curve: &Curve) -> Option<Trend> {
         let (first, last) = (curve.first()?.0, curve.last()?.0);
         let from = first + (last - first) * WARM_UP;
@@ -150,7 +151,7 @@ impl Trend {
         Some(Trend { medians: [median(0)?, median(1)?, median(2)?, median(3)?] })
     }
 
-    /// Whether it grew to the end, by more than noise, and not more slowly than before.
+    /// Returns true if the series grew in every window, by more than noise in total, and is not leveling off.
     pub fn has_no_ceiling(&self) -> bool {
         let [first, second, third, fourth] = self.medians;
         let is_rising = first < second && second < third && third < fourth;
@@ -158,10 +159,10 @@ impl Trend {
     }
 }
 
-/// A page with the drawings, to be opened in a browser.
+/// Renders the charts as an HTML page.
 ///
 /// # Errors
-/// A drawing cannot be made.
+/// Fails if a chart cannot be drawn.
 pub fn page(figures: &[Figure]) -> Result<String> {
     let drawings = figures.iter().map(|figure| Ok((figure, draw(figure)?))).collect::<Result<Vec<_>>>()?;
     let page = maud::html! {

@@ -2,21 +2,21 @@
 
 use std::fmt;
 
-/// A sample, ascending.
+/// A sorted sample of values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spread {
     sorted: Vec<f64>,
 }
 
 impl Spread {
-    /// Of these figures, in any order.
+    /// Creates a sample from values in any order.
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Spread {
         let mut sorted: Vec<f64> = figures.into_iter().collect();
         sorted.sort_by(f64::total_cmp);
         Spread { sorted }
     }
 
-    /// The figure that `share` of the sample do not exceed (nearest rank); not a number where there is none.
+    /// Returns the given quantile (0 to 1) by the nearest-rank method, or NaN if the sample is empty.
     pub fn at(&self, share: f64) -> f64 {
         let rank = (share * self.sorted.len() as f64).ceil() as usize;
         self.sorted.get(rank.saturating_sub(1).min(self.sorted.len().saturating_sub(1))).copied().unwrap_or(f64::NAN)
@@ -26,7 +26,7 @@ impl Spread {
         self.at(0.5)
     }
 
-    /// The arithmetic mean; not a number where there is no figure.
+    /// Returns the arithmetic mean, or NaN if the sample is empty.
     pub fn mean(&self) -> f64 {
         self.sorted.iter().sum::<f64>() / self.sorted.len() as f64
     }

@@ -1,13 +1,15 @@
 //! Derives the time to detect a dead leader from timer settings, so that two systems can be compared at equal detection
 //! time.
 //!
-//! openraft stands for election once `max + random(min..max)` has passed since it last heard from its leader (a lease of `max`, then the
-//! drawn time-out: `RaftCore::handle_tick_election`, `Leased::is_expired`), and looks each tick. etcd stands after `random(T..2T)`, both
-//! counted in ticks of a heartbeat interval (`raft.pastElectionTimeout`). Of two survivors the first one to stand counts.
+//! An openraft follower starts an election once `max + random(min..max)` has passed since it last heard from its
+//! leader: a lease of `max`, followed by a random timeout (see `RaftCore::handle_tick_election` and
+//! `Leased::is_expired`). It checks this on every tick. An etcd follower starts an election after `random(T..2T)`,
+//! counted in ticks of one heartbeat interval (see `raft.pastElectionTimeout`). With two survivors, the failure is
+//! detected when the first of them starts an election.
 
 use crate::spread::Spread;
 
-/// Points of each distribution: enough for a millisecond.
+/// The number of points that approximate each distribution, which gives millisecond accuracy.
 const POINTS: u32 = 4_000;
 
 /// openraft's timers, all in milliseconds.
@@ -15,46 +17,46 @@ const POINTS: u32 = 4_000;
 pub struct Openraft {
     /// The heartbeat interval.
     pub heartbeat: u32,
-    /// Shortest drawn time-out.
+    /// The minimum random election timeout.
     pub election_min: u32,
-    /// Longest drawn time-out, and the lease before it.
+    /// The maximum random election timeout, which is also the length of the lease that precedes it.
     pub election_max: u32,
-    /// Between looks at the clock.
+    /// The interval at which the timeout is checked.
     pub tick: u32,
 }
 
-/// The defaults of `docent_raft::Options`. Its ticks, 13/64 of a heartbeat, lie on a 25 ms grid.
+/// The defaults of `docent_raft::RaftOptions`. The tick is 13/64 of a heartbeat, aligned to a 25 ms grid.
 pub const DOCENT: Openraft = Openraft { heartbeat: 250, election_min: 750, election_max: 1_500, tick: 50 };
 
 /// etcd's timers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Etcd {
-    /// Between heartbeats, in milliseconds: the tick.
+    /// The heartbeat interval in milliseconds, which is also the length of a tick.
     pub heartbeat: u32,
-    /// The election time-out in ticks.
+    /// The election timeout in ticks.
     pub election_ticks: u32,
 }
 
-/// Milliseconds from the last word of a leader until a follower stands.
+/// The distribution of the time from a leader's last message until a follower starts an election, in milliseconds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Detection {
-    /// Equally likely moments of one follower.
+    /// Equally likely detection times for a single follower.
     one: Spread,
 }
 
 impl Detection {
-    /// The `share` quantile of the time until the first of two followers detects a dead leader.
+    /// Returns the given quantile of the time until the first of two followers detects a dead leader.
     pub fn first_of_two(&self, share: f64) -> f64 {
         // Both are later than t with probability (1 - F(t))^2.
         self.one.at(1.0 - (1.0 - share).sqrt())
     }
 
-    /// The mean of that.
+    /// Returns the mean time until the first of two followers detects a dead leader.
     pub fn first_of_two_mean(&self) -> f64 {
         Spread::of((0..1_000).map(|point| self.first_of_two((f64::from(point) + 0.5) / 1_000.0))).mean()
     }
 
-    /// `2250-3050 ms, the first of two after 2493 (p50), 2527 (mean)`.
+    /// Formats the range for a single follower, and the median and mean for the first of two.
     pub fn describe(&self) -> String {
         let (from, to) = (self.one.at(0.0), self.one.at(1.0));
         let (p50, mean) = (self.first_of_two(0.5), self.first_of_two_mean());
@@ -63,7 +65,7 @@ impl Detection {
 }
 
 impl Openraft {
-    /// As a node's settings have them, so that what is printed is what runs.
+    /// Formats the timers as node settings, so that the cluster runs with the values that the benchmark prints.
     pub fn settings(&self) -> String {
         let Openraft { heartbeat, election_min, election_max, .. } = self;
         format!(
@@ -71,7 +73,7 @@ impl Openraft {
         )
     }
 
-    /// The lease, the drawn time-out, and the wait for the next look.
+    /// Returns the detection time: the lease, plus the random timeout, plus the wait for the next tick.
     pub fn detection(&self) -> Detection {
         let drawn = f64::from(self.election_max - self.election_min);
         let at = |point: u32| {
@@ -83,7 +85,7 @@ impl Openraft {
 }
 
 impl Etcd {
-    /// The drawn number of ticks, the first of which comes at any time.
+    /// Returns the detection time: a random number of ticks, of which the first has a random phase.
     pub fn detection(&self) -> Detection {
         let ticks = f64::from(self.election_ticks);
         let at = |point: u32| {
@@ -93,23 +95,23 @@ impl Etcd {
         Detection { one: Spread::of((0..POINTS).map(at)) }
     }
 
-    /// The election time-out at which half of the dead leaders are found out as soon as by `other`.
+    /// Returns the timers whose median detection time is closest to that of `other`.
     pub fn as_late_as(other: &Detection, heartbeat: u32) -> Etcd {
         let aim = other.first_of_two(0.5);
         let with = |election_ticks: u32| Etcd { heartbeat, election_ticks };
-        // etcd wants at least five ticks, and takes at most 50 s.
+        // etcd requires an election timeout of at least five ticks and at most 50 s.
         let far = |timers: &Etcd| (timers.detection().first_of_two(0.5) - aim).abs();
         let ticks = 5..=(50_000 / heartbeat).min(400);
         ticks.map(with).min_by(|a, b| far(a).total_cmp(&far(b))).unwrap_or(with(5))
     }
 
-    /// The election time-out in milliseconds.
+    /// Returns the election timeout in milliseconds.
     pub fn election_ms(&self) -> u32 {
         self.heartbeat * self.election_ticks
     }
 }
 
-/// Two numbers in [0, 1) that together cover the square evenly (a rank-1 lattice of the golden ratio).
+/// Returns one point of a rank-1 lattice based on the golden ratio. The points cover the unit square evenly.
 fn pair(point: u32) -> (f64, f64) {
     let share = (f64::from(point) + 0.5) / f64::from(POINTS);
     (share, (f64::from(point) * 0.618_033_988_749_895).fract())

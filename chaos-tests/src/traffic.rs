@@ -1,4 +1,5 @@
-//! Events and queries on a fixed schedule through whichever nodes are alive, with every event in a ledger.
+//! Sends events and queries on a fixed schedule through whichever nodes are alive, and records the outcome of every
+//! event.
 
 use crate::client::Client;
 use crate::gateways::{Gateway, Gateways};
@@ -11,42 +12,43 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Requests of a kind that may wait at a time: three seconds without a leader for half of the shards, and room.
+/// The limit on requests of each kind in flight. It covers half of the shards being leaderless for three seconds, with
+/// a margin.
 const WORKERS: usize = 320;
-/// Between two tries of a batch that was not acked.
+/// The pause before retrying a batch that was not acknowledged.
 const RETRY: Duration = Duration::from_millis(100);
-/// After this an event counts as given up; an outage is over by then.
+/// How long a batch is retried before it counts as failed. Any outage should be over by then.
 const GIVE_UP: Duration = Duration::from_secs(60);
 
 /// Rates and sizes of the generated traffic.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Events a second.
+    /// Events per second.
     pub events: f64,
-    /// Events of one user in one request.
+    /// Events per request, all for the same user.
     pub batch: usize,
-    /// Queries a second.
+    /// Queries per second.
     pub queries: f64,
-    /// Items of an answer.
+    /// Items requested per query.
     pub n: usize,
-    /// Users, `u0`, `u1`, ...
+    /// The number of users. Their ids are `u0`, `u1` and so on.
     pub users: usize,
-    /// Items, `i0`, `i1`, ...
+    /// The number of items. Their ids are `i0`, `i1` and so on.
     pub items: usize,
 }
 
 /// The result of a load run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Queries; a failure is one through a node that was alive all the time.
+    /// Query latencies and failures. A failure counts only if the node was alive for the whole request.
     pub queries: Outcome,
-    /// Batches of events until all of a batch were acked; a failure is one that never was.
+    /// The time until each batch was fully acknowledged, including retries. A failure is a batch that never was.
     pub events: Outcome,
-    /// First tries through a living node that were not acked, such as during an election.
+    /// Write attempts through an alive node that were not acknowledged, for example during an election.
     pub refused: Vec<String>,
-    /// Requests that met the end of their node.
+    /// The number of requests that failed because their node was being stopped.
     pub cut_off: u64,
-    /// Answers that were not personal.
+    /// The number of responses that were not personalized.
     pub impersonal: u64,
 }
 
@@ -77,7 +79,7 @@ impl Report {
         });
     }
 
-    /// Queries that failed through living nodes, and events that were never acked.
+    /// Returns violations for queries that failed through alive nodes and for batches that were never acknowledged.
     pub fn wrong(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         if let Some(failure) = self.queries.failures.first() {
@@ -91,7 +93,7 @@ impl Report {
     }
 }
 
-/// The clients of a cluster.
+/// Generates event and query traffic for a cluster.
 #[derive(Debug)]
 pub struct Traffic<'a> {
     gateways: &'a Gateways,
@@ -108,19 +110,19 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A click under an id of its own.
+/// Returns a `like` event with the given id.
 pub fn event(id: &str, user: usize, item: usize) -> Value {
     json!({ "event_id": id, "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" })
 }
 
-/// Whether the user's own state was used.
+/// Returns true unless the response reports that the user's state was unavailable.
 pub fn is_personal(answer: &Value) -> bool {
     let degraded = answer["coverage"]["degraded"].as_array().map(Vec::as_slice).unwrap_or_default();
     !degraded.iter().any(|part| part["what"] == "user_state")
 }
 
 impl<'a> Traffic<'a> {
-    /// Clients of these nodes, with nothing sent. `name` begins the ids of their events.
+    /// Creates a generator that has not sent anything yet. `name` is the prefix of its event ids.
     pub fn new(name: &'a str, gateways: &'a Gateways, load: Load) -> Traffic<'a> {
         Traffic {
             gateways,
@@ -134,17 +136,17 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// The events acked so far.
+    /// Locks and returns the record of the events acknowledged so far.
     pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
         locked(&self.ledger)
     }
 
-    /// No further requests.
+    /// Stops sending new requests.
     pub fn stop(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// Gives every user a history of `each` events; returns a few users of each shard.
+    /// Gives every user a history of `each` events, and returns the users grouped by shard name.
     pub fn seed(&self, client: &Client, each: usize) -> Result<BTreeMap<String, Vec<usize>>> {
         let mut homes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         let users: Vec<usize> = (0..self.load.users).collect();
@@ -168,14 +170,15 @@ impl<'a> Traffic<'a> {
         Ok(homes)
     }
 
-    /// An item that this user may like.
+    /// Picks an item for a user. Users fall into ten groups with separate items, which gives a model something to
+    /// learn.
     fn item(&self, user: usize, number: usize) -> usize {
         const KINDS: usize = 10;
         let number = number.wrapping_mul(2_654_435_761) >> 7;
         (number / KINDS * KINDS + user % KINDS) % self.load.items
     }
 
-    /// Sends until [`Traffic::stop`].
+    /// Sends traffic until [`TrafficGenerator::stop`] is called.
     pub fn run(&self) -> Result<Report> {
         let is_wanted = |_: usize| !self.is_over.load(Ordering::SeqCst);
         let batches = self.load.events / self.load.batch as f64;
@@ -193,7 +196,7 @@ impl<'a> Traffic<'a> {
         })
     }
 
-    /// A batch of one user, sent again under the same ids until it is acked.
+    /// Sends a batch of events for one user, retrying with the same event ids until it is acknowledged.
     fn write(&self, number: usize) -> Result<()> {
         let (start, user) = (Instant::now(), number.wrapping_mul(7_919) % self.load.users);
         let event = |i: usize| event(&format!("{}-{number}-{i}", self.name), user, self.item(user, number * 31 + i));

@@ -1,17 +1,21 @@
-//! Settings for gowalla, chosen on a tenth of its *training* pairs that was held out at random; the test part was never used for them.
-//! The exponent of popularity was chosen otherwise: decision 0017 tells how, and what had been seen by then.
+//! Tuned model settings for gowalla.
+//!
+//! They were chosen on a random 10 % holdout of the *training* pairs, without using the test set. The popularity
+//! exponent is the exception: decision 0017 explains how it was chosen and which results were known at the time.
 
-/// Docent's iALS: `cargo run --release -p docent-model --example gowalla -- dim=64 epochs=4 reg=0.004 alpha0=0.01 on=held-out` and its neighbours.
+/// Settings for Docent's iALS. They were found by varying the arguments of this command:
+/// `cargo run --release -p docent-model --example gowalla -- dim=64 epochs=4 reg=0.004 alpha0=0.01 on=held-out`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ials {
-    /// Passes over both sides.
+    /// The number of epochs. Each one updates both the user and the item factors.
     pub epochs: u32,
     pub regularization: f64,
     /// Weight of an unobserved pair.
     pub unobserved_weight: f64,
 }
 
-/// implicit's ALS, whose unobserved pairs weigh 1: `baselines/implicit_als.py --hold-out 7` over a grid.
+/// Settings for the `implicit` library's ALS, in which unobserved pairs have weight 1. They were found by a grid search
+/// with `baselines/implicit_als.py --hold-out 7`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Implicit {
     /// The weight of an observed pair relative to an unobserved one.
@@ -20,7 +24,7 @@ pub struct Implicit {
 }
 
 impl Ials {
-    /// The tuned settings for `dim` dimensions.
+    /// Returns the tuned settings for `dim` dimensions.
     pub fn of(dim: u32) -> Ials {
         let epochs = match dim {
             0..128 => 4,
@@ -32,7 +36,7 @@ impl Ials {
         Ials { epochs, regularization, unobserved_weight }
     }
 
-    /// As flags of `docent train`.
+    /// Returns the settings as flags for `docent train`.
     pub fn flags(&self, dim: u32, seed: u64) -> Vec<String> {
         let flags = [
             ("--dim", dim.to_string()),
@@ -40,7 +44,8 @@ impl Ials {
             ("--regularization", self.regularization.to_string()),
             ("--unobserved-weight", self.unobserved_weight.to_string()),
             ("--frequency-scaling", "1".to_owned()),
-            // All pairs alike is best for later check-ins (decision 0017), and what the models that ours is compared with have.
+            // Weighting all pairs equally is best at predicting later check-ins (decision 0017), and matches the
+            // baseline models.
             ("--popularity-exponent", "0".to_owned()),
             ("--seed", seed.to_string()),
         ];
@@ -49,7 +54,7 @@ impl Ials {
 }
 
 impl Implicit {
-    /// The tuned settings for `dim` dimensions.
+    /// Returns the tuned settings for `dim` dimensions.
     pub fn of(dim: u32) -> Implicit {
         let regularization = match dim {
             0..128 => 1.0,

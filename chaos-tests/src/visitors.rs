@@ -12,33 +12,34 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// Visits that may be under way at the same time.
+/// The limit on visits in progress at the same time.
 const WORKERS: usize = 64;
 /// Events that a visitor sends before the merge. One more follows under the alias.
 const EVENTS_BEFORE_MERGE: usize = 3;
 
-/// The clients that play the visitors.
+/// Generates the visitors' requests.
 #[derive(Debug)]
 pub struct Visitors<'a> {
     gateways: &'a Gateways,
     load: Load,
-    /// Events by the ids under which they were sent.
+    /// The visitors' events, under the ids with which they were sent.
     ledger: Mutex<Ledger>,
-    /// The user who must have each event, for the visits that ended well.
+    /// The user that each event must be stored under, for the visits that succeeded.
     owners: Mutex<BTreeMap<String, String>>,
     is_over: AtomicBool,
 }
 
 impl<'a> Visitors<'a> {
-    /// Visitors who like the items, and turn out to be the users, of `load`.
+    /// Creates a generator whose visitors like the items of the given traffic and are merged into its users.
     pub fn new(gateways: &'a Gateways, load: Load) -> Visitors<'a> {
         Visitors { gateways, load, ledger: Mutex::default(), owners: Mutex::default(), is_over: AtomicBool::new(false) }
     }
 
-    /// Starts `rate` visits a second until [`Visitors::stop`]. Each latency is that of a whole visit of four requests.
+    /// Starts `rate` visits per second until [`VisitorLoad::stop`] is called. Each reported latency covers a whole
+    /// visit of four requests.
     ///
     /// # Errors
-    /// The rate is not positive.
+    /// Fails if the rate is not positive.
     pub fn run(&self, rate: f64) -> Result<Outcome> {
         open_loop_while(rate, WORKERS, |_| !self.is_over.load(Ordering::SeqCst), |number| self.visit(number))
     }
@@ -80,10 +81,10 @@ impl<'a> Visitors<'a> {
         Ok(())
     }
 
-    /// Checks that the cluster has each acknowledged event of a visitor once, and under the user whom the visitor became.
+    /// Checks that each acknowledged event is stored exactly once, under the user that its visitor was merged into.
     ///
     /// # Errors
-    /// Names the first events that are lost, duplicated, misplaced or were never sent.
+    /// Fails with a list of the first events that were lost, duplicated, misplaced or never sent.
     pub fn audit(&self, lab: &Lab) -> Result<()> {
         let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         let mut violations = Vec::new();

@@ -1,11 +1,11 @@
-//! The clients of a trial: they carry out what [`docent_trial::Workload`] draws, through every node that is alive, in an open loop, and
-//! write down every call and what came of it.
+//! The clients of a chaos run. They send the calls that [`docent_trial::Workload`] generates to all live nodes, in an
+//! open loop, and record every call with its outcome in the history.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`call`] | one call as an HTTP request, and the answer as an outcome |
-//! | `crowd` | what comes beside the usual clients: new items, slow readers |
-//! | [`pace`] | when which request is due |
+//! | [`call`] | converting a call to an HTTP request, and the response to an outcome |
+//! | `extra_load` | additional load: new items and clients that flood a node |
+//! | [`pacer`] | deciding when each request is due |
 
 pub mod call;
 mod crowd;
@@ -24,33 +24,35 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Requests of a kind that may wait at a time: three seconds without a leader for all shards at the usual rates, and room.
+/// The maximum number of reads, and separately of writes, in flight. At the default rates this covers three seconds in
+/// which no shard has a leader, with a margin.
 const WORKERS: usize = 320;
-/// As [`WORKERS`], for the crawler.
+/// The maximum number of the crawler's queries in flight.
 const CRAWLS: usize = 16;
-/// Between two tries of an event that was not acked.
+/// The pause before an unacknowledged event is sent again.
 const RETRY: Duration = Duration::from_millis(100);
-/// After this an event stays unknown: an outage is over by then, or is one for the report.
+/// How long an event is retried before its outcome is left unknown. An outage that lasts longer should appear in the
+/// report.
 const GIVE_UP: Duration = Duration::from_secs(45);
-/// Events of one request of the seed.
+/// The number of events per request when the initial data is written.
 const SEED_BATCH: usize = 200;
 
-/// One client: it waits for an answer before it calls again.
+/// A logical client in the history. It has at most one request in flight.
 #[derive(Debug)]
 struct Seat {
     client: u32,
-    /// Of its last answer.
+    /// The session token of this client's latest recommendation response.
     session: Option<String>,
 }
 
-/// All clients of a run.
+/// Generates the load of a run and owns all of its clients.
 #[derive(Debug)]
 pub struct Clients<'a> {
     tape: &'a Tape,
     gates: &'a Gates,
     workload: &'a Workload,
     seed: u64,
-    /// Stands before every user, item and event id, so that a drill touches nothing of anybody else.
+    /// The prefix of every user, item and event id, which keeps a drill from touching real data.
     prefix: String,
     seats: Mutex<Vec<Seat>>,
     seats_made: AtomicU32,
@@ -67,7 +69,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<'a> Clients<'a> {
-    /// Clients that have not called yet.
+    /// Creates a runner. No request is sent until one of its methods is called.
     pub fn new(tape: &'a Tape, gates: &'a Gates, workload: &'a Workload, seed: u64, prefix: &str) -> Clients<'a> {
         Clients {
             tape,
@@ -84,12 +86,12 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Surges count from now.
+    /// Marks the start of the chaos phase, from which the workload's surges are timed.
     pub fn begin_chaos(&self) {
         self.paces().into_iter().for_each(Pace::begin_chaos);
     }
 
-    /// No further requests; [`Clients::run`] ends when the last answers are there.
+    /// Stops sending new requests. [`WorkloadRunner::run`] returns once the requests in flight have finished.
     pub fn stop(&self) {
         self.paces().into_iter().for_each(Pace::stop);
     }
@@ -98,15 +100,15 @@ impl<'a> Clients<'a> {
         [&self.writes, &self.reads, &self.crawls]
     }
 
-    /// The time of each group's latest acked event, in microseconds since the start of the run.
+    /// Returns the time of each group's latest acknowledged event, in microseconds since the start of the run.
     pub fn acked(&self) -> BTreeMap<Group, u64> {
         locked(&self.acked).clone()
     }
 
-    /// Gives every user `each` events, so that a model has something to learn and every item is known.
+    /// Writes `each` initial events per user, so that a model has data to train on and every item is known.
     ///
     /// # Errors
-    /// An event was not acked in a minute.
+    /// Fails if a batch is not acknowledged within the retry timeout.
     pub fn sow(&self, each: u32) -> Result<()> {
         let crawled = self.workload.crawler.map_or(0, |crawler| crawler.items);
         let of_people = (0..self.workload.users * each).map(|number| self.sown(number));
@@ -121,7 +123,7 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// The first events: users of a kind like items of a kind, and every item is somebody's.
+    /// Builds one initial event. Users and items fall into ten taste groups, and users like items of their own group.
     fn sown(&self, number: u32) -> Call {
         const KINDS: u32 = 10;
         let (user, round) = (number % self.workload.users, number / self.workload.users);
@@ -134,7 +136,7 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// The crawler's event for item `number`. It likes every item once.
+    /// Builds the crawler's event for item `number`. The crawler likes every item once.
     fn crawled(&self, number: u32) -> Call {
         self.named(Call::Event {
             event_id: format!("crawled-{number}"),
@@ -144,10 +146,10 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// Calls until [`Clients::stop`].
+    /// Sends requests until [`WorkloadRunner::stop`] is called.
     ///
     /// # Errors
-    /// A worker panicked.
+    /// Fails if a client thread panicked or the events of new items were not acknowledged.
     pub fn run(&self) -> Result<()> {
         std::thread::scope(|scope| {
             let writers = scope.spawn(|| load::drive(WORKERS, || self.writes.next(), |number| self.write(number)));
@@ -228,7 +230,7 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// One call through the `number`th gateway; what came of it.
+    /// Sends one call through the gateway that `number` selects round-robin, records it and returns its outcome.
     pub fn one(&self, number: usize, call: &Call) -> Outcome {
         let outcomes = self.send(number, std::slice::from_ref(call), None);
         outcomes
@@ -237,7 +239,9 @@ impl<'a> Clients<'a> {
             .unwrap_or_else(|| Outcome::Rejected(docent_trial::history::Refusal::new("none", "")))
     }
 
-    /// As [`Clients::one`], through a member of the caller's choice where one is given; the calls of a batch are events.
+    /// Sends calls in one request, records them and returns their outcomes, or an empty list if no gateway is usable.
+    ///
+    /// `through` selects a specific node in place of round-robin. A batch of several calls must contain only events.
     pub fn send(&self, number: usize, calls: &[Call], through: Option<Member>) -> Vec<Outcome> {
         let chosen = match through {
             Some(member) => self.gates.usable().into_iter().find(|(one, _)| *one == member),
@@ -277,7 +281,7 @@ impl<'a> Clients<'a> {
         free.unwrap_or_else(|| Seat { client: self.seats_made.fetch_add(1, Ordering::Relaxed), session: None })
     }
 
-    /// The call with this run's prefix before every id.
+    /// Returns the call with this run's prefix added to every id.
     pub fn named(&self, mut call: Call) -> Call {
         if self.prefix.is_empty() {
             return call;
@@ -307,7 +311,7 @@ impl<'a> Clients<'a> {
     }
 }
 
-/// Every second query sends the token of its client's last answer.
+/// Adds the client's latest session token to every second recommendation request.
 fn with_session(call: &Call, number: usize, seat: &Seat) -> Call {
     let mut call = call.clone();
     if let Call::Recommend { session, .. } = &mut call
@@ -318,12 +322,12 @@ fn with_session(call: &Call, number: usize, seat: &Seat) -> Call {
     call
 }
 
-/// Whether an event is kept, or need not be.
+/// Returns true if the cluster acknowledged the event, either by storing it or by reporting that it need not be stored.
 fn is_acked(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Ok(_))
 }
 
-/// Whether a call is a query that a living node must answer.
+/// Returns true if the operation is a query that failed although its gateway was healthy.
 pub fn is_failed_query(operation: &Operation) -> bool {
     let is_failed = |refusal: &docent_trial::history::Refusal| !refusal.is_of_gateway;
     operation.call.is_query()

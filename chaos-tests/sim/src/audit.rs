@@ -1,4 +1,4 @@
-//! The end of a run: everything is read through the gateways, every event is exported, and the replicas of each shard are compared.
+//! The final audit of a run, which exports all events through a gateway and compares the replicas of each shard.
 
 use crate::cluster::{Cluster, group};
 use crate::identity;
@@ -11,11 +11,11 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Longer than any export of a run that is well.
+/// Longer than any export takes in a healthy cluster.
 const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 const VERIFY_WITHIN_MS: u32 = 5_000;
 
-/// A place that an errand fills.
+/// A shared cell through which a host task returns its result.
 #[derive(Clone)]
 pub struct Slot<T>(Arc<Mutex<Option<T>>>);
 
@@ -36,14 +36,14 @@ impl<T> Slot<T> {
     }
 }
 
-/// All events, or why not.
+/// All exported events, or an error message.
 pub type Exported = Result<Vec<Event>, String>;
-/// A shard's raft group, the log index, and the digest of each replica by its id.
+/// A shard's Raft group id, the log index of the comparison, and each replica's id and digest.
 pub type Digests = (u64, u64, Vec<(u64, String)>);
-/// The digests of every shard, or why not.
+/// The digests of every shard, or an error message.
 pub type Compared = Result<Vec<Digests>, String>;
 
-/// An errand that exports every event.
+/// Returns a host task that exports all events.
 pub fn export(into: Slot<Exported>) -> Errand {
     Box::new(move |gateway| {
         async move {
@@ -60,7 +60,7 @@ async fn events(gateway: Gateway) -> Exported {
     Ok(pages.into_iter().flatten().collect())
 }
 
-/// An errand that compares the replicas of every shard.
+/// Returns a host task that collects the replica digests of every shard.
 pub fn compare(into: Slot<Compared>) -> Errand {
     Box::new(move |gateway| async move { into.fill(digests(gateway).await) }.boxed())
 }
@@ -82,7 +82,7 @@ async fn digests(gateway: Gateway) -> Compared {
 }
 
 impl Cluster {
-    /// Notes the exported events of the main workload. The identity workload takes an export of its own.
+    /// Records the main workload's exported events as observations. The identity workload takes its own export.
     pub fn note_exported(&mut self, events: &[Event]) {
         let at = self.now();
         let events: Vec<&Event> = events.iter().filter(|event| !identity::owns(event.user_id.as_str())).collect();

@@ -1,4 +1,4 @@
-//! Many runs, each in a process of its own: a batch of seeds, the same seed twice, a schedule made smaller.
+//! Runs simulations in child processes, to test a batch of seeds, to check determinism, or to shrink a schedule.
 
 use crate::ground;
 use crate::judge::Report;
@@ -16,11 +16,11 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// The line by which a run's process tells its report.
+/// The prefix of the output line on which a child process prints its report as JSON.
 pub const REPORT: &str = "report ";
-/// A batch of at least so many seeds in a row sees every theme several times, and must have seen what they are for.
+/// The batch size from which the coverage minimums below are enforced. Smaller batches may miss some fault themes.
 const COVERED_FROM: usize = 24;
-/// Minimum event counts over all seeds of a batch. A batch below them proves nothing.
+/// Minimum observation counts over all seeds of a batch. A batch that misses one is reported as vacuous.
 const WANTED: &[(Sight, u64)] = &[
     (Sight::Elections, 20),
     (Sight::SnapshotInstalls, 1),
@@ -55,10 +55,10 @@ const WANTED: &[(Sight, u64)] = &[
     (Sight::StoredAnswers, 200),
     (Sight::SnapshotsUnderLoad, 50),
 ];
-/// Minimum fault counts over a batch: a theme whose plot is skipped tests nothing.
+/// Minimum fault counts over a batch. They detect a directed schedule whose faults were all skipped.
 const WANTED_FAULTS: &[(Kind, u64)] =
     &[(Kind::KillForGood, 1), (Kind::CopyDisk, 1), (Kind::Wipe, 1), (Kind::SlowSync, 2), (Kind::MoveShard, 1)];
-/// A run that takes longer than this much real time hangs.
+/// The wall-clock time after which a run is considered hung and is killed.
 const HANGS_AFTER: Duration = Duration::from_secs(180);
 
 /// The result of a batch, printed as one line for the suite runner.
@@ -70,26 +70,26 @@ pub struct Summary {
     pub failed: Vec<u64>,
     /// Coverage minimums that the batch missed, such as `elections: 3 of 20`.
     pub vacuous: Vec<String>,
-    /// Event counts over all runs.
+    /// Observation counts over all runs.
     pub sights: BTreeMap<Sight, u64>,
     /// Fault counts over all runs.
     pub faults: BTreeMap<Kind, u64>,
-    /// Operations of clients.
+    /// The number of client operations over all runs.
     pub operations: u64,
     pub simulated_s: f64,
 }
 
 impl Summary {
-    /// Whether nothing is wrong and something was shown.
+    /// Returns true if at least one seed ran, no seed failed, and all coverage minimums were met.
     pub fn is_pass(&self) -> bool {
         self.seeds > 0 && self.failed.is_empty() && self.vacuous.is_empty()
     }
 }
 
-/// Runs seeds, `jobs` at a time; tells each failure as it comes.
+/// Runs the seeds, `jobs` at a time, and passes each result to the output callback as soon as it is known.
 ///
 /// # Errors
-/// Where runs cannot be started at all.
+/// Currently never fails: a run that cannot be started counts as a failed seed in the summary.
 pub fn batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str) + Sync)) -> Result<Summary> {
     let queue: Mutex<VecDeque<u64>> = Mutex::new(seeds.iter().copied().collect());
     let found: Mutex<Vec<(u64, Result<Report>)>> = Mutex::default();
@@ -158,10 +158,10 @@ fn summarise(found: Vec<(u64, Result<Report>)>) -> Summary {
     summary
 }
 
-/// Runs one seed in a process of its own, with its own schedule where none is given.
+/// Runs one seed in a child process. Without a `schedule` file, the schedule is generated from the seed.
 ///
 /// # Errors
-/// Where it cannot be started, hangs, or ends without a report.
+/// Fails if the process cannot be started, times out, or exits without printing a report.
 pub fn one(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Report> {
     let mut command = ground::command(program, seed)?;
     command.args(["run", "--seed", &seed.to_string(), "--report"]);
@@ -176,16 +176,16 @@ pub fn one(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Report>
     }
 }
 
-/// Standard output and error of a process that may take so long.
+/// Runs a command and returns its standard output and standard error. Kills it and fails if it exceeds the timeout.
 fn within(mut command: Command, within: Duration) -> Result<(String, String)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let id = child.id();
     let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
-    // Read while it runs: a full pipe would stop it.
+    // Drain both pipes while the child runs, because a full pipe would block it.
     let read = |from: Option<&mut dyn std::io::Read>| {
         let mut text = Vec::new();
         if let Some(from) = from {
-            // What cannot be read is missing from the text, and then so is the report.
+            // A read error truncates the output, which the caller then reports as a missing report.
             let _part = from.read_to_end(&mut text);
         }
         String::from_utf8_lossy(&text).into_owned()
@@ -212,7 +212,7 @@ fn within(mut command: Command, within: Duration) -> Result<(String, String)> {
 /// Runs a seed twice and compares the traces.
 ///
 /// # Errors
-/// Where they differ, or a run has no report.
+/// Fails if the traces differ, or if either run produces no report.
 pub fn twice(program: &Path, seed: u64) -> Result<Report> {
     let (first, second) = (one(program, seed, None)?, one(program, seed, None)?);
     if first.trace != second.trace {
@@ -227,10 +227,10 @@ pub fn twice(program: &Path, seed: u64) -> Result<Report> {
     Ok(first)
 }
 
-/// Makes the schedule of a failing seed as small as it still fails by the same checker.
+/// Shrinks the schedule of a failing seed while it still fails the same checker, trying at most `budget` candidates.
 ///
 /// # Errors
-/// Where the seed does not fail at all.
+/// Fails if the seed passes with the initial schedule, or if that schedule cannot be generated or run.
 pub fn shrink(
     program: &Path,
     seed: u64,
@@ -264,7 +264,7 @@ pub fn shrink(
     Ok(minimised)
 }
 
-/// The names of the checkers that a run failed, `stuck` among them.
+/// Returns the names of the checkers that a run failed, plus `stuck` if the run could not finish.
 fn failing(report: &Report) -> Vec<String> {
     let named = report.judgement.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
     let stuck = report.stuck.iter().map(|_| "stuck".to_owned());

@@ -1,19 +1,20 @@
-//! The run's own dice, one stream for each thing that draws: what one draws does not change what another gets.
+//! Seeded random numbers for the simulation. Each consumer has its own stream, so an additional draw in one place does
+//! not change the numbers that any other consumer gets.
 
-/// A stream of numbers (SplitMix64; Steele, Lea, Flood 2014).
+/// A pseudorandom number generator (SplitMix64; Steele, Lea, Flood 2014).
 #[derive(Clone, Debug)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// A stream of its own for each seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Chance {
         let mut chance = Chance(seed);
-        // Seeds that lie close together must not begin alike.
+        // Mix the seed once, so that consecutive seeds do not start in similar states.
         chance.0 = chance.draw();
         chance
     }
 
-    /// The stream of `purpose` of a run.
+    /// Creates the stream for one `purpose`, by hashing that name into the run's seed.
     pub fn of(seed: u64, purpose: &str) -> Chance {
         let mixed = purpose.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
@@ -21,7 +22,7 @@ impl Chance {
         Chance::new(mixed)
     }
 
-    /// The next number.
+    /// Returns the next 64 random bits.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -30,17 +31,17 @@ impl Chance {
         z ^ (z >> 31)
     }
 
-    /// A number below `end`, which is above 0.
+    /// Returns a random number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         self.draw() % end.max(1)
     }
 
-    /// True so many times of 100.
+    /// Returns true with a probability of `percent` in 100.
     pub fn percent(&mut self, percent: u8) -> bool {
         percent > 0 && self.below(100) < u64::from(percent)
     }
 
-    /// One of them; they are not empty.
+    /// Returns a random element of the slice. Panics if the slice is empty.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len() as u64) as usize]
     }

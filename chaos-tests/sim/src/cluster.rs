@@ -1,4 +1,4 @@
-//! The simulated cluster: every host, and what is done to them. Faults are carried out between two ticks.
+//! The simulated cluster: starts, crashes and observes its hosts. Faults are injected between ticks.
 
 use crate::links::{Links, Machine};
 use crate::log::Log;
@@ -20,35 +20,35 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The step of the simulation: messages arrive and faults happen on its grid.
+/// The simulation's time step. Messages arrive and faults are injected at multiples of it.
 pub const TICK: Duration = Duration::from_millis(2);
-/// Message latency within a rack, before any fault.
+/// The minimum and maximum message latency without faults, as within one rack.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(0), Duration::from_millis(4));
-/// A process that could not go on is started again after this, as a service manager does.
+/// The delay before a process is restarted after a fatal error, as a service manager would do.
 const RESTART_AFTER: Duration = Duration::from_millis(1_000);
 
 /// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
     Up,
-    /// It is stopped where it stands: as far as others can tell.
+    /// The process looks stopped to other members: it can neither send nor receive.
     Paused,
-    /// There is none.
+    /// No process is running.
     Down,
 }
 
-/// One member with everything that the world knows of it.
+/// A member's simulated machine, together with the faults that currently affect it.
 pub struct Host {
-    /// Disk, clock, process.
+    /// The member's disk, clock and process.
     pub body: Body,
     pub life: Life,
     /// The disk damage to apply at the next unclean exit.
     pub next_crash: Option<Crash>,
-    /// It is started again then, without being asked for.
+    /// The simulated time at which the process is restarted automatically.
     pub restart_at: Option<Duration>,
-    /// Its disk is made to fail: that its process ends is right.
+    /// Whether a disk fault is active, in which case a fatal exit is expected and is not an error.
     pub is_disk_broken: bool,
-    /// Nothing brings it back.
+    /// Whether the member was killed permanently. Healing does not restart it.
     pub is_gone: bool,
     /// The disk's contents at the time of the last copy.
     pub copy: Option<Files>,
@@ -66,16 +66,16 @@ pub struct Cluster {
     pub shape: Shape,
     pub links: Links,
     pub hosts: BTreeMap<Member, Host>,
-    /// Observations not yet taken.
+    /// Observations, with their times, that have not been moved to the history yet.
     pub seen: Vec<(Duration, Observed)>,
     pub counts: BTreeMap<Sight, u64>,
-    /// Requests of the operator, for whoever carries them to a gateway.
+    /// Requests that the operator client has yet to send to a gateway.
     pub orders: Vec<Order>,
-    /// Replicas on their way.
+    /// The replica moves in progress.
     pub moves: Moves,
-    /// The last entry that each replica was seen to apply, and the end of each log.
+    /// The log index of the last entry that each member was observed to apply in each group.
     applied: BTreeMap<(Member, Group), u64>,
-    /// The highest ballot that each replica was seen in.
+    /// The latest term observed on each replica, as encoded by `encode_leader_term`.
     ballots: BTreeMap<(Member, Group, u64), u64>,
     sim: turmoil::Sim<'static>,
     /// The current or former host of each (group, replica).
@@ -85,7 +85,7 @@ pub struct Cluster {
     papers: Rc<Papers>,
 }
 
-/// A raft group's name.
+/// Converts a Raft group id to the name used in histories.
 pub fn group(number: u64) -> Group {
     match ShardId::from_group(number) {
         Some(ShardId { keyspace: Keyspace::Users, index }) => Group::Users(index),
@@ -94,8 +94,10 @@ pub fn group(number: u64) -> Group {
     }
 }
 
-/// A term as checkers get it. In openraft's terms a second leader may follow the first when its replica's number is higher: what no two
-/// leaders share is the pair, and votes only rise in it. Entries do not tell whose they are: they count as the last of their term.
+/// Encodes a term and its leader's replica id as the single term number that the checkers expect.
+///
+/// openraft allows a second leader in the same term if its replica id is higher, so only the pair is unique to a leader
+/// and increases monotonically. Log entries do not name their leader, so they are encoded with the highest possible id.
 fn ballot(term: u64, replica: u64) -> u64 {
     term << 32 | replica
 }
@@ -105,10 +107,10 @@ fn failed(error: Box<dyn std::error::Error>) -> anyhow::Error {
 }
 
 impl Cluster {
-    /// A cluster that starts with the first tick.
+    /// Creates a cluster whose members start on the first tick.
     ///
     /// # Errors
-    /// Where the secret and the tokens cannot be written.
+    /// Fails if the cluster secret or the join tokens cannot be written, or if a member's settings are invalid.
     pub fn new(shape: Shape, seed: u64, trace: Trace, log: Log) -> Result<Cluster> {
         let mut builder = turmoil::Builder::new();
         builder
@@ -123,7 +125,7 @@ impl Cluster {
         let papers = Rc::new(Papers::issue(&shape)?);
         let links = Links::new(seed, trace.clone());
         let members = shape.members();
-        // Addresses are given out in the order in which they are asked for.
+        // Turmoil assigns addresses in lookup order, so this order must be deterministic.
         let addresses: BTreeMap<Member, IpAddr> =
             members.iter().map(|member| (*member, sim.lookup(member.to_string()))).collect();
         let coordinators: Vec<String> = (1..=shape.coordinators)
@@ -169,7 +171,7 @@ impl Cluster {
         })
     }
 
-    /// Adds a client's host; its software runs from the next tick on.
+    /// Adds a client host, which runs `software` from the next tick on.
     pub fn client(&mut self, name: &str, software: impl Future<Output = ()> + 'static) {
         self.sim.client(name, async {
             software.await;
@@ -177,26 +179,26 @@ impl Cluster {
         });
     }
 
-    /// The address that a host has or will have.
+    /// Returns the address of a host, assigning one if the host does not exist yet.
     pub fn address(&self, name: &str) -> IpAddr {
         self.sim.lookup(name)
     }
 
-    /// Simulated time since the start of the run.
+    /// Returns the simulated time since the start of the run.
     pub fn now(&self) -> Duration {
         self.sim.elapsed()
     }
 
-    /// The client-facing address of each node.
+    /// Returns the client-facing address of each node.
     pub fn gateways(&self) -> Vec<(Member, String)> {
         let nodes = self.hosts.iter().filter(|(member, _)| member.role == Role::Node);
         nodes.map(|(member, host)| (*member, shape::query_addr(host.body.host))).collect()
     }
 
-    /// One step of everything.
+    /// Advances the simulation by one tick, handles process exits and restarts, and collects observations.
     ///
     /// # Errors
-    /// Where the simulation itself broke.
+    /// Fails if turmoil reports an error.
     pub fn tick(&mut self) -> Result<()> {
         self.sim.step().map_err(failed)?;
         let now = self.now();
@@ -207,7 +209,7 @@ impl Cluster {
         for entry in said.applied {
             let Ok(member) = entry.host.parse() else { continue };
             let (group, hash) = (group(entry.group), format!("{:016x}", entry.hash));
-            // Entries come one after the other; a gap is a snapshot that was installed.
+            // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
             let before = self.applied.insert((member, group), entry.index);
             if before.is_some_and(|before| entry.index > before + 1) {
                 self.count(Sight::SnapshotInstalls, 1);
@@ -272,7 +274,8 @@ impl Cluster {
             let leader = status.leader.as_ref().map_or(0, |leader| leader.replica);
             let mine = if status.is_leader() { status.replica } else { leader };
             let known = self.ballots.entry((member, group, status.replica)).or_default();
-            // Who leads is forgotten between two leaders of a term; a lower term would show.
+            // Between two leaders of one term a replica knows no leader. Reuse the previous value, because the encoded
+            // term would otherwise appear to decrease.
             let is_forgotten = mine == 0 && *known >> 32 == status.term;
             let term = if is_forgotten { *known } else { ballot(status.term, mine) };
             *known = term;
@@ -305,7 +308,7 @@ impl Cluster {
         }
     }
 
-    /// The current host of each (group, replica).
+    /// Returns the current host of each replica, keyed by (group id, replica id).
     pub fn replicas(&self) -> BTreeMap<(u64, u64), Member> {
         let hosts = self.hosts.iter();
         let groups = hosts.flat_map(|(member, host)| host.body.groups().into_iter().map(|status| (*member, status)));
@@ -316,7 +319,7 @@ impl Cluster {
         *self.counts.entry(what).or_default() += by;
     }
 
-    /// Ends a member's process and leaves its machine so.
+    /// Kills a member's process, applies the crash to its disk, and puts the machine in the given state.
     pub fn crash(&mut self, member: Member, crash: Crash, machine: Machine) {
         let Some(host) = self.hosts.get_mut(&member) else { return };
         let crash = host.next_crash.take().unwrap_or(crash);
@@ -326,7 +329,7 @@ impl Cluster {
             *self.counts.entry(Sight::LostUnsyncedWrites).or_default() += u64::from(what == Sight::TornWrites);
         }
         self.links.set_machine(host.body.host, machine);
-        // The disk first: what is dropped with the process must not write any more.
+        // Crash the disk first, so that destructors cannot write to it while the process is dropped.
         host.body.disk.crash(crash);
         host.body.forget_process();
         host.life = Life::Down;
@@ -340,32 +343,32 @@ impl Cluster {
         let Some(host) = self.hosts.get_mut(&member).filter(is_back) else { return };
         host.life = Life::Up;
         host.restart_at = None;
-        // Whoever still has a connection to the process before learns that it is gone.
+        // Reset connections to the previous process, so that its peers notice that it is gone.
         self.links.reset(host.body.host);
         self.links.set_machine(host.body.host, Machine::Up);
         self.sim.bounce(member.to_string());
         self.count(Sight::Restarts, 1);
     }
 
-    /// A node without data needs a token that nobody has used.
+    /// Issues a new join token for a wiped node, because a token can be used only once.
     pub(crate) fn renew_token(&self, node: Member) -> Result<()> {
         self.papers.renew(node)
     }
 
-    /// Nodes that are there, or come back.
+    /// Returns the nodes that have not been killed permanently.
     pub fn nodes(&self) -> Vec<Member> {
         let is_there = |(member, host): &(&Member, &Host)| member.role == Role::Node && !host.is_gone;
         self.hosts.iter().filter(is_there).map(|(member, _)| *member).collect()
     }
 
-    /// Runs something inside of a node's process.
+    /// Queues a task to run inside a node's process.
     pub fn send(&self, member: Member, errand: Errand) {
         if let Some(host) = self.hosts.get(&member) {
             host.body.send(errand);
         }
     }
 
-    /// The cluster as faults see it.
+    /// Returns the current role of each member, which is used to resolve fault targets.
     pub fn scene(&self) -> Scene {
         let actors = self.hosts.iter().map(|(member, host)| {
             let groups = host.body.groups();
@@ -383,13 +386,13 @@ impl Cluster {
         Scene { actors: actors.collect(), moving: self.moves.parties(), driver: None }
     }
 
-    /// Notes something in the trace.
+    /// Appends a line to the trace at the current simulated time.
     pub fn note(&self, kind: &str, words: std::fmt::Arguments<'_>) {
         self.trace.note(self.now(), kind, words);
     }
 }
 
-/// Adds a host whose software begins anew, on the platform of its body, whenever it is started.
+/// Adds a host that calls `start` with a new platform every time it is started or restarted.
 fn add<F: Future<Output = ()> + 'static>(
     sim: &mut turmoil::Sim<'static>,
     body: &Body,
@@ -401,7 +404,8 @@ fn add<F: Future<Output = ()> + 'static>(
     sim.host(body.member.to_string(), move || stay(start(body.clone(), body.platform(&links, seed))));
 }
 
-/// A host's software must not end: turmoil would take its sockets for open. It stays until the host crashes.
+/// Runs `software` and then waits until the host is crashed. If the future completed, turmoil would still treat the
+/// host's sockets as open.
 async fn stay(software: impl Future<Output = ()>) -> turmoil::Result {
     software.await;
     std::future::pending().await

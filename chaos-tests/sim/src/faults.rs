@@ -119,7 +119,7 @@ impl Cluster {
         }
     }
 
-    /// One fault at one member; whether anything was done.
+    /// Injects a fault into one member. Returns false if it had no effect.
     fn hit(&mut self, member: Member, fault: &Fault, seed: u64) -> bool {
         let Some(life) = self.hosts.get(&member).map(|host| host.life) else { return false };
         match fault {
@@ -149,7 +149,7 @@ impl Cluster {
         true
     }
 
-    /// Faults of network, disk and clock.
+    /// Injects a network, disk or clock fault, or queues a drain or resume. Returns false if the fault does not apply.
     fn trouble(&mut self, member: Member, fault: &Fault, seed: u64) -> bool {
         match fault {
             Fault::Loss { percent, .. } => self.every_way(member, |way| way.loss_percent = *percent),
@@ -189,7 +189,8 @@ impl Cluster {
         true
     }
 
-    /// Ends a member's process, if there is one, and starts it with these files and no others; whether it could.
+    /// Kills a member's process if it is running, replaces its disk contents with `files`, and restarts it. Returns
+    /// false if the member is permanently down or no join token could be issued.
     fn start_on(&mut self, member: Member, files: &Files) -> bool {
         if self.hosts.get(&member).is_some_and(|host| host.life != Life::Down) {
             self.crash(member, Crash::KillProcess, Machine::Silent);
@@ -203,7 +204,8 @@ impl Cluster {
         true
     }
 
-    /// A paused process is one that nobody hears and that hears nobody. Its timers go on: what SIGSTOP does beyond that is the lab's.
+    /// Pauses or resumes a member by making it unreachable. Unlike with SIGSTOP, its timers keep running, so real
+    /// pauses are covered only by the test cluster.
     fn pause(&mut self, member: Member, is_paused: bool) {
         let Some(host) = self.hosts.get_mut(&member) else { return };
         host.life = if is_paused { Life::Paused } else { Life::Up };
@@ -218,7 +220,8 @@ impl Cluster {
         }
     }
 
-    /// Connections that others make to it, and its own too if `both`. Clients still reach it.
+    /// Refuses connections from other members to this one, and also its outgoing ones if `both` is set. Clients can
+    /// still connect.
     fn refuse(&self, member: Member, both: bool) {
         let here = self.hosts[&member].body.host;
         for host in self.hosts.values().map(|host| host.body.host).filter(|host| *host != here) {
@@ -231,7 +234,7 @@ impl Cluster {
 
     fn cut(&mut self, side: &Target, other: &Target, scene: &Scene, seed: u64, ways: (bool, bool)) -> Applied {
         let (one, other) = (side.resolve(scene, seed), other.resolve(scene, seed));
-        // The rest is everybody but those of the other side, whichever of the two it is.
+        // `Target::Rest` means every member that is not on the other side, and may be given for either side.
         let (side, other) = match side {
             Target::Rest => (&one - &other, other),
             _ => (one.clone(), &other - &one),
@@ -291,7 +294,8 @@ impl Cluster {
     }
 
     fn order_node(&mut self, node: Member, action: &str) {
-        // The catalog numbers nodes in the order in which they joined, which is not ours: whoever carries it out looks the address up.
+        // Node ids are assigned in join order and differ from member numbers, so the operator looks the id up by
+        // address.
         let addr = crate::shape::internal_addr(self.hosts[&node].body.host);
         let body = json!({ "action": action, "node": addr });
         self.orders.push(Order { fault: None, path: "/v1/placement".to_owned(), body });

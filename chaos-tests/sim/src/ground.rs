@@ -1,8 +1,7 @@
-//! The ground of a deterministic run: the process runs again with randomness seeded, clocks standing still and addresses that are always
-//! the same.
+//! Makes the process deterministic by re-executing it with seeded randomness, frozen clocks and fixed memory addresses.
 //!
-//! A C library, compiled with `cc` on first use and preloaded, answers for the operating system (`shim/still.c`). It switches the
-//! randomisation of addresses off too, because some hashers draw their seed from them.
+//! A shim (`shim/still.c`), compiled with `cc` on first use and preloaded, intercepts the calls for time and
+//! randomness. It also disables address space randomization, because some hashers derive their seed from addresses.
 
 use anyhow::{Context, Result, bail};
 use std::os::unix::process::CommandExt;
@@ -11,21 +10,21 @@ use std::process::{Command, ExitStatus};
 use std::sync::{Mutex, PoisonError};
 
 const SHIM: &str = include_str!("../shim/still.c");
-/// Set in a process that stands on the ground, to its seed.
+/// The environment variable that passes the seed to a process that runs with the shim.
 const SEED: &str = "DOCENT_SIM_SEED";
 
-/// Whether this process runs on the ground of `seed`.
+/// Returns true if this process is already running with the shim and this `seed`.
 pub fn is_laid(seed: u64) -> bool {
     std::env::var(SEED).is_ok_and(|given| given == seed.to_string()) && std::env::var_os("LD_PRELOAD").is_some()
 }
 
-/// A command that runs `program` on the ground of `seed`.
+/// Returns a command that runs `program` with the shim preloaded and seeded with `seed`.
 ///
 /// # Errors
-/// Without a C compiler, or where the shim cannot be written.
+/// Fails if there is no C compiler, or if the shim cannot be compiled or written.
 pub fn command(program: &Path, seed: u64) -> Result<Command> {
     let mut command = Command::new(program);
-    // Everything else of the environment could reach the run: what it sees is the same on every machine and in every shell.
+    // Clear the environment, so that the run is the same on every machine and in every shell.
     command.env_clear();
     for kept in ["PATH", "HOME", "TMPDIR", "DOCENT_SABOTAGE", "RUST_BACKTRACE"] {
         if let Some(value) = std::env::var_os(kept) {
@@ -36,19 +35,19 @@ pub fn command(program: &Path, seed: u64) -> Result<Command> {
     Ok(command)
 }
 
-/// Runs this program again, with the same arguments, on the ground of `seed`. Returns only if that fails.
+/// Re-executes this program with the same arguments and the shim preloaded. Returns only on failure.
 ///
 /// # Errors
-/// As [`command`], and what `exec` says.
+/// Fails if [`deterministic_command`] or `exec` fails.
 pub fn stand_on(seed: u64) -> Result<()> {
     let program = std::env::current_exe().context("where is this program")?;
     let error = command(&program, seed)?.args(std::env::args_os().skip(1)).exec();
     Err(error).context("run again on a deterministic ground")
 }
 
-/// The compiled shim in `dir`; compiled once for each text of it.
+/// Compiles the shim into `dir` and returns its path. The library is cached under the hash of its source.
 fn library(dir: &Path) -> Result<PathBuf> {
-    /// Runs of a batch begin together, and what they compile has one name a process.
+    /// Serializes compilation, because a batch's threads start together and would use the same temporary file names.
     static COMPILING: Mutex<()> = Mutex::new(());
     let _alone = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
     let name = blake3::hash(SHIM.as_bytes()).to_hex();

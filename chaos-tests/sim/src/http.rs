@@ -1,4 +1,4 @@
-//! The least HTTP/1.1 that a client needs: one request a connection, a JSON body, and an answer that is read to its end.
+//! A minimal HTTP/1.1 client that opens one connection per request and exchanges JSON bodies.
 
 use docent_runtime::net::Net;
 use serde_json::Value;
@@ -8,25 +8,25 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// An HTTP response with a JSON body.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Its status code.
+    /// The HTTP status code.
     pub status: u16,
-    /// Its body; null where it is no JSON.
+    /// The parsed body, or null if it is not valid JSON.
     pub body: Value,
 }
 
 /// The reason a request got no response.
 #[derive(Clone, Debug)]
 pub struct NoAnswer {
-    /// `refused`, `reset`, `timeout`.
+    /// One of `refused`, `reset` and `timeout`.
     pub kind: &'static str,
-    /// Whether the request surely never left.
+    /// True if the request was definitely not sent, so it cannot have taken effect.
     pub is_unsent: bool,
 }
 
-/// Asks `addr` and waits for the answer, at most `within`.
+/// Sends a request to `addr` and waits for the response. The timeout includes connecting.
 ///
 /// # Errors
-/// Whatever kept an answer from coming.
+/// Fails if the connection is refused or reset, or if the timeout expires.
 pub async fn ask(
     net: &dyn Net,
     addr: &str,
@@ -59,7 +59,7 @@ pub async fn ask(
     }
 }
 
-/// The answer of these bytes; `None` where they are not all of one.
+/// Parses an HTTP response. Returns `None` if it is incomplete or malformed.
 fn parse(bytes: &[u8]) -> Option<Answer> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, body) = (std::str::from_utf8(&bytes[..end]).ok()?, &bytes[end + 4..]);

@@ -26,16 +26,16 @@ use std::time::Duration;
 const ID_PREFIX: &str = "person-";
 /// The mean time between the arrivals of two people, in milliseconds.
 const ARRIVAL_INTERVAL_MS: u64 = 1_500;
-/// Longer than an election and shorter than a gateway's write deadline, so that clients abandon merges that go on.
+/// Longer than an election and shorter than a gateway's write deadline, so that clients abandon merges in progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The share of merges whose client hangs up early. A fault alone rarely falls into the few milliseconds of a merge.
+/// The percentage of merges whose client disconnects early. A merge takes only milliseconds, so faults rarely hit one.
 const ABANDONED_MERGES_PERCENT: u8 = 20;
-/// Such a client hangs up after this many milliseconds.
+/// The range of times after which such a client disconnects, in milliseconds.
 const ABANDON_AFTER_MS: std::ops::Range<u64> = 6..24;
-/// Enough to read the largest shards through the slowest line.
+/// Long enough to read the largest shards over the slowest link.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Attempts of each call and snapshot at the audit.
+/// The maximum number of attempts for each call, backup and export during the audit.
 const AUDIT_ATTEMPTS: usize = 5;
 
 /// Returns true if `user` is an id of this workload.
@@ -63,7 +63,7 @@ fn now() -> Duration {
 }
 
 impl IdentityClient {
-    /// Starts new people until `is_over` is set, and then waits for their last calls.
+    /// Starts new people until the stop flag is set, and then waits for their remaining calls.
     pub async fn run(&self, is_over: &Cell<bool>) {
         let arrivals = futures::stream::unfold(0, |number| async move {
             let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.chance.borrow_mut().below(ARRIVAL_INTERVAL_MS);
@@ -88,16 +88,16 @@ impl IdentityClient {
                 let gateway = self.chance.borrow_mut().pick(&self.gateways);
                 self.call(gateway, &user, call).await;
             }
-            // A snapshot may fail while faults run. Only one that reports success promises anything.
+            // A backup or export may fail while faults are active. Only successful ones are checked.
             Action::Snapshot(source) if self.takes_snapshots_under_load => drop(self.snapshot(source).await),
             Action::Snapshot(_) => {}
         }
     }
 
-    /// Takes a backup and an export of the cluster at rest, and then writes and reads every id.
+    /// Takes a backup and an export of the quiescent cluster, and then writes and reads every id.
     ///
     /// # Errors
-    /// The reason why no backup or no export could be taken.
+    /// Returns the reason if no backup or no export could be taken.
     pub async fn audit(&self) -> Result<(), String> {
         for source in SnapshotSource::ALL.iter().copied() {
             let mut result = self.snapshot(source).await;
@@ -116,7 +116,7 @@ impl IdentityClient {
     }
 
     async fn call_with_retries(&self, user: &str, call: &IdentityCall) {
-        // The nodes take turns, because one of them may be gone for good.
+        // Try the nodes in turn, because one of them may be permanently down.
         let first = self.chance.borrow_mut().below(self.gateways.len() as u64) as usize;
         for gateway in self.gateways.iter().cycle().skip(first).take(AUDIT_ATTEMPTS) {
             let outcome = self.call(gateway, user, call.clone()).await;

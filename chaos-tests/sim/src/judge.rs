@@ -8,15 +8,15 @@ use docent_trial::scenario::Expect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Parts of log lines that a fault explains, beside those that the checker knows.
+/// Substrings of log lines that are expected after a given fault, in addition to those that the log checker allows.
 const EXPLAINED: &[(Kind, &str)] =
     &[(Kind::DiskFull, "the disk is full: this node takes no writes and goes on reading")];
 
-/// The verdict over one run, as its process tells it to the batch.
+/// The result of checking one run. A child process sends it to the batch runner as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
-    /// Nothing is wrong.
+    /// True if all checkers passed and the run did not get stuck.
     pub is_pass: bool,
     pub judgement: Judgement,
     /// The reason the run got stuck, if it did.
@@ -25,7 +25,7 @@ pub struct Report {
     pub sights: BTreeMap<Sight, u64>,
     /// Counts of injected faults.
     pub faults: BTreeMap<Kind, u64>,
-    /// Operations of clients.
+    /// The number of client operations.
     pub operations: u64,
     /// The digest of the trace.
     pub trace: String,
@@ -34,9 +34,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Judges a run.
+    /// Runs all checkers on the history of a run.
     pub fn of(seed: u64, ran: &Ran) -> Report {
-        // What every single run must have seen is little; what the seeds together must have seen is the batch's.
+        // A single run has to observe very little. The batch enforces coverage minimums over all of its seeds.
         let is_done = |kind: Kind| ran.history.faults.iter().any(|mark| mark.fault.kind() == kind);
         let explained = EXPLAINED.iter().filter(|(kind, _)| is_done(*kind)).map(|(_, line)| (*line).to_owned());
         let logs = explained.collect();
@@ -56,7 +56,7 @@ impl Report {
         }
     }
 
-    /// One line per checker that did not pass, after one for a stuck run.
+    /// Returns one line per checker that did not pass, preceded by the reason if the run got stuck.
     pub fn complaints(&self) -> Vec<String> {
         let is_well = |verdict: &Verdict| matches!(verdict, Verdict::Pass { .. } | Verdict::NotApplicable { .. });
         let wrong = self.judgement.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));

@@ -1,26 +1,28 @@
-//! A whole cluster in one process, on simulated time, network and disks: the same seed gives the same run.
+//! Deterministic simulation of a whole cluster in one process. Time, network and disks are simulated, so the same seed
+//! always produces the same run.
 //!
-//! Nodes and coordinators are the real code, on [turmoil](https://docs.rs/turmoil): one thread, one runtime a host, time that stands still
-//! while work is done. What is simulated lies behind the seams of `docent_runtime::Platform`; what of a process still depends on chance
-//! (hash keys, generators, addresses) is taken away by [`ground`].
+//! Nodes and coordinators run their production code on [turmoil](https://docs.rs/turmoil), which uses a single thread
+//! and one runtime per host, and does not advance time while a task runs. The simulated parts implement the traits of
+//! `docent_runtime::Platform`. The [`determinism`] module removes the remaining sources of randomness: hash keys,
+//! random number generators and memory addresses.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`ground`] | runs the process again with randomness seeded and clocks standing still |
-//! | [`chance`] | the run's own dice |
-//! | [`trace`] | what happened, as a digest and as text |
-//! | [`log`] | what members say and apply, by host |
-//! | [`links`], [`net`] | the network and what it does to bytes |
-//! | [`shape`] | the size of a cluster and the settings of its members |
-//! | [`member`] | disk, clock and software of a host |
-//! | [`cluster`], [`faults`], [`moves`] | all hosts, what can be done to them, and replicas on their way |
-//! | [`space`], [`plots`] | the schedule of a seed |
-//! | [`rest`] | what still goes on in a cluster that nobody troubles |
-//! | [`http`], [`reading`], [`workload`], [`operator`] | clients |
-//! | [`identity`] | the client that merges ids and takes backups |
-//! | [`recorder`], [`audit`], [`run`] | one run and its history |
-//! | [`judge`] | its verdict |
-//! | [`batch`] | many runs, each in a process of its own; shrinking |
+//! | [`determinism`] | re-executes the process with seeded randomness and frozen clocks |
+//! | [`rng`] | provides the simulation's random number streams |
+//! | [`trace`] | records what happened, as a digest and as text |
+//! | [`log_capture`] | captures each host's log lines and applied entries |
+//! | [`links`], [`net`] | simulate the network and its faults |
+//! | [`topology`] | defines the cluster's size and its members' settings |
+//! | [`member`] | runs a node or coordinator on a simulated disk and clock |
+//! | [`cluster`], [`faults`], [`moves`] | run all hosts, inject faults and track replica moves |
+//! | [`fault_space`], [`directed_schedules`] | derive a fault schedule from a seed |
+//! | [`quiescence`] | detects work still in progress after the faults end |
+//! | [`http`], [`response_decoder`], [`workload`], [`operator`] | implement the clients |
+//! | [`identity`] | implements the client that merges ids and takes backups |
+//! | [`recorder`], [`audit`], [`run`] | execute one run and record its history |
+//! | [`report`] | checks the history and reports the verdicts |
+//! | [`batch`] | runs many seeds in separate processes, and shrinks schedules |
 
 pub mod audit;
 pub mod batch;

@@ -1,7 +1,8 @@
 //! Simulated links between hosts. A link delivers, holds or delays bytes, or breaks the connection.
 //!
-//! Connections are TCP, so what a network loses comes later: bytes of a cut link wait on the receiver's side until it is whole again, a lost
-//! packet comes after the time of a retransmission. What never comes back is found by time-outs, as in life.
+//! Connections use TCP, so packet loss appears as delay. Bytes sent over a partitioned link wait at the receiver until
+//! the link heals, and a lost packet arrives after a retransmission timeout. As on a real network, members detect a
+//! lasting partition only through their own timeouts.
 
 use crate::chance::Chance;
 use crate::trace::Trace;
@@ -11,36 +12,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-/// The first retransmission of Linux; each further one waits twice as long.
+/// The first retransmission timeout on Linux. It doubles with each further retransmission.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// A direction: from, to.
+/// One direction of a link, as (sender, receiver).
 pub type Way = (IpAddr, IpAddr);
 
 /// The faults active on a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
     pub is_cut: bool,
-    /// So many packets of 100 are lost at first.
+    /// The percentage of packets that are lost and must be retransmitted.
     pub loss_percent: u8,
-    /// Everything comes so much later.
+    /// The fixed delay added to every packet.
     pub delay_ms: u32,
-    /// And by up to this more.
+    /// The maximum random delay added on top of `delay_ms`.
     pub jitter_ms: u32,
-    /// So many thousand bits pass in a second; 0 for all.
+    /// The bandwidth limit in kbit/s, or 0 for no limit.
     pub kbit: u32,
-    /// Nobody can connect this way.
+    /// Whether new connections in this direction are refused.
     pub is_refused: bool,
 }
 
 /// The state of the machine at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Machine {
-    /// A process that listens.
+    /// The process is running and listening.
     Up,
-    /// The machine runs and nobody listens: connections are refused.
+    /// The machine is running but the process is not, so connections are refused.
     Silent,
-    /// No power: nothing answers.
+    /// The machine has no power or its process is paused, so packets get no response.
     Dark,
 }
 
@@ -54,25 +55,25 @@ pub struct Links {
 struct State {
     ways: BTreeMap<Way, Trouble>,
     machines: BTreeMap<IpAddr, Machine>,
-    /// Connections made before their ends were last reset are broken.
+    /// The number of resets of each host. A connection breaks when the count changes for either of its ends.
     resets: BTreeMap<IpAddr, u64>,
-    /// As `resets`, for connections made this way.
+    /// Like `resets`, but only for connections opened in one direction.
     broken: BTreeMap<Way, u64>,
     chance: Chance,
     wakers: Vec<Waker>,
-    /// Readers that wait for bytes, by connection's end: they learn at once that it broke.
+    /// The wakers of blocked readers by endpoint id, so that they notice a reset immediately.
     readers: BTreeMap<u64, Waker>,
     ends: u64,
     retransmitted: u64,
     /// Each host's bandwidth per direction, in kbit/s. Healing does not change it.
     lines: BTreeMap<IpAddr, u32>,
-    /// Until when a line, or a way that was slowed, is busy with what was sent.
+    /// The time until which each rate-limited link is busy transmitting data that was already sent.
     busy: BTreeMap<Way, Duration>,
     queued: u64,
 }
 
 impl Links {
-    /// A whole network.
+    /// Creates a network without faults.
     pub fn new(seed: u64, trace: Trace) -> Links {
         let state = State {
             ways: BTreeMap::new(),
@@ -95,28 +96,28 @@ impl Links {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes what happens on the way from one host to another.
+    /// Updates the faults in one direction of a link, and wakes the tasks waiting for delivery.
     pub fn change(&self, way: Way, change: impl FnOnce(&mut Trouble)) {
         let mut state = self.state();
         change(state.ways.entry(way).or_default());
         state.wake();
     }
 
-    /// Mends every way from and to `host`.
+    /// Removes the faults of all links from and to `host`.
     pub fn mend(&self, host: IpAddr) {
         let mut state = self.state();
         state.ways.retain(|(from, to), _| *from != host && *to != host);
         state.wake();
     }
 
-    /// Says what there is at an address from now on.
+    /// Sets the state of the machine at an address.
     pub fn set_machine(&self, host: IpAddr, machine: Machine) {
         let mut state = self.state();
         state.machines.insert(host, machine);
         state.wake();
     }
 
-    /// Breaks every connection of `host`, once.
+    /// Resets all existing connections of `host`. New connections are not affected.
     pub fn reset(&self, host: IpAddr) {
         let mut state = self.state();
         *state.resets.entry(host).or_default() += 1;
@@ -124,7 +125,7 @@ impl Links {
         state.wake_readers();
     }
 
-    /// Breaks the connections that were made this way, and lets nobody connect until it is mended.
+    /// Resets the connections opened in this direction, and refuses new ones until the link is healed.
     pub fn refuse(&self, way: Way) {
         let mut state = self.state();
         state.ways.entry(way).or_default().is_refused = true;
@@ -132,27 +133,28 @@ impl Links {
         state.wake_readers();
     }
 
-    /// Whether connections this way are refused.
+    /// Returns true if connections in this direction are refused.
     pub(crate) fn is_refused(&self, way: Way) -> bool {
         self.state().ways.get(&way).is_some_and(|trouble| trouble.is_refused)
     }
 
-    /// Says what the line of a host carries, in thousand bits a second.
+    /// Limits a host's bandwidth to `kbit` kbit/s in each direction.
     pub fn set_line(&self, host: IpAddr, kbit: u32) {
         self.state().lines.insert(host, kbit);
     }
 
-    /// Times that something waited because a line carries no more.
+    /// Returns the number of transmissions that were delayed by a bandwidth limit.
     pub fn queued(&self) -> u64 {
         self.state().queued
     }
 
-    /// Whether a way has a rate: then what is sent on it goes in small pieces, so that connections share it.
+    /// Returns true if a bandwidth limit applies. Data is then delivered in small chunks, so that connections share the
+    /// link.
     pub(crate) fn has_rate(&self, way: Way) -> bool {
         !self.state().rates(way).is_empty()
     }
 
-    /// The time to transmit `bytes`, including the wait behind data already queued on the same lines.
+    /// Reserves the link for `bytes`, and returns the time to transmit them, including the wait behind queued data.
     pub(crate) fn transmission(&self, way: Way, bytes: usize, now: Duration) -> Duration {
         let mut state = self.state();
         let mut over = now;
@@ -165,12 +167,12 @@ impl Links {
         over - now
     }
 
-    /// Packets that were lost and sent again.
+    /// Returns the number of packets that were lost and retransmitted.
     pub fn retransmitted(&self) -> u64 {
         self.state().retransmitted
     }
 
-    /// Ways on which nothing passes.
+    /// Returns true if this direction is partitioned or either machine is unreachable.
     pub fn is_cut(&self, way: Way) -> bool {
         let state = self.state();
         state.is_dark(way.0) || state.is_dark(way.1) || state.ways.get(&way).is_some_and(|way| way.is_cut)
@@ -180,36 +182,37 @@ impl Links {
         self.state().machines.get(&host).copied().unwrap_or(Machine::Up)
     }
 
-    /// The age of a connection that was made this way: it is broken once this differs.
+    /// Returns a counter that increases whenever connections opened in this direction are reset. A connection is broken
+    /// once the counter differs from its value at the time of opening.
     pub(crate) fn age(&self, made: Way) -> u64 {
         let state = self.state();
         let resets = [made.0, made.1].iter().filter_map(|host| state.resets.get(host)).sum::<u64>();
         resets + state.broken.get(&made).copied().unwrap_or(0)
     }
 
-    /// A number for one end of a connection.
+    /// Allocates a unique id for one end of a connection.
     pub(crate) fn new_end(&self) -> u64 {
         let mut state = self.state();
         state.ends += 1;
         state.ends
     }
 
-    /// Wakes an end's reader when its connection may have broken.
+    /// Registers the waker of an endpoint's reader, to be woken when its connection may have been reset.
     pub(crate) fn wait_broken(&self, end: u64, waker: &Waker) {
         self.state().readers.insert(end, waker.clone());
     }
 
-    /// Forgets an end that is gone.
+    /// Removes the waker of a closed endpoint.
     pub(crate) fn forget_end(&self, end: u64) {
         self.state().readers.remove(&end);
     }
 
-    /// Whether bytes pass now; else `waker` is woken when that may have changed.
+    /// Returns true if bytes can be delivered now. Otherwise registers `waker`, to be woken when that may have changed.
     pub(crate) fn passes(&self, way: Way, waker: &Waker) -> bool {
         let mut state = self.state();
         let is_cut = state.is_dark(way.0) || state.is_dark(way.1) || state.ways.get(&way).is_some_and(|way| way.is_cut);
         if is_cut && !state.wakers.iter().any(|known| known.will_wake(waker)) {
-            // What is on its way now is lost, and comes again when the way is whole.
+            // Data in flight counts as lost, and is retransmitted when the link heals.
             state.retransmitted += 1;
             state.wakers.push(waker.clone());
         }
@@ -225,7 +228,7 @@ impl Links {
             late += Duration::from_millis(state.chance.below(u64::from(trouble.jitter_ms) + 1));
         }
         let mut wait = RETRANSMIT;
-        // At some point a connection would be given up; keep-alives do that earlier.
+        // Bound the backoff. TCP would abort the connection eventually, and keep-alives would do so sooner.
         while state.chance.percent(trouble.loss_percent) && wait < RETRANSMIT * 16 {
             state.retransmitted += 1;
             late += wait;
@@ -240,7 +243,8 @@ impl Links {
 }
 
 impl State {
-    /// The lines between two hosts that have a rate: the sender's out, the receiver's in, and the way itself.
+    /// Returns the bandwidth limits that apply to a direction: the sender's uplink, the receiver's downlink, and any
+    /// fault on the link itself.
     fn rates(&self, way: Way) -> Vec<(Way, u32)> {
         let (from, to) = way;
         let nowhere = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);

@@ -12,10 +12,10 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Of this target are events about applied entries: `group`, `index`, `term`, `hash`.
+/// The `tracing` target of events that report an applied entry. Their fields are `group`, `index`, `term` and `hash`.
 pub const APPLIED: &str = "docent_raft::applied";
 
-/// Of this target are events about entries that a log dropped because a later leader has others.
+/// The `tracing` target of events that report the truncation of entries that conflict with a later leader's log.
 pub const TRUNCATED: &str = "docent_raft::truncated";
 
 thread_local! {
@@ -23,7 +23,7 @@ thread_local! {
     static HOSTS: RefCell<Vec<Arc<str>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The host that runs now.
+/// Returns the name of the host whose code is currently running, if any.
 pub fn host() -> Option<Arc<str>> {
     HOSTS.with_borrow(|hosts| hosts.last().cloned())
 }
@@ -46,11 +46,11 @@ pub struct AppliedEntry {
     /// Simulated time.
     pub at: Duration,
     pub host: String,
-    /// The raft group's number.
+    /// The Raft group id.
     pub group: u64,
     pub index: u64,
     pub term: u64,
-    /// Of its content.
+    /// The hash of the entry's content.
     pub hash: u64,
 }
 
@@ -60,10 +60,10 @@ pub struct Log {
     shared: Arc<Mutex<Said>>,
 }
 
-/// Everything that was said.
+/// The log output captured from all hosts.
 #[derive(Default)]
 pub struct Said {
-    /// Warnings and worse.
+    /// Warnings, errors and panics.
     pub lines: Vec<Line>,
     pub applied: Vec<AppliedEntry>,
     /// Number of Raft log truncations.
@@ -76,17 +76,18 @@ impl Log {
         std::mem::take(&mut *self.shared.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Adds a line by hand: a panic.
+    /// Adds a line that did not come through `tracing`, such as a panic message.
     pub fn say(&self, level: Loud, text: String) {
         let host = host().map_or_else(String::new, |host| host.to_string());
         let at = turmoil::sim_elapsed().unwrap_or_default();
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).lines.push(Line { at, host, level, text });
     }
 
-    /// Listens to this process from now on; `verbose` prints every line to stderr.
+    /// Installs the global `tracing` subscriber and a panic hook. If `verbose` is set, lines up to that level are also
+    /// printed to stderr.
     pub fn listen(&self, trace: Trace, verbose: Option<Level>) {
         let listener = Listener { log: self.clone(), trace, verbose, spans: Mutex::default(), next: AtomicU64::new(1) };
-        // Fails only where somebody listens already, which in our own process is nobody.
+        // This fails only if a subscriber is already installed, and nothing else in this process installs one.
         let _first = tracing::subscriber::set_global_default(listener);
         let log = self.clone();
         std::panic::set_hook(Box::new(move |panic| {

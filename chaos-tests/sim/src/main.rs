@@ -1,4 +1,4 @@
-//! `docent-sim`: runs of the simulation, by seed.
+//! The `docent-sim` command, which runs, repeats and shrinks simulations by seed.
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
@@ -11,7 +11,7 @@ use docent_types::sabotage;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Whole clusters of Docent in one process, on simulated time, network and disks: the same seed gives the same run
+/// Simulate a Docent cluster in one process, with simulated time, network and disks. The same seed gives the same run
 #[derive(Parser)]
 #[command(name = "docent-sim", version)]
 struct Args {
@@ -21,20 +21,20 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one seed and judge it
+    /// Run one seed and check its history
     Run(RunArgs),
-    /// Run many seeds, each in a process of its own
+    /// Run many seeds, each in its own process
     Batch {
-        /// From and to, both included: 1..200
+        /// Inclusive range of seeds, such as 1..200
         #[arg(long, value_name = "A..B", default_value = "")]
         seeds: String,
-        /// Seeds that failed once and must not again, one a line
+        /// File of seeds that failed in the past, one per line
         #[arg(long, value_name = "FILE")]
         regressions: Option<PathBuf>,
-        /// Runs at the same time
+        /// Number of concurrent runs
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Print one line of JSON at the end, and nothing else
+        /// Print only the final summary, as one line of JSON
         #[arg(long)]
         json: bool,
     },
@@ -44,15 +44,15 @@ enum Command {
         #[arg(long)]
         seed: u64,
     },
-    /// Make the schedule of a failing seed as small as it still fails
+    /// Shrink the schedule of a failing seed to a minimal one that still fails
     Shrink {
         /// Seed of the failing run
         #[arg(long)]
         seed: u64,
-        /// Begin with this schedule instead of the seed's own
+        /// Start from this schedule instead of the one generated from the seed
         #[arg(long, value_name = "FILE")]
         schedule: Option<PathBuf>,
-        /// Runs at most
+        /// Maximum number of runs
         #[arg(long, default_value_t = 100)]
         budget: u32,
     },
@@ -63,28 +63,28 @@ struct RunArgs {
     /// Seed that determines the whole run
     #[arg(long)]
     seed: u64,
-    /// Count the seeds of this theme alone: `--theme moves --seed 2` is the second that is about moves
+    /// Treat --seed as an index into this theme's seeds: `--theme moves --seed 2` runs the second seed of that theme
     #[arg(long, conflicts_with = "scenario")]
     theme: Option<space::Theme>,
-    /// Carry out this schedule instead of the seed's own
+    /// Run this schedule instead of the one generated from the seed
     #[arg(long, value_name = "FILE")]
     schedule: Option<PathBuf>,
-    /// Start the cluster of this scenario (JSON) and carry it out, instead of the seed's own
+    /// Take the cluster and the schedule from this scenario (JSON) instead of generating them from the seed
     #[arg(long, value_name = "FILE", conflicts_with = "schedule")]
     scenario: Option<PathBuf>,
-    /// Write what happens, a line a message, fault, applied entry and log line
+    /// Write the trace to this file, with one line per message, fault, applied entry and log line
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Write the history that the checkers judge, as JSON lines
+    /// Write the history that the checkers read to this file, as JSON lines
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Print what members say, from this loudness on: warn, info, debug
+    /// Print the members' logs at this level: warn, info or debug
     #[arg(long, value_name = "LEVEL")]
     log: Option<tracing::Level>,
-    /// Print the schedule and run nothing
+    /// Print the schedule and exit without running it
     #[arg(long)]
     print_schedule: bool,
-    /// Tell the verdict as one line of JSON
+    /// Print the report as one line of JSON
     #[arg(long)]
     report: bool,
 }

@@ -1,4 +1,4 @@
-//! A member as a host of the simulation: its disk, its clock, and the software that runs on it.
+//! Runs a node or coordinator as a simulated host, with its own disk and clock.
 
 use crate::chance::Chance;
 use crate::links::Links;
@@ -22,13 +22,13 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The simulated wall clock begins where the shim's stands: 2026-01-01T00:00:00Z.
+/// The start of the simulated wall clock, 2026-01-01T00:00:00Z. The shim's frozen clock shows the same time.
 const EPOCH_MS: i64 = 1_767_225_600_000;
 /// Sampling interval for the status of a member's Raft groups.
 const LOOK: Duration = Duration::from_millis(20);
-/// An unhurried disk.
+/// The range of a sync's latency without faults, in microseconds.
 const SYNC_US: std::ops::Range<u64> = 300..2_500;
-/// No two machines have the same: so many times longer takes a sync of a member's own disk.
+/// Factors for the sync latency. Each member gets one at random, because real disks differ in speed.
 const SLOWNESS: &[u64] = &[1, 1, 1, 2, 10];
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
@@ -41,9 +41,9 @@ pub struct Body {
     pub member: Member,
     pub host: IpAddr,
     pub disk: MemDisk,
-    /// Wall clock offset.
+    /// The offset of the wall clock, in milliseconds.
     pub clock_off_ms: Arc<AtomicI64>,
-    /// Extra latency of each sync.
+    /// The extra latency of each sync, in milliseconds.
     pub slow_sync_ms: Arc<AtomicU64>,
     shared: Arc<Mutex<Shared>>,
 }
@@ -61,15 +61,15 @@ struct Shared {
 /// The outcome of a process that exited by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// As it was asked to; `false` where something did not end in time.
+    /// The process shut down on request. The flag is false if some task did not stop in time.
     InOrder(bool),
-    /// It could not go on.
+    /// The process exited because of this fatal error.
     Fatal(String),
 }
 
 struct SimClock {
     off_ms: Arc<AtomicI64>,
-    /// For whoever asks when no host runs.
+    /// The last simulated time that was read. It is returned when the clock is read outside any host.
     last: Mutex<Duration>,
 }
 
@@ -86,7 +86,7 @@ impl Clock for SimClock {
 }
 
 impl Body {
-    /// A member with an empty disk.
+    /// Creates the handle of a member with an empty disk.
     pub fn new(member: Member, host: IpAddr) -> Body {
         Body {
             member,
@@ -102,7 +102,7 @@ impl Body {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `errand` on the host when its process next looks.
+    /// Queues a task, which the process starts at its next status poll.
     pub fn send(&self, errand: Errand) {
         self.shared().errands.push_back(errand);
     }
@@ -122,17 +122,17 @@ impl Body {
         std::mem::take(&mut self.shared().seen)
     }
 
-    /// Its groups when it was last looked at; none since its process is gone.
+    /// Returns the status of the member's Raft groups at the last poll. The list is empty while the process is down.
     pub fn groups(&self) -> Vec<Status> {
         self.shared().last.values().cloned().collect()
     }
 
-    /// The catalog as its coordinator knew it when it was last looked at.
+    /// Returns the cluster metadata that a coordinator had at the last poll, or `None` for a node.
     pub fn catalog(&self) -> Option<Arc<Catalog>> {
         self.shared().catalog.clone()
     }
 
-    /// Its process is gone: what was asked of it is not done.
+    /// Clears the state of a process that has exited. Queued tasks and shutdown requests are discarded.
     pub fn forget_process(&self) {
         let mut shared = self.shared();
         *shared = Shared { seen: std::mem::take(&mut shared.seen), ..Shared::default() };
@@ -220,14 +220,15 @@ pub async fn run_node(body: Body, settings: docent_node::Settings, platform: Pla
     body.end(Ended::InOrder(is_orderly));
 }
 
-/// Looks at the groups and runs errands, until the process cannot go on (why) or is asked to end (`None`).
+/// Polls the Raft groups and runs host tasks. Returns the reason after a fatal error, or `None` when shutdown is
+/// requested.
 async fn attend(
     body: &Body,
     supervisor: &Supervisor,
     groups: impl Fn() -> Vec<Group>,
     gateway: Option<&Gateway>,
 ) -> Option<String> {
-    // Errands run beside the sampling, because a backup may wait for seconds while leaders change.
+    // Tasks run concurrently with the polling, because a backup may wait for seconds while leaders change.
     let mut running = FuturesUnordered::new();
     let mut next_look = tokio::time::Instant::now() + LOOK;
     loop {

@@ -1,4 +1,4 @@
-//! Replicas on their way: what the newest catalog says of them, and how far their groups are.
+//! Tracks replica moves in the latest cluster metadata, so that a fault can be triggered in a given phase of a move.
 
 use crate::cluster::{Cluster, Life, group};
 use crate::shape;
@@ -11,12 +11,12 @@ use docent_types::catalog::{Catalog, ModelState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A replica on its way.
+/// A replica move observed in the cluster metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Way {
     from: Option<Member>,
     to: Member,
-    /// The replica that comes.
+    /// The id of the replica being added.
     new: u64,
 }
 
@@ -29,19 +29,20 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Source and target of the move that is under way, or was last: a replica that leaves is still there when the catalog has done with it.
+    /// Returns the source and target of the most recently started move, even if it has finished, because the old
+    /// replica still exists for a while after the move disappears from the cluster metadata.
     pub fn parties(&self) -> Option<(Option<Member>, Option<Member>)> {
         self.last.map(|(_, way)| (way.from, Some(way.to)))
     }
 
-    /// The newest catalog that any coordinator had.
+    /// Returns the latest cluster metadata observed on any coordinator.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 }
 
 impl Cluster {
-    /// Looks at the newest catalog that a living coordinator has, and tells which moves began and ended.
+    /// Reads the latest cluster metadata of the running coordinators, and records the moves that started or finished.
     pub fn follow_moves(&mut self) {
         let known = self.hosts.values().filter_map(|host| host.body.catalog()).max_by_key(|catalog| catalog.index);
         let Some(catalog) = known.filter(|catalog| catalog.index > self.moves.catalog.index) else { return };
@@ -52,7 +53,7 @@ impl Cluster {
             let old = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
             let Some(to) = self.member_of(&catalog, change.new.node) else { continue };
             let from = old.and_then(|old| self.member_of(&catalog, old.node));
-            // The catalog shows the new replicas before it has done with the change.
+            // The metadata lists the new replicas before the move finishes, so reuse the source observed earlier.
             let way = before.get(&group).copied().filter(|way| way.new == change.new.id.0);
             let way = way.unwrap_or(Way { from, to, new: change.new.id.0 });
             if self.moves.now.insert(group, way).is_none() && before.get(&group) != Some(&way) {
@@ -72,13 +73,13 @@ impl Cluster {
         found.map(|(member, _)| *member)
     }
 
-    /// Whether a node of the catalog is one of those that are there, or come back.
+    /// Returns true if the node is running or can be restarted, that is, if it was not killed permanently.
     pub fn is_there(&self, node: NodeId) -> bool {
         let member = self.member_of(&self.moves.catalog, node);
         member.and_then(|member| self.hosts.get(&member)).is_some_and(|host| !host.is_gone)
     }
 
-    /// Whether the last move is so far.
+    /// Returns true if the most recent move is in the given phase.
     pub fn is_moving(&self, phase: MovePhase) -> bool {
         let Some((group, way)) = self.moves.last else { return false };
         let is_begun = self.moves.now.contains_key(&group);
@@ -87,7 +88,8 @@ impl Cluster {
         match phase {
             MovePhase::Begun => is_begun,
             MovePhase::Learner => is_begun && leader.is_some_and(|leader| learns(&leader)),
-            // Joint memberships are too short to be met: that the learner has what the leader has is taken for one, as in the lab.
+            // Joint consensus is too brief to be sampled reliably. As in the test cluster, a learner that has caught up
+            // with the leader also counts as this phase.
             MovePhase::Joint => leader.is_some_and(|leader| {
                 let has_all = leader.matched.get(&way.new).is_some_and(|matched| *matched == leader.last_log);
                 leader.is_joint || (learns(&leader) && has_all)
@@ -96,15 +98,15 @@ impl Cluster {
         }
     }
 
-    /// The status of a group's leader. If several replicas claim to lead, the highest term wins.
+    /// Returns the status of a group's leader. If several replicas claim to lead, the highest term wins.
     fn leader_of(&self, wanted: Group) -> Option<Status> {
         let up = self.hosts.values().filter(|host| host.life == Life::Up);
         let statuses = up.flat_map(|host| host.body.groups());
         statuses.filter(|status| group(status.group) == wanted && status.is_leader()).max_by_key(|status| status.term)
     }
 
-    /// Of several sources the newest replica goes, so that the same order twice moves it there and back; of several targets the first that
-    /// has none gets it.
+    /// Chooses the source and target of a move. The source is the candidate with the newest replica, so that repeating
+    /// a request moves the replica back. The target is the first running candidate without a replica of the shard.
     pub fn way_of(&self, shard: Group, from: &BTreeSet<Member>, to: &BTreeSet<Member>) -> Option<(Member, Member)> {
         let replica = |member: &Member| {
             let groups = self.hosts.get(member)?.body.groups();
@@ -116,13 +118,13 @@ impl Cluster {
         source.copied().zip(target.copied())
     }
 
-    /// The newest version that waits to go live, or was live.
+    /// Returns the newest model version that is staged or retired, and can therefore be activated.
     pub fn waiting_version(&self) -> Option<u64> {
         let waits = |state: ModelState| matches!(state, ModelState::Staged | ModelState::Retired);
         self.moves.catalog.models.values().filter(|model| waits(model.state)).map(|model| model.version).max()
     }
 
-    /// Whether a version waits for its activation.
+    /// Returns true if a model version is staged and waiting for activation.
     pub fn is_staged(&self) -> bool {
         self.moves.catalog.models.values().any(|model| model.state == ModelState::Staged)
     }

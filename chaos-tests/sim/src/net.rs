@@ -1,4 +1,4 @@
-//! The network seam over turmoil: its streams, and between them what [`Links`] says.
+//! Implements the runtime's network traits on turmoil's TCP streams, applying the faults stored in [`NetworkLinks`].
 
 use crate::links::{Links, Machine, Way};
 use docent_runtime::net::{Listen, Net, Socket};
@@ -13,14 +13,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// Bytes of one read.
+/// The maximum size of one read.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Of a line with a rate: so little that no connection keeps the others waiting.
+/// The maximum size of one read on a rate-limited link. It is small so that one connection cannot starve the others.
 const PIECE_BYTES: usize = 2 << 10;
-/// A refusal takes a round trip.
+/// The time until a connection is refused, which is one round trip.
 const REFUSED_AFTER: Duration = Duration::from_millis(2);
 
-/// The network as one host has it.
+/// One host's access to the simulated network.
 #[derive(Clone)]
 pub struct SimNet {
     here: IpAddr,
@@ -28,7 +28,7 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    /// Of the host with this address.
+    /// Creates the network interface of the host with this address.
     pub fn new(here: IpAddr, links: Links) -> SimNet {
         SimNet { here, links }
     }
@@ -37,7 +37,7 @@ impl SimNet {
         let there: SocketAddr = addr.parse().map_err(|_| io::Error::other(format!("{addr} is no address")))?;
         let (out, back) = ((self.here, there.ip()), (there.ip(), self.here));
         std::future::poll_fn(|cx| {
-            // Both, so that either wakes.
+            // `&` does not short-circuit, so the waker is registered for both directions.
             let passes = self.links.passes(out, cx.waker()) & self.links.passes(back, cx.waker());
             if passes { Poll::Ready(()) } else { Poll::Pending }
         })
@@ -91,7 +91,7 @@ impl Listen for Door {
     }
 }
 
-/// A stream whose incoming bytes wait for their link.
+/// A TCP stream whose incoming bytes are held back while their link is partitioned, delayed or busy.
 struct Linked {
     stream: TcpStream,
     links: Links,
@@ -99,10 +99,10 @@ struct Linked {
     /// The direction in which the connection was opened.
     made: Way,
     end: u64,
-    /// Ports here and there, for the trace.
+    /// The local and remote port, for the trace.
     ports: (u16, u16),
     age: u64,
-    /// Bytes that came and are late, or that were not read yet.
+    /// Bytes received from turmoil that are still delayed or have not been read yet.
     held: Vec<u8>,
     late: Option<Pin<Box<Sleep>>>,
 }
@@ -128,7 +128,7 @@ impl Drop for Linked {
 
 impl Socket for Linked {
     fn moved_here(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        // There is one runtime.
+        // A simulated host has only one runtime, so the socket does not need to move.
         Ok(self)
     }
 }

@@ -1,4 +1,4 @@
-//! Whoever runs the cluster: asks the gateways whether they are ready, and carries the operator's orders to one of them.
+//! The simulated operator, a client that polls the nodes for readiness and sends administrative requests.
 
 use crate::http;
 use crate::links::Links;
@@ -13,63 +13,64 @@ use std::time::Duration;
 
 const ROUND: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_millis(2_000);
-/// Orders are repeated at other gateways so often.
+/// The maximum number of attempts for a request. Each attempt goes to the next gateway.
 const REPEATS: usize = 3;
 
-/// A POST to whatever gateway takes it.
+/// An administrative POST request, which may be sent to any gateway.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// The fault that it is; `None` for what belongs to every run, or counts as done when it is sent.
+    /// The fault that this request injects. It is `None` for requests that every run makes, and for faults that count
+    /// as injected as soon as the request is queued.
     pub fault: Option<Fault>,
     /// The HTTP request path.
     pub path: String,
-    /// Nodes in it are named by their internal addresses.
+    /// The JSON body. It names nodes by internal address, which is replaced by the node id before sending.
     pub body: Value,
 }
 
-/// The outcome of an order.
+/// The outcome of an operator request.
 #[derive(Clone, Debug)]
 pub struct Done {
     pub order: Order,
-    /// The time the order was sent.
+    /// The simulated time at which the request was sent.
     pub from: Duration,
-    /// The reason it was not carried out, as far as the operator knows.
+    /// The last error, if no attempt succeeded. The request may still have taken effect.
     pub refusal: Option<String>,
 }
 
-/// The operator's order queue, results and readiness counts. Clones share it.
+/// The operator's request queue, results and readiness counts. Clones share it.
 #[derive(Clone, Default)]
 pub struct Desk {
     orders: Rc<RefCell<VecDeque<Order>>>,
-    /// Nodes that said they were ready when they were last asked.
+    /// The number of nodes that were ready at the last poll.
     ready: Rc<Cell<usize>>,
-    /// Rounds made so far.
+    /// The number of completed readiness polls.
     rounds: Rc<Cell<u64>>,
     done: Rc<RefCell<Vec<Done>>>,
 }
 
 impl Desk {
-    /// Asks for something.
+    /// Queues a request, which is sent after the next readiness poll.
     pub fn order(&self, order: Order) {
         self.orders.borrow_mut().push_back(order);
     }
 
-    /// Number of ready nodes.
+    /// Returns the number of nodes that were ready at the last poll.
     pub fn ready(&self) -> usize {
         self.ready.get()
     }
 
-    /// Number of readiness polls so far.
+    /// Returns the number of completed readiness polls.
     pub fn rounds(&self) -> u64 {
         self.rounds.get()
     }
 
-    /// Takes the outcomes of orders finished since the last call.
+    /// Takes the outcomes of the requests that finished since the last call.
     pub fn take_done(&self) -> Vec<Done> {
         std::mem::take(&mut self.done.borrow_mut())
     }
 
-    /// The operator's work, for ever.
+    /// Polls readiness and sends queued requests in a loop. Never returns.
     pub async fn run(self, here: IpAddr, links: Links, gateways: Vec<(Member, String)>) {
         let net = SimNet::new(here, links);
         loop {
@@ -90,7 +91,7 @@ impl Desk {
     }
 }
 
-/// Tries one gateway after the other.
+/// Sends a request to one gateway after another until it succeeds or the attempts run out.
 async fn carry_out(net: &SimNet, gateways: &[(Member, String)], order: &Order) -> Result<(), String> {
     let mut last = "no gateway answered".to_owned();
     for (_, addr) in gateways.iter().cycle().take(REPEATS) {
@@ -113,7 +114,7 @@ async fn carry_out(net: &SimNet, gateways: &[(Member, String)], order: &Order) -
     Err(last)
 }
 
-/// The catalog's number of every node, by internal address.
+/// Returns the id of every node in the cluster metadata, keyed by internal address.
 async fn node_numbers(net: &SimNet, addr: &str) -> Option<BTreeMap<String, u64>> {
     let answer = http::ask(net, addr, "GET", "/v1/cluster", None, PATIENCE).await.ok()?;
     let nodes = answer.body["nodes"].as_array()?;

@@ -1,4 +1,5 @@
-//! Schedules whose steps belong together: what they attack needs several things in one order. The seed moves them in time and between members.
+//! Hand-written fault schedules for bugs that need several faults in a specific order, which random schedules rarely
+//! produce. The seed varies only their timing and targets.
 
 use crate::chance::Chance;
 use crate::run::CHAOS_MS;
@@ -9,7 +10,7 @@ use docent_trial::schedule::{MovePhase, Step, Trigger};
 use docent_trial::target::Target;
 use docent_trial::{Group, Member};
 
-/// The steps of a theme that has a plot; `None` for those that draw from a space.
+/// Returns the directed schedule of a theme, or `None` if the theme's schedules are generated at random.
 pub fn of(theme: Theme, seed: u64, shape: &Shape) -> Option<Vec<Step>> {
     let mut chance = Chance::of(seed, "plot");
     Some(match theme {
@@ -27,7 +28,7 @@ fn node(chance: &mut Chance, shape: &Shape) -> u32 {
     1 + chance.below(u64::from(shape.nodes)) as u32
 }
 
-/// The power fails everywhere at the same moment, a few times.
+/// Cuts the power of all members at the same instant, two or three times.
 fn blackout(chance: &mut Chance) -> Vec<Step> {
     let rounds = 2 + chance.below(2);
     let share = CHAOS_MS / rounds;
@@ -38,7 +39,8 @@ fn blackout(chance: &mut Chance) -> Vec<Step> {
     steps.collect()
 }
 
-/// A node applies what the others committed while its own disk still works on the entries, and dies then; several times.
+/// Repeatedly kills a node with slow syncs, which may have applied committed entries that its own log has not synced
+/// yet.
 fn late_syncs(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     let victim: Target = Member::node(node(chance, shape)).into();
     let ms = 40 + chance.below(80) as u32;
@@ -50,7 +52,8 @@ fn late_syncs(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     steps
 }
 
-/// One coordinator misses what the others commit. Then the leader dies, another loses its directory, and the one that missed it all is back.
+/// Keeps one coordinator down while the others commit entries, then kills the leader, wipes the other follower, and
+/// restarts the coordinator that missed the entries.
 fn empty_coordinators(chance: &mut Chance) -> Vec<Step> {
     let leader_dies = 4_500 + chance.below(1_500);
     let wiped = leader_dies + 50 + chance.below(150);
@@ -63,7 +66,8 @@ fn empty_coordinators(chance: &mut Chance) -> Vec<Step> {
     ]
 }
 
-/// A member goes on from a copy that is some seconds old; when it had time to catch up, another node dies for a while.
+/// Restarts a member from a copy of its data directory that is a few seconds old. Once it has had time to catch up,
+/// kills another node temporarily.
 fn old_copies(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     let first = node(chance, shape);
     let other = first % shape.nodes + 1;
@@ -75,7 +79,7 @@ fn old_copies(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     ]
 }
 
-/// Every shard that is not there yet is sent to a node, which dies for good as soon as the first is on its way.
+/// Moves a replica of every shard to one node, and kills that node permanently as soon as the first move starts.
 fn dead_targets(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     let victim: Target = Member::node(node(chance, shape)).into();
     let at = 500 + chance.below(2_000);
@@ -85,7 +89,8 @@ fn dead_targets(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     moves.map(|fault| Step::at(at, fault)).chain([dies]).collect()
 }
 
-/// The node behind the slow line gets the replicas that it has not, late: each needs the whole log of its shard through that line.
+/// Moves replicas to the node behind the slow link late in the run, so that each must fetch its shard's whole log over
+/// that link.
 fn slow_line(chance: &mut Chance, shape: &Shape) -> Vec<Step> {
     let (victim, _) = shape.slow_line.unwrap_or((Member::node(1), 0));
     let at = 10_000 + chance.below(1_500);

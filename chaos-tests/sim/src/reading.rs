@@ -1,4 +1,4 @@
-//! Answers of the query port as the history has them.
+//! Decodes the HTTP API's responses into the outcomes that a history records.
 
 use crate::http;
 use docent_trial::Position;
@@ -8,7 +8,7 @@ use docent_trial::history::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Decodes the response to a call. An undecodable response becomes a refusal of kind `unreadable`, which no guarantee
+/// Decodes the response to a call. An undecodable response becomes an error of kind `unreadable`, which no guarantee
 /// allows.
 pub fn outcome(call: &Call, answer: &http::Answer) -> Outcome {
     if answer.status == 404 && error_kind(&answer.body) == Some("not_found") {

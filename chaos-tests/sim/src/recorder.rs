@@ -1,4 +1,4 @@
-//! The history while it is written: calls are there from the moment they are made, so that one that never returns is not forgotten.
+//! Records the history of a run. A call is recorded when it starts, so the checkers also see calls that never return.
 
 use docent_trial::History;
 use docent_trial::Member;
@@ -6,19 +6,19 @@ use docent_trial::history::{Call, FaultMark, Header, Observed, Operation, Outcom
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Writes one history. Clones write to it.
+/// Records one history. Clones append to the same history.
 #[derive(Clone)]
 pub struct Recorder {
     history: Arc<Mutex<History>>,
 }
 
-/// Microseconds of a history.
+/// Converts a duration to microseconds, the time unit of histories. Saturates at `u64::MAX`.
 pub fn us(at: Duration) -> u64 {
     u64::try_from(at.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl Recorder {
-    /// An empty history.
+    /// Creates a recorder with an empty history.
     pub fn new(header: Header) -> Recorder {
         Recorder { history: Arc::new(Mutex::new(History::new(header))) }
     }
@@ -27,7 +27,7 @@ impl Recorder {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client calls now. The answer is told to [`Recorder::returned`] under the id that this gives.
+    /// Records the start of a call, and returns the operation id to pass to [`HistoryRecorder::record_return`].
     pub fn called(&self, client: u32, gateway: Member, call: Call) -> u64 {
         let mut history = self.history();
         let id = history.operations.len() as u64;
@@ -37,7 +37,7 @@ impl Recorder {
         id
     }
 
-    /// The answer came, or the client gave up.
+    /// Records the outcome of a call, when its response arrives or the client times out.
     pub fn returned(&self, id: u64, outcome: Outcome) {
         let at = us(turmoil::sim_elapsed().unwrap_or_default());
         if let Some(operation) = self.history().operations.get_mut(id as usize) {
@@ -64,12 +64,12 @@ impl Recorder {
         self.history().faults.push(mark);
     }
 
-    /// A phase begins.
+    /// Records the start of a phase.
     pub fn phase(&self, mark: PhaseMark) {
         self.history().phases.push(mark);
     }
 
-    /// The history so far.
+    /// Returns a copy of the history recorded so far.
     pub fn finish(&self) -> History {
         self.history().clone()
     }

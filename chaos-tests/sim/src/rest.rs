@@ -1,5 +1,5 @@
-//! Detects work still in progress after the faults have ended. Checkers judge the final state, so a run waits for
-//! quiescence or a time-out.
+//! Detects work still in progress after the faults have ended. The checkers examine the final state, so a run waits for
+//! quiescence or a timeout.
 
 use crate::cluster::{Cluster, Life, group};
 use docent_raft::Status;
@@ -7,11 +7,11 @@ use docent_trial::Member;
 use docent_types::catalog::Shard;
 use std::collections::BTreeMap;
 
-/// Every replica by its group and id, as its own process tells.
+/// The host and self-reported status of every replica, keyed by (group id, replica id).
 type Replicas = BTreeMap<(u64, u64), (Member, Status)>;
 
 impl Cluster {
-    /// The first thing that is not done yet; `None` for a cluster at rest.
+    /// Describes the first unfinished job, move or catch-up that it finds. Returns `None` if the cluster is quiescent.
     pub fn unrest(&self) -> Option<String> {
         let up = self.hosts.iter().filter(|(_, host)| host.life == Life::Up);
         let each = up.flat_map(|(member, host)| host.body.groups().into_iter().map(|status| (*member, status)));
@@ -37,7 +37,8 @@ impl Cluster {
     }
 }
 
-/// Whether all voters of a group have what its leader has, and a log that begins where their snapshot ends.
+/// Checks that every voter of a group has applied the leader's whole log, and has purged no entries beyond its Raft
+/// snapshot.
 fn is_level(number: u64, replicas: &Replicas) -> Result<(), String> {
     let name = group(number);
     let of_group = || replicas.range((number, 0)..=(number, u64::MAX)).map(|(_, of)| of);

@@ -1,4 +1,4 @@
-//! One run: a cluster is born, works, is hurt, is healed, and is asked what it kept.
+//! Executes one simulated run: bootstraps a cluster, applies load, injects faults, heals them, and audits the data.
 
 use crate::audit::{self, Slot};
 use crate::chance::Chance;
@@ -23,21 +23,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A cluster is born in this time or something is wrong.
+/// The time within which all nodes must become ready. Otherwise the run is reported as stuck.
 const BIRTH: Duration = Duration::from_secs(40);
 const BASELINE: Duration = Duration::from_secs(2);
-/// Length of the chaos phase, which the schedules of [`crate::space`] fill.
+/// Length of the chaos phase, which the schedules of [`crate::fault_space`] fill.
 pub const CHAOS_MS: u64 = 12_000;
-/// Liveness is judged within four times the longest election time-out and a second; load goes on a little longer.
+/// The length of the converge phase. The liveness checker allows four maximum election timeouts plus one second, and
+/// the load continues a little longer than that.
 const CONVERGE: Duration = Duration::from_millis(4 * ELECTION_TIMEOUT_MAX_MS + 3_000);
-/// Time-out for an audit step. A cluster that needs longer is unhealthy.
+/// The timeout for an audit step. A cluster that needs longer is unhealthy.
 const AUDIT: Duration = Duration::from_secs(40);
-/// Replicas that are made anew, moves and snapshots are over by then, with nobody who calls.
+/// The time allowed for repairs, moves and Raft snapshots to finish after the clients have stopped.
 const REST_WITHIN: Duration = Duration::from_secs(60);
-/// So long nothing may begin again.
+/// The time for which the cluster must have no pending work to count as quiescent.
 const REST: Duration = Duration::from_millis(1_500);
 
-/// Sampling interval for roles. Unchanged roles are still recorded every `LOOK_ANYWAY`.
+/// The sampling interval for roles. Unchanged roles are still recorded every `ROLES_RECORD_INTERVAL`.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOK_ANYWAY: Duration = Duration::from_millis(1_000);
 
@@ -50,7 +51,7 @@ pub struct Plan {
     pub schedule: Schedule,
     /// The file to write the trace to.
     pub trace: Option<std::path::PathBuf>,
-    /// Prints what members say from this loudness on.
+    /// If set, the members' logs are printed at this level.
     pub verbose: Option<tracing::Level>,
 }
 
@@ -59,7 +60,7 @@ pub struct Plan {
 pub struct Ran {
     /// Everything that happened, for the checkers.
     pub history: History,
-    /// Lines of the trace, and its digest.
+    /// The number of trace lines, and the trace's digest.
     pub trace: (u64, String),
     /// Length of the run in simulated time.
     pub simulated: Duration,
@@ -77,14 +78,14 @@ struct Run {
     /// Tells the identity client to begin its audit.
     begin_identity_audit: Rc<Cell<bool>>,
     identity_audit: Slot<Result<(), String>>,
-    /// The cluster's roles when they were last written down, and when.
+    /// The time at which the cluster's roles were last recorded, and those roles.
     scene: (Duration, Scene),
 }
 
-/// Runs it, in this process. The process should stand on the ground of the seed, else a second run differs.
+/// Runs the plan in this process. The run is reproducible only if [`crate::determinism`] is active for its seed.
 ///
 /// # Errors
-/// Where the simulation itself is broken; what Docent does wrong is in [`Ran`].
+/// Fails if the simulation itself breaks. Violations by Docent are reported in the [`SimResult`] instead.
 pub fn run(plan: &Plan) -> Result<Ran> {
     let file = plan.trace.as_ref().map(std::fs::File::create).transpose().context("create the file of the trace")?;
     let (trace, log) = (Trace::new(file), Log::default());
@@ -161,7 +162,7 @@ impl Run {
             nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].body.clone()).collect(),
             recorder: self.recorder.clone(),
             chance: RefCell::new(Chance::of(seed, name)),
-            // A slow line is sized for replication alone, and copies of whole shards would starve that.
+            // The slow link is sized for replication alone, which backups of whole shards would starve.
             takes_snapshots_under_load: self.cluster.shape.slow_line.is_none(),
             ids: RefCell::default(),
         };
@@ -194,7 +195,7 @@ impl Run {
         }
     }
 
-    /// All phases. Says what it got stuck in, if it did.
+    /// Runs all phases. Returns the reason if the run got stuck.
     fn live(&mut self, schedule: &Schedule) -> Result<Option<String>> {
         let nodes = self.cluster.shape.nodes as usize;
         let desk = self.desk.clone();
@@ -204,8 +205,9 @@ impl Run {
         self.phase(Phase::Baseline);
         self.begin.set(true);
         self.until(BASELINE, |_| false)?;
-        // The first model is trained while the schedule begins; without one no answer is personal. Nothing is measured: clients like what chance tells
-        // them, and a version that does not beat popularity would wait for somebody.
+        // Train a first model as the faults start, because no response is personalized without one. There is no
+        // holdout: the clients' likes are random, and a version that failed to beat popularity would need manual
+        // activation.
         let settings = json!({ "dim": 8, "epochs": 3, "holdout": 0.0, "seed": schedule.seed });
         self.desk.order(Order { fault: None, path: "/v1/jobs".to_owned(), body: settings });
         self.phase(Phase::Chaos);
@@ -225,7 +227,7 @@ impl Run {
         self.audit()
     }
 
-    /// Logs are listened to from the first line to the last.
+    /// Records each member's final log line count, which tells the checkers that the whole log was captured.
     fn close_logs(&mut self) {
         let now = self.cluster.now();
         for member in self.cluster.hosts.keys() {
@@ -240,7 +242,7 @@ impl Run {
         self.recorder.phase(PhaseMark { at_us: us(at), phase });
     }
 
-    /// Ticks until it is so, for `within` at most; whether it was.
+    /// Advances the simulation until the condition holds or the timeout expires. Returns true if the condition was met.
     fn until(&mut self, within: Duration, is_so: impl Fn(&Cluster) -> bool) -> Result<bool> {
         let end = self.cluster.now() + within;
         while self.cluster.now() < end {
@@ -266,7 +268,7 @@ impl Run {
         Ok(())
     }
 
-    /// Orders to the operator, observations to the history.
+    /// Forwards new requests to the operator, and records finished requests and new observations in the history.
     fn pass_on(&mut self) {
         for order in std::mem::take(&mut self.cluster.orders) {
             self.desk.order(order);
@@ -326,12 +328,13 @@ impl Run {
         self.cluster.count(Sight::MessagesQueued, queued);
     }
 
-    /// Until the cluster is at rest, or should have been long ago: what it then looks like is judged.
+    /// Waits until the cluster is quiescent. After a timeout the run continues, and the checkers examine the state as
+    /// it is.
     fn come_to_rest(&mut self) -> Result<()> {
         let end = self.cluster.now() + REST_WITHIN;
         let mut busy = (self.cluster.now(), String::new());
         while self.cluster.now() < end && self.cluster.now() < busy.0 + REST {
-            // Looked at as rarely as members are.
+            // Poll at the same interval at which roles are sampled.
             self.until(LOOK, |_| false)?;
             if let Some(why) = self.cluster.unrest() {
                 busy = (self.cluster.now(), why);
@@ -365,7 +368,7 @@ impl Run {
         Ok(self.compare()?.map(|why| format!("the replicas cannot be compared: {why}")))
     }
 
-    /// Every user and item once, through whatever gateway.
+    /// Reads every user and item through random gateways, so that the history contains their final state.
     fn read_everything(&mut self) -> Result<()> {
         let is_done = Rc::new(Cell::new(false));
         let mut client = self.new_client("auditor", self.cluster.shape.clients, 0);

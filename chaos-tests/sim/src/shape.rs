@@ -11,38 +11,39 @@ use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-/// Milliseconds: the longest time that a replica waits before it wants an election.
+/// The longest time that a replica waits for a leader before it starts an election, in milliseconds.
 pub const ELECTION_TIMEOUT_MAX_MS: u64 = 1_500;
 const INTERNAL_PORT: u16 = 7600;
 const QUERY_PORT: u16 = 7500;
-/// So many entries that no run of seconds comes to a second snapshot: what a log lacks then, no snapshot gives.
+/// A snapshot interval so long that a short run never takes a second Raft snapshot, which could hide missing log
+/// entries.
 const PRODUCTION_SNAPSHOT_ENTRIES: u64 = 20_000;
-/// Twice what a node of these clusters gets under load, profiles of 48 KB included.
+/// The bandwidth of the slow link: twice what a node receives under load, including profiles of 48 KB.
 const SLOW_LINE_KBIT: u32 = 2_000;
 
-/// The size of a cluster, and what its members stand on.
+/// The size of a simulated cluster, and the settings that vary between runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Nodes at the start.
+    /// The initial number of nodes.
     pub nodes: u32,
     pub coordinators: u32,
-    /// Replicas of a shard.
+    /// The number of replicas per shard.
     pub replication: u32,
     pub user_shards: u32,
     pub item_shards: u32,
-    /// Zones, given to nodes in turn; empty for one zone.
+    /// The zones, assigned to nodes round-robin. If empty, all nodes are in one zone.
     pub zones: Vec<String>,
-    /// Clients that call at the same time, each about ten times a second.
+    /// The number of concurrent clients. Each makes about ten calls per second.
     pub clients: u32,
-    /// Entries of a group between two of its snapshots.
+    /// The number of log entries between two Raft snapshots of a group.
     pub snapshot_entries: u64,
-    /// Shards whose replicas change at the same time.
+    /// The maximum number of concurrent replica moves.
     pub moves_at_once: usize,
-    /// Milliseconds after which a dead node's replicas are made anew elsewhere.
+    /// The time after which the replicas of a failed node are recreated elsewhere, in milliseconds.
     pub repair_after_ms: u64,
-    /// A node whose line carries so many thousand bits a second, in each direction, from the first to the last moment.
+    /// A node whose bandwidth is limited for the whole run, and that limit in kbit/s per direction.
     pub slow_line: Option<(Member, u32)>,
-    /// Long attributes of each profile that a client writes: two thousand bytes each.
+    /// The number of 2,000-byte attributes in each profile that a client writes.
     pub notes: usize,
 }
 
@@ -56,7 +57,7 @@ impl Default for Shape {
             item_shards: 1,
             zones: Vec::new(),
             clients: 4,
-            // So short that snapshots and purges happen in a run of seconds.
+            // A short interval, so that Raft snapshots and log purges happen within a run of a few seconds.
             snapshot_entries: 40,
             moves_at_once: 2,
             repair_after_ms: 300_000,
@@ -67,7 +68,8 @@ impl Default for Shape {
 }
 
 impl Shape {
-    /// The shape that a seed gets: three nodes mostly, which is what most people run; others where its theme needs them.
+    /// Derives a topology from a seed. It usually has three nodes, the most common deployment, unless the seed's theme
+    /// needs another size.
     pub fn of(seed: u64) -> Shape {
         let mut chance = Chance::of(seed, "shape");
         let theme = space::theme(seed);
@@ -97,7 +99,8 @@ impl Shape {
         }
     }
 
-    /// The scenario's cluster, with enough clients for its rates. The clients run the simulation's own mix of calls.
+    /// Returns a scenario's topology, with enough clients for its request rates. They use the simulation's own mix of
+    /// calls.
     pub fn for_scenario(scenario: &Scenario) -> Shape {
         let needs = &scenario.cluster;
         let per_s = scenario.workload.writes_per_s + scenario.workload.reads_per_s;
@@ -114,7 +117,7 @@ impl Shape {
         }
     }
 
-    /// The zone of a member; empty where there are none.
+    /// Returns a member's zone, or an empty string for coordinators and in clusters without zones.
     pub fn zone(&self, member: Member) -> &str {
         match member.role {
             Role::Node if !self.zones.is_empty() => &self.zones[(member.number as usize - 1) % self.zones.len()],
@@ -122,26 +125,27 @@ impl Shape {
         }
     }
 
-    /// Every member, coordinators first.
+    /// Returns all members, coordinators first.
     pub fn members(&self) -> Vec<Member> {
         let coordinators = (1..=self.coordinators).map(Member::coordinator);
         coordinators.chain((1..=self.nodes).map(Member::node)).collect()
     }
 }
 
-/// The secret and the join tokens: real files, because whoever reads them does so before there is a cluster. Gone when dropped.
+/// The cluster secret and the join tokens. They are stored in real temporary files, because members read them before
+/// the cluster exists. The files are deleted on drop.
 #[derive(Debug)]
 pub struct Papers {
     dir: PathBuf,
 }
 
 impl Papers {
-    /// Draws a secret and a token for each node of `shape`.
+    /// Generates a secret, and a join token for each node.
     ///
     /// # Errors
-    /// Where the files cannot be written.
+    /// Fails if the files cannot be written.
     pub fn issue(shape: &Shape) -> Result<Papers> {
-        // Of one length whatever the process id: nothing of a run may depend on it.
+        // Pad the process id, so that the length of the path cannot make two runs differ.
         let dir = std::env::temp_dir().join(format!("docent-sim-{:010}", std::process::id()));
         std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create {}", dir.display()))?;
         let papers = Papers { dir };
@@ -150,10 +154,10 @@ impl Papers {
         Ok(papers)
     }
 
-    /// A node that lost everything comes in with another token.
+    /// Writes a new join token, with which a wiped node can join again.
     ///
     /// # Errors
-    /// Where the files cannot be read or written.
+    /// Fails if the secret cannot be read or the token cannot be written.
     pub fn renew(&self, node: Member) -> Result<()> {
         self.write_token(node, &Secret::read(&self.secret())?)
     }
@@ -175,23 +179,23 @@ impl Papers {
 
 impl Drop for Papers {
     fn drop(&mut self) {
-        // What stays is a few bytes in the temporary directory.
+        // A failure only leaves a few bytes in the temporary directory.
         let _kept = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-/// The listen address for traffic between members.
+/// Returns the listen address for traffic between members.
 pub fn internal_addr(host: IpAddr) -> String {
     format!("{host}:{INTERNAL_PORT}")
 }
 
-/// The listen address for clients.
+/// Returns the listen address for clients.
 pub fn query_addr(host: IpAddr) -> String {
     format!("{host}:{QUERY_PORT}")
 }
 
-/// Raft as it is in production, but for its housekeeping, and with read leases so long that clients would notice a leader that does not wait for
-/// the end of another's.
+/// Returns the Raft settings. They differ from production in snapshotting and compaction, and in a read lease so long
+/// that clients would notice a new leader that does not wait for the previous lease to expire.
 fn raft(shape: &Shape) -> serde_json::Value {
     json!({
         "election_timeout_max_ms": ELECTION_TIMEOUT_MAX_MS,
@@ -204,10 +208,10 @@ fn raft(shape: &Shape) -> serde_json::Value {
     })
 }
 
-/// A coordinator's settings.
+/// Builds a coordinator's settings.
 ///
 /// # Errors
-/// Where the settings have changed and this has not.
+/// Fails if the keys used here no longer match the coordinator's settings.
 pub fn coordinator(
     shape: &Shape,
     number: u32,
@@ -234,10 +238,10 @@ pub fn coordinator(
     serde_json::from_value(settings).context("the settings of a coordinator")
 }
 
-/// A node's settings.
+/// Builds a node's settings.
 ///
 /// # Errors
-/// Where the settings have changed and this has not.
+/// Fails if the keys used here no longer match the node's settings.
 pub fn node(
     shape: &Shape,
     number: u32,

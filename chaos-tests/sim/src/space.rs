@@ -11,17 +11,17 @@ use docent_trial::schedule::{Space, SpaceError};
 /// The class of faults on which a seed concentrates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Theme {
-    /// Processes die and come back.
+    /// Processes crash and restart.
     Deaths,
-    /// Machines lose power, and what was not synced with it.
+    /// Machines lose power, and with it their unsynced writes.
     Power,
-    /// Everything loses power at once, again and again.
+    /// All machines repeatedly lose power at the same instant.
     Blackout,
-    /// The network is cut in two, in one direction, around a bridge.
+    /// The network is partitioned symmetrically, in one direction, or with one member bridging both sides.
     Cuts,
-    /// Living leaders are taken for dead.
+    /// Connections are refused, so that running leaders are suspected to have crashed.
     Lies,
-    /// The network is bad.
+    /// The network loses and delays packets, and resets connections.
     Weather,
     /// Disks are slow, full, or fail.
     Disks,
@@ -29,21 +29,22 @@ pub enum Theme {
     Moves,
     /// A mix of fault classes.
     Mixture,
-    /// Processes die on a disk whose syncs are late: their state may be ahead of their log.
+    /// Processes with slow syncs crash, so their applied state may be ahead of their log.
     LateSyncs,
-    /// Coordinators start anew on an empty directory.
+    /// Coordinators restart with an empty data directory.
     EmptyCoordinators,
-    /// Members go on from an old copy of their directory.
+    /// Members restart from a stale copy of their data directory.
     OldCopies,
-    /// A node dies for good while replicas are on their way to it.
+    /// A node fails permanently while replicas are moving to it.
     DeadTargets,
-    /// Replicas move, and nodes drain, where a shard has one replica or two.
+    /// Replicas move and nodes drain while shards have only one or two replicas.
     FewReplicas,
-    /// A node has to catch up through a line that carries little.
+    /// A node has to catch up over a low-bandwidth link.
     SlowLine,
 }
 
-/// The first dozen has one of each that a change breaks most: the smoke runs no more.
+/// The order in which seeds cycle through the themes. The smoke test runs only a dozen seeds, so the themes that are
+/// most likely to catch a regression come first.
 const THEMES: &[Theme] = &[
     Theme::Blackout,
     Theme::Deaths,
@@ -62,22 +63,22 @@ const THEMES: &[Theme] = &[
     Theme::Lies,
 ];
 
-/// The theme of a seed: they take turns, so that any few seeds in a row see most of them.
+/// Returns the theme of a seed. Themes rotate, so that a short range of consecutive seeds covers most of them.
 pub fn theme(seed: u64) -> Theme {
     THEMES[(seed % THEMES.len() as u64) as usize]
 }
 
-/// The `nth` seed of a theme, counted from 1.
+/// Returns the `nth` seed of a theme, counted from 1.
 pub fn nth_seed(of: Theme, nth: u64) -> u64 {
     let index = THEMES.iter().position(|theme| *theme == of).map_or(0, |index| index as u64);
     let first = if index == 0 { THEMES.len() as u64 } else { index };
     first + nth.saturating_sub(1) * THEMES.len() as u64
 }
 
-/// The schedule of a seed.
+/// Generates the fault schedule of a seed.
 ///
 /// # Errors
-/// Where the space makes no sense, which is a mistake here.
+/// Fails if the fault space is invalid, which would be a bug in this function.
 pub fn schedule(seed: u64, shape: &Shape) -> Result<Schedule, SpaceError> {
     let theme = theme(seed);
     if let Some(steps) = plots::of(theme, seed, shape) {

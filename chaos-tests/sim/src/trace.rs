@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The trace of a run. Clones write to one.
+/// The trace of a run. Clones append to the same trace.
 #[derive(Clone)]
 pub struct Trace {
     shared: Arc<Mutex<Shared>>,
@@ -18,25 +18,25 @@ struct Shared {
 }
 
 impl Trace {
-    /// An empty trace, written to `file` too where one is given.
+    /// Creates an empty trace. If `file` is given, every line is also written to it.
     pub fn new(file: Option<std::fs::File>) -> Trace {
         let shared = Shared { hasher: blake3::Hasher::new(), lines: 0, file: file.map(std::io::BufWriter::new) };
         Trace { shared: Arc::new(Mutex::new(shared)) }
     }
 
-    /// Notes one thing: when (simulated), what kind, and the words that tell it.
+    /// Appends a line with the simulated time, the kind of entry and its description.
     pub fn note(&self, at: Duration, kind: &str, words: std::fmt::Arguments<'_>) {
         let line = format!("{:>9.3} {kind} {words}\n", at.as_secs_f64());
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.hasher.update(line.as_bytes());
         shared.lines += 1;
         if let Some(file) = &mut shared.file {
-            // A full disk loses the text, not the verdict.
+            // A write error is ignored, because the file is only a debugging aid and the digest is unaffected.
             let _lost = file.write_all(line.as_bytes());
         }
     }
 
-    /// The number of trace lines and their digest, in 16 hexadecimal digits.
+    /// Returns the number of trace lines and their digest, in 16 hexadecimal digits.
     pub fn digest(&self) -> (u64, String) {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = &mut shared.file {

@@ -16,58 +16,59 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Users whom all clients share.
+/// The number of users, which all clients share.
 const USERS: u64 = 10;
 pub const ITEMS: u64 = 16;
-/// Longer than an election, shorter than a gateway's own patience with a write.
+/// The timeout of a call. It is longer than an election and shorter than a gateway's write deadline.
 const PATIENCE: Duration = Duration::from_millis(4_000);
-/// A client's pause between two calls, in milliseconds.
+/// The range of a client's pause between two calls, in milliseconds.
 const PAUSE_MS: (u64, u64) = (30, 150);
-/// Of a long attribute; the most that one may have is 2,048.
+/// The size of a long attribute, just below the limit of 2,048 bytes.
 const NOTE_BYTES: usize = 2_000;
-/// Calls that write such profiles, of 100, where clients do.
+/// The percentage of calls that write a profile with long attributes, in runs that use them.
 const NOTES_PERCENT: u8 = 10;
 /// The random draw, out of 100, that selects a profile write.
 const PUT_USER: u64 = 86;
-/// Events of unknown or refused fate are sent again, under their id, so often.
+/// The number of times that an event is resent, with the same id, after a rejection or an unknown outcome.
 const REPEATS: u32 = 3;
-/// Acked events that a client remembers, to send them again much later.
+/// The number of acknowledged events that a client remembers in order to resend them much later.
 const REMEMBERED: usize = 40;
 
+/// A simulated client that makes random calls and records them in the history.
 pub struct Client {
     pub number: u32,
     /// The client's own address.
     pub here: IpAddr,
-    /// Through whom it may go.
+    /// The nodes that the client may call, with their query addresses.
     pub gateways: Vec<(Member, String)>,
     pub links: Links,
     pub recorder: Recorder,
     pub chance: Chance,
-    /// Long attributes of each profile that it writes, beside a short one.
+    /// The number of long attributes in each profile that the client writes, in addition to one short attribute.
     pub notes: usize,
-    /// It ends once this is set.
+    /// The client stops when this is set.
     pub is_over: Rc<Cell<bool>>,
-    /// Events that were acked, the newest last.
+    /// The most recently acknowledged events, oldest first.
     pub acked: VecDeque<Call>,
 }
 
-/// The name of a user.
+/// Returns the id of the user with this number.
 pub fn user(number: u64) -> String {
     format!("u{number}")
 }
 
-/// The name of an item.
+/// Returns the id of the item with this number.
 pub fn item(number: u64) -> String {
     format!("i{number}")
 }
 
-/// Every user's name.
+/// Returns the ids of all users of this workload.
 pub fn users() -> impl Iterator<Item = String> {
     (0..USERS).map(user)
 }
 
 impl Client {
-    /// Turns the recommendation store on and puts the items there, once.
+    /// Enables the recommendation store and creates the items. One client calls this at the start of a run.
     pub async fn prepare(&mut self) {
         let items =
             (0..ITEMS).map(|number| Call::PutItem { item: item(number), title: format!("item {number} first") });
@@ -80,7 +81,7 @@ impl Client {
         }
     }
 
-    /// Calls until it is over.
+    /// Makes random calls until the client is asked to stop.
     pub async fn run(mut self) {
         let mut sent = 0;
         let mut session = None;
@@ -117,7 +118,7 @@ impl Client {
         }
     }
 
-    /// Sends acked events again, as a late import does: some of anybody's, or all of one user's.
+    /// Resends up to ten acknowledged events, as a late import would. If a user is given, only their events are resent.
     async fn send_old(&mut self, of: Option<&str>) {
         let is_wanted = |call: &&Call| of.is_none() || call.user() == of;
         let old: Vec<Call> = self.acked.iter().filter(is_wanted).take(10).cloned().collect();
@@ -126,7 +127,7 @@ impl Client {
         }
     }
 
-    /// Takes an acked event back.
+    /// Deletes a random acknowledged event.
     async fn take_back(&mut self) {
         if self.acked.is_empty() {
             return;
@@ -190,7 +191,7 @@ impl Client {
         self.gateways[place].clone()
     }
 
-    /// One call through a gateway of the client's choice, written down.
+    /// Makes one call through a random gateway, and records it in the history.
     pub async fn call(&mut self, call: Call) -> Outcome {
         let (gateway, addr) = self.draw_gateway();
         let (method, path, body) = request(&call);
@@ -205,7 +206,7 @@ impl Client {
         outcome
     }
 
-    /// A batch of events; those whose fate is not certain are sent again.
+    /// Sends a batch of events, and retries those that were rejected or whose outcome is unknown.
     async fn send_events(&mut self, mut calls: Vec<Call>) {
         for _ in 0..=REPEATS {
             let outcomes = self.post_events(&calls).await;
@@ -245,7 +246,7 @@ impl Client {
         http::ask(&net, addr, method, path, body, PATIENCE).await
     }
 
-    /// Whether the machine of an address runs and listens.
+    /// Returns true if a process is listening at this address.
     fn is_up(&self, addr: &str) -> bool {
         let host = addr.split(':').next().and_then(|host| host.parse().ok());
         host.is_some_and(|host: IpAddr| self.links.machine(host) == Machine::Up)
@@ -278,7 +279,7 @@ fn request(call: &Call) -> (&'static str, String, Option<Value>) {
         Call::TakeBack { event_id, user } => ("DELETE", format!("/v1/users/{user}/events/{event_id}"), None),
         Call::SetSchema { weight } => {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
-            // Fatigue is off, because the checkers expect the items of an answer in the order of their scores.
+            // Fatigue is off, because the checkers expect the items of a response to be sorted by score.
             let store = json!({ "keep_days": 30, "fatigue": 0 });
             ("PUT", "/v1/schema".to_owned(), Some(json!({ "types": { "like": like }, "recommendations": store })))
         }

@@ -1,8 +1,12 @@
-//! `make bench-failover`: rounds of SIGKILL of the node that leads most shards, under load, beside etcd's leader loss in the same run.
-//! Fails where a query through a living node failed, an acked event is lost or doubled, or our median write outage is longer than etcd's.
+//! Benchmarks for unplanned and planned leader changes under load.
 //!
-//! `make bench-drain` (`--drain`): rounds of a planned drain of that node and its return. Fails where a query or a first try of a write
-//! failed, an acked event is lost or doubled, or a shard was without a leader, or without an acked write, for too long (p99).
+//! `make bench-failover` repeatedly sends SIGKILL to the node that leads the most shards, and kills etcd's leader in
+//! the same run for comparison. It fails if a query through an alive node fails, if an acknowledged event is lost or
+//! duplicated, or if Docent's median write outage is longer than etcd's.
+//!
+//! `make bench-drain` (`--drain`) repeatedly drains that node and resumes it. It fails if a query or the first attempt
+//! of a write fails, if an acknowledged event is lost or duplicated, or if the p99 time that a shard spends without a
+//! leader or without an acknowledged write is too long.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -21,28 +25,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Measures three coordinators and three nodes on this machine, and three members of etcd beside them; or drains one of four nodes.
+/// Compares the failover time of a local three-node cluster with etcd's, or measures draining one of four nodes.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Drain a node and take it back instead of killing one
+    /// Drain and resume a node instead of killing it
     #[arg(long)]
     drain: bool,
-    /// Rounds, each one SIGKILL of ours and one of etcd's [default: 30, or 5 drains]
+    /// Number of rounds; each kills a Docent node and etcd's leader [default: 30, or 5 with --drain]
     #[arg(long)]
     rounds: Option<usize>,
-    /// With --drain: how long a shard may be without a leader (p99)
+    /// With --drain: the longest allowed p99 time that a shard is without a leader
     #[arg(long, default_value_t = 200, requires = "drain")]
     unled_max_ms: u32,
-    /// Events a second
+    /// Events per second
     #[arg(long, default_value_t = 1_000.0)]
     events: f64,
-    /// Events of one user in one request
+    /// Events per request, all for the same user
     #[arg(long, default_value_t = 10)]
     batch: usize,
-    /// Queries a second
+    /// Queries per second
     #[arg(long, default_value_t = 200.0)]
     queries: f64,
-    /// Users, each with a history before the first round
+    /// Number of users; each gets a history before the first round
     #[arg(long, default_value_t = 5_000)]
     users: usize,
     /// Number of items
@@ -51,18 +55,20 @@ struct Args {
     /// Pause between rounds
     #[arg(long, default_value_t = 1_500)]
     settle_ms: u64,
-    /// etcd's heartbeat interval; its election time-out, in whole intervals, is chosen to find a dead leader as late as ours (40 ms allow it to the ms)
+    /// etcd's heartbeat interval. Its election timeout is set to the multiple of this that best matches Docent's
+    /// failure detection time; 40 ms matches it to within a millisecond
     #[arg(long, default_value_t = 40)]
     etcd_heartbeat_ms: u32,
-    /// Times that etcd's leader is killed in each round: one of ours gives a figure for each shard that was led, and a median of 30 has an error of 0.1 s
+    /// Times to kill etcd's leader per round. Killing a Docent node gives one sample per shard that it led, and a
+    /// median of only 30 etcd samples has an error of 0.1 s
     #[arg(long, default_value_t = 3)]
     etcd_kills: usize,
-    /// Without the yardstick
+    /// Skip the comparison with etcd
     #[arg(long)]
     without_etcd: bool,
 }
 
-/// etcd's result per round: seconds to the first acknowledged write through any survivor.
+/// For each kill of etcd's leader, the seconds until the first acknowledged write through any survivor.
 type Yardstick = Vec<Option<f64>>;
 
 fn main() -> Result<()> {
@@ -88,7 +94,7 @@ impl Args {
     }
 }
 
-/// Runs the final checks common to both drills. Fails on their findings or on those already in `wrong`.
+/// Runs the final checks common to both drills. Fails if they find a violation or if one was passed in.
 fn finish(mut lab: Lab, traffic: &Traffic<'_>, mut wrong: Vec<String>) -> Result<()> {
     lab.wait_ready(Duration::from_secs(90))?;
     let audit = traffic.ledger().audit(&lab);
@@ -199,7 +205,8 @@ fn introduce(args: &Args, etcd_timers: timers::Etcd) -> Result<()> {
     Ok(())
 }
 
-/// Ours and etcd's in turn, the load on all the time, so that both meet the same machine.
+/// Alternates between Docent and etcd while the load keeps running, so that both are measured under the same
+/// conditions.
 fn rounds(args: &Args, mut drill: Drill<'_>, etcd: &mut Option<Etcd>) -> Result<(Vec<Round>, Yardstick)> {
     let (mut rounds, mut yardstick) = (Vec::new(), Vec::new());
     for number in 1..=args.rounds() {
@@ -228,7 +235,8 @@ fn rounds(args: &Args, mut drill: Drill<'_>, etcd: &mut Option<Etcd>) -> Result<
     Ok((rounds, yardstick))
 }
 
-/// SIGKILL of etcd's leader while each member takes about as many writes as one of our shards; then it is started again.
+/// Kills and restarts etcd's leader while etcd receives about as many writes as one Docent shard. Returns the write
+/// outage in seconds.
 fn etcd_round(etcd: &mut Etcd, settle_ms: u64) -> Result<Option<f64>> {
     let (addresses, is_over) = (etcd.addresses(), AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -265,7 +273,7 @@ fn etcd_killed(etcd: &mut Etcd) -> Result<Option<f64>> {
     Ok(first(&times.into_inner().unwrap_or_default()))
 }
 
-/// Prints the figures; what is wrong with them.
+/// Prints the measurements and returns the violations.
 fn tell(rounds: &[Round], yardstick: &Yardstick, report: &Report) -> Vec<String> {
     let outages: Vec<&Outage> = rounds.iter().flat_map(|round| &round.outages).collect();
     let of = |pick: &dyn Fn(&Outage) -> Option<f64>| Spread::of(outages.iter().filter_map(|outage| pick(outage)));

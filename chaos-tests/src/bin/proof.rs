@@ -1,6 +1,9 @@
-//! `make proof`: five minutes for a sceptic. This program keeps a cluster of six processes and does to it what `proof/sceptic.py` orders:
-//! trains, kills a node with `kill -9` in the middle of it, wipes its disk, puts a new node in its place. What clients see is noted by that
-//! script and judged by `proof/judge.py`, neither of which shares code with us. Ends with 0 when the judge says green.
+//! `make proof`: a five-minute fault-tolerance demonstration that is checked independently of Docent's code.
+//!
+//! This program runs a cluster of six processes and executes the commands of the audit client, `proof/sceptic.py`. It
+//! starts a training job, kills a node with `kill -9` during the job, wipes that node's disk, and replaces it with a
+//! new node. The audit client records what it observes, and `proof/judge.py` checks that record. Neither script shares
+//! code with Docent. The exit code is 0 if the check passes.
 #![allow(clippy::disallowed_methods, reason = "the proof drives real processes in real time")]
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -15,42 +18,42 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-/// Nodes of the cluster; as many coordinators.
+/// The number of nodes, and also the number of coordinators.
 const NODES: usize = 3;
-/// Time the viewer has to choose the victim.
+/// How long the user has to choose the node to kill.
 const CHOICE: Duration = Duration::from_secs(20);
-/// Time-out for every wait.
+/// The timeout for every wait.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A cluster under a sceptic's eyes: a node dies in the middle of a training and loses its disk; nothing else may be lost.
+/// Kills a node and wipes its disk during training, then checks that no data was lost.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The node that dies, 1 to 3 [default: asked for on a terminal, else the one that leads most shards]
+    /// Node to kill, 1 to 3 [default: prompt on a terminal, otherwise the node that leads the most shards]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES as i64))]
     victim: Option<u8>,
-    /// Binary that the members run [default: the docent beside this program]
+    /// Binary that the members run [default: the docent binary next to this program]
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Keep ledger, answers and exports in this directory
+    /// Keep the acknowledged events, responses and exports in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Small data and short pauses, for a test
+    /// Use a small dataset and short pauses, for testing
     #[arg(long)]
     short: bool,
 }
 
-/// Executes the commands of `sceptic.py` on the lab.
+/// Executes the audit client's commands on the test cluster.
 struct Keeper {
     lab: Lab,
-    /// Chosen by the viewer before anything is known.
+    /// The node to kill, if the user chose it on the command line.
     victim: Option<u8>,
-    /// The job that is under way.
+    /// The id of the training job in progress.
     job: Option<u64>,
 }
 
 fn main() -> Result<ExitCode> {
     let args = Args::parse();
-    // Ctrl-C is for the script; when it ends, the cluster is stopped in order.
+    // Let only the script handle Ctrl-C. When it exits, the cluster is shut down cleanly.
     SigSet::from(Signal::SIGINT).thread_block()?;
     let started = Instant::now();
     let nodes = NODES;
@@ -78,19 +81,19 @@ fn script(name: &str) -> Command {
     command
 }
 
-/// A child that does not outlive this program's interest.
+/// A child process that is killed when it is dropped.
 struct Script(Child);
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // One that has ended by itself is what we want.
+        // Errors are ignored, because the process may already have exited.
         let _gone = self.0.kill();
         let _gone = self.0.wait();
     }
 }
 
 impl Keeper {
-    /// Runs the script and does what it orders. Whether it came to its end.
+    /// Runs the audit client and executes its commands. Returns true if it exited successfully.
     fn serve(&mut self, dir: &Path, is_short: bool) -> Result<bool> {
         let nodes = self.lab.nodes.iter().map(|node| format!("{}={}", node.name, node.query_addr));
         let mut command = script("sceptic.py");
@@ -117,7 +120,7 @@ impl Keeper {
         Ok(status.success())
     }
 
-    /// Does what the script orders; what it is told.
+    /// Executes one command from the audit client and returns the reply.
     fn obey(&mut self, order: &str) -> Result<String> {
         match order.split_whitespace().collect::<Vec<_>>()[..] {
             ["choose", ..] => self.choose(),
@@ -130,7 +133,8 @@ impl Keeper {
         }
     }
 
-    /// The viewer's choice, else the node that leads most user shards: those take the events.
+    /// Returns the node that the user chose, or else the one that leads the most user shards, since those receive the
+    /// events.
     fn choose(&self) -> Result<String> {
         let led = |index: usize| leaders::replicas(&self.lab.client(index)).map(|own| leaders::led(&own));
         let led: Vec<Vec<u64>> = (0..NODES).map(led).collect::<Result<_>>()?;
@@ -160,7 +164,7 @@ impl Keeper {
         self.lab.docent(&arguments)
     }
 
-    /// Starts a job and returns when it is well under way.
+    /// Starts a training job and returns once it has completed a twentieth of its epochs.
     fn begin_training(&mut self, epochs: &str) -> Result<String> {
         self.train(epochs, false)?;
         let newest = self.jobs()?.iter().filter_map(|job| job["id"].as_u64()).max().context("there is no job")?;
@@ -205,7 +209,8 @@ impl Keeper {
         Ok("done".to_owned())
     }
 
-    /// Strikes a dead node off and starts a new one, with a token and an empty disk of its own; its name and address.
+    /// Removes a dead node from the cluster and starts a new one with its own join token and an empty disk. Returns the
+    /// new node's `name=address`.
     fn replace(&mut self, name: &str) -> Result<String> {
         let address = self.lab.nodes[self.index(name)?].query_addr.clone();
         let member = |keeper: &Keeper| -> Result<Value> {
@@ -228,7 +233,7 @@ impl Keeper {
         self.lab.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index).collect()
     }
 
-    /// A list that a node gives.
+    /// Fetches `path` from a node and returns the array under `key`.
     fn get(&self, index: usize, path: &str, key: &str) -> Result<Vec<Value>> {
         let (status, mut body) = self.lab.client(index).get(path)?;
         ensure!(status == 200, "{} answered {status} to {path}: {body}", self.lab.nodes[index].name);
@@ -247,7 +252,7 @@ impl Keeper {
         job.with_context(|| format!("there is no job {:?}", self.job))
     }
 
-    /// Looks until there is something. Looks that fail are repeated too: leaders change while we look.
+    /// Polls until the callback returns a value. Errors are retried too, because leaders may change in the meantime.
     fn wait<T>(&self, what: &str, mut look: impl FnMut(&Keeper) -> Result<Option<T>>) -> Result<T> {
         let start = Instant::now();
         loop {
@@ -264,7 +269,7 @@ impl Keeper {
     }
 }
 
-/// Asks who shall die; `None` where no number of a node comes in time.
+/// Prompts for the node to kill. Returns `None` if no valid node number is entered in time.
 fn ask_viewer(led: &[usize]) -> Option<usize> {
     let list = led
         .iter()

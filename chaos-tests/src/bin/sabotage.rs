@@ -1,4 +1,5 @@
-//! `docent-sabotage`: puts a build with planted bugs before the worlds and prints which bug was caught, by whom, and after how many runs.
+//! `docent-sabotage`: runs the mutation tests on a build with planted bugs, and prints which test caught each bug and
+//! after how many runs.
 
 use anyhow::Result;
 use clap::Parser;
@@ -6,25 +7,25 @@ use docent_chaos::prove::{Subject, carry_out, drive};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Proves the provers: every planted bug must be caught, and the same build without a bug must pass.
+/// Verifies the tests themselves: every planted bug must be caught, and the same build must pass with no bug active.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The build with the planted bugs
+    /// Binary built with the planted bugs
     #[arg(long, default_value = "target/sabotage/docent", value_name = "FILE")]
     binary: PathBuf,
-    /// Only this bug; may be repeated
+    /// Test only this bug; may be repeated
     #[arg(long = "bug", value_name = "NAME")]
     bugs: Vec<String>,
-    /// Without the runs that have no bug
+    /// Skip the control runs, in which no bug is active
     #[arg(long)]
     no_control: bool,
-    /// Writes the table as JSON as well
+    /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Runs one probe in this process, as the table's runs do, and prints what it found as JSON
+    /// Run a single probe in this process and print its result as JSON
     #[arg(long, value_name = "NAME", conflicts_with = "bugs")]
     probe: Option<String>,
-    /// The number of that probe's round
+    /// With --probe: the round number
     #[arg(long, default_value_t = 1)]
     round: u64,
 }

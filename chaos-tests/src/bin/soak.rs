@@ -1,6 +1,8 @@
-//! `make soak`: events, queries whose answers are stored, merges and training of the default model at a steady rate, and
-//! what every member keeps meanwhile. Fails where memory, descriptors or the disk of an event grow without a ceiling, a
-//! node takes more memory than the reference says, a query or a merge failed, or an acked event is lost.
+//! `make soak`: tracks every member's resource usage under a steady load of events, queries with stored
+//! recommendations, merges and training of the default model.
+//!
+//! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if a node uses more
+//! memory than the reference documentation promises, if a query or a merge fails, or if an acknowledged event is lost.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -17,25 +19,25 @@ use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Time-out for one training job, allowing for a busy machine.
+/// The timeout for one training job, allowing for a busy machine.
 const JOB_MAX: Duration = Duration::from_secs(600);
 
-/// Runs three coordinators and three nodes on this machine.
+/// Runs a soak test on a local cluster of three coordinators and three nodes.
 #[derive(Debug, Parser)]
 struct Args {
     /// Duration of the load
     #[arg(long, default_value_t = 30.0)]
     minutes: f64,
-    /// Events a second
+    /// Events per second
     #[arg(long, default_value_t = 500.0)]
     events: f64,
-    /// Events of one user in one request
+    /// Events per request, all for the same user
     #[arg(long, default_value_t = 10)]
     batch: usize,
-    /// Queries a second
+    /// Queries per second
     #[arg(long, default_value_t = 70.0)]
     queries: f64,
-    /// Visitors a second who are merged into a user
+    /// Visitors merged into users per second
     #[arg(long, default_value_t = 5.0)]
     merges: f64,
     /// Number of users
@@ -47,10 +49,10 @@ struct Args {
     /// Minutes from the start of one training job to that of the next
     #[arg(long, default_value_t = 4.0)]
     train_every: f64,
-    /// Most resident memory of a node in MiB, as docs/reference.md promises it
+    /// Limit on a node's resident memory in MiB, as documented in docs/reference.md
     #[arg(long, default_value_t = 640.0)]
     memory_max: f64,
-    /// Further settings of every node, such as `store.memtable_bytes = 8388608`; may be repeated
+    /// Additional setting for every node, such as `store.memtable_bytes = 8388608`; may be repeated
     #[arg(long)]
     set: Vec<String>,
     /// Output path for the charts
@@ -127,8 +129,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Prints the number of stored answers and the live model version. Returns a finding if either is missing, because the
-/// run then says nothing about it.
+/// Prints the number of stored recommendations and the live model version. Returns a violation if either is missing,
+/// because the run then did not exercise that feature.
 fn check_store_and_model(lab: &Lab) -> Result<Vec<String>> {
     let mut stored = 0.0;
     for node in 0..lab.nodes.len() {
@@ -147,7 +149,7 @@ fn check_store_and_model(lab: &Lab) -> Result<Vec<String>> {
     Ok(findings)
 }
 
-/// Looks at every member until the time is over; dropping `_end` ends the training too.
+/// Samples every member's usage for the duration of the run. Returning drops the sender, which stops the training loop.
 fn watch(lab: &Lab, traffic: &Traffic<'_>, args: &Args, _end: SyncSender<()>) -> Result<Record> {
     let (start, length) = (Instant::now(), Duration::from_secs_f64(args.minutes * 60.0));
     let mut record = Record::default();
@@ -159,7 +161,7 @@ fn watch(lab: &Lab, traffic: &Traffic<'_>, args: &Args, _end: SyncSender<()>) ->
     Ok(record)
 }
 
-/// One job after the other until `ended` says so; gives how many there were.
+/// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
 fn train(lab: &Lab, args: &Args, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
     let (client, every) = (lab.client(0), Duration::from_secs_f64(args.train_every * 60.0));
     let mut done = 0;
@@ -175,7 +177,7 @@ fn train(lab: &Lab, args: &Args, ended: std::sync::mpsc::Receiver<()>) -> Result
     }
 }
 
-/// Prints a figure of every member by time; those that have no ceiling.
+/// Prints each member's trend for one metric, and returns a violation for each that does not level off.
 fn judge(figure: &Figure) -> Vec<String> {
     println!("\n{}: medians of four windows after the first third", figure.name);
     let of_member = |(member, curve): &(String, soak::Curve)| {

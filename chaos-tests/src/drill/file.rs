@@ -1,4 +1,4 @@
-//! The file in which an engineer names a cluster: its members, where clients reach them, and how each process is reached.
+//! The cluster file of a drill. It lists the members, their query addresses, and how to control each process.
 //!
 //! ```toml
 //! cluster_id = "8cab85a6c80ab35f79b2a4deccced3a2"      # optional: another cluster at these addresses is refused
@@ -22,26 +22,27 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// A named cluster.
+/// The contents of a cluster file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// The cluster that must be there, from `GET /v1/cluster`.
+    /// The expected cluster id, as `GET /v1/cluster` reports it. If set, a drill rejects any other cluster.
     pub cluster_id: Option<String>,
-    /// The `docent` tool; beside this program, or on the path, where it is not given.
+    /// The path of the `docent` CLI. By default it is searched for next to this executable, then on `PATH`.
     pub tool: Option<PathBuf>,
     /// The members' `raft.election_timeout_max_ms`.
     #[serde(default = "default_election_timeout")]
     pub election_timeout_max_ms: u64,
+    /// How long to wait for a shell command to finish, or for a process to exit.
     #[serde(default = "default_command_timeout")]
     pub command_timeout_ms: u64,
-    /// For every member that has none of its own.
+    /// The default commands, for members that do not define their own.
     #[serde(default)]
     pub commands: Commands,
     pub members: Vec<Named>,
 }
 
-/// Shell commands by what they do; `{name}`, `{host}` and `{pid}` are put in.
+/// The shell commands that control a process. The placeholders `{name}`, `{host}` and `{pid}` are substituted.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Commands {
@@ -51,11 +52,11 @@ pub struct Commands {
     pub pause: Option<String>,
     /// Resumes the member, in place of SIGCONT.
     pub resume: Option<String>,
-    /// SIGTERM; returns when the process has ended.
+    /// Stops the member gracefully, in place of SIGTERM. The command must return only after the process has exited.
     pub stop: Option<String>,
     /// Starts the process and returns.
     pub start: Option<String>,
-    /// Ends with 0 while the process runs.
+    /// Exits with status 0 if the process is running.
     pub is_running: Option<String>,
 }
 
@@ -63,18 +64,18 @@ pub struct Commands {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Named {
-    /// `node-1`, `coordinator-2`; the number of a coordinator is its id.
+    /// The member's name, such as `node-1` or `coordinator-2`. A coordinator's number must be its id.
     pub name: Member,
     /// A node's query address.
     pub query: Option<String>,
     /// The value substituted for `{host}`.
     #[serde(default)]
     pub host: String,
-    /// A file with the id of its process on this machine: then kill, pause, resume and stop need no command.
+    /// A local file that contains the process id. If set, kill, pause, resume and stop need no command.
     pub pid_file: Option<PathBuf>,
-    /// Its log on this machine, if it can be read.
+    /// The member's log file, if it is readable on this machine.
     pub log_file: Option<PathBuf>,
-    /// Its own commands.
+    /// Commands that override the defaults for this member.
     #[serde(default)]
     pub commands: Commands,
 }
@@ -88,20 +89,20 @@ fn default_command_timeout() -> u64 {
 }
 
 impl Cluster {
-    /// Reads a file.
+    /// Reads and validates a cluster file.
     ///
     /// # Errors
-    /// It cannot be read, or the first key that is wrong, by its name.
+    /// Fails if the file cannot be read or is invalid. The error names the first invalid key.
     pub fn read(path: &Path) -> Result<Cluster> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read the cluster file {}", path.display()))?;
         Cluster::parse(&text).with_context(|| format!("the cluster file {}", path.display()))
     }
 
-    /// Reads its text.
+    /// Parses and validates the text of a cluster file.
     ///
     /// # Errors
-    /// The first key that is wrong, by its name.
+    /// The error names the first invalid key.
     pub fn parse(text: &str) -> Result<Cluster> {
         let cluster: Cluster = toml::from_str(text)?;
         ensure!(!cluster.members.is_empty(), "`members` is empty: list every member of the cluster");
@@ -118,7 +119,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The member's own command or else the cluster's, with placeholders filled in.
+    /// Returns the member's own command, or else the default one, with the placeholders substituted.
     pub fn command(&self, member: &Named, pick: fn(&Commands) -> &Option<String>) -> Option<String> {
         let text = pick(&member.commands).as_ref().or(pick(&self.commands).as_ref())?;
         let pid = member.pid().map_or_else(|_| String::new(), |pid| pid.to_string());
@@ -130,12 +131,12 @@ impl Named {
     /// Reads the member's pid file.
     ///
     /// # Errors
-    /// There is none, or it holds no process id.
+    /// Fails if no pid file is configured, if it cannot be read, or if it contains no valid process id.
     pub fn pid(&self) -> Result<i32> {
         let path = self.pid_file.as_ref().with_context(|| format!("{} has no `pid_file`", self.name))?;
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         let pid: i32 = text.trim().parse().with_context(|| format!("{} holds no process id", path.display()))?;
-        // 0 and below are groups of processes, 1 is the machine's.
+        // Signalling 0 or a negative id would hit a whole process group, and 1 is the init process.
         ensure!(pid > 1, "{} holds {pid}, which is no member's process", path.display());
         Ok(pid)
     }

@@ -1,4 +1,4 @@
-//! One process of a named cluster: ended, paused and started by the engineer's commands, or by its process id on this machine.
+//! Kills, pauses and starts one process in a drill, using the operator's shell commands or a local process id.
 
 use crate::drill::file::{Cluster, Commands, Named};
 use anyhow::{Context, Result, bail, ensure};
@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Between looks at a process that is to end.
+/// The pause between checks of whether a process has exited.
 const POLL: Duration = Duration::from_millis(20);
 
 /// The state in which our last action left the process.
@@ -31,33 +31,33 @@ pub struct Process {
 }
 
 impl Process {
-    /// That of a member, which runs.
+    /// Creates the controller for a member, which is assumed to be running.
     pub fn of(cluster: &Cluster, named: &Named) -> Process {
         let timeout = Duration::from_millis(cluster.command_timeout_ms);
         Process { member: named.name, named: named.clone(), cluster: cluster.clone(), state: State::Runs, timeout }
     }
 
-    /// Whether it runs, as far as we did not end or pause it.
+    /// Returns true unless the drill has killed or paused the process. The process itself is not inspected.
     pub fn is_up(&self) -> bool {
         self.state == State::Runs
     }
 
-    /// Whether there is a way to kill it.
+    /// Returns true if the member has a `kill` command or a pid file.
     pub fn can_kill(&self) -> bool {
         self.has(|commands| &commands.kill)
     }
 
-    /// Whether there is a way to end it in order.
+    /// Returns true if the member has a `stop` command or a pid file.
     pub fn can_stop(&self) -> bool {
         self.has(|commands| &commands.stop)
     }
 
-    /// Whether there is a way to pause it and to let it go on.
+    /// Returns true if the member has both `pause` and `resume` commands, or a pid file.
     pub fn can_pause(&self) -> bool {
         self.has(|commands| &commands.pause) && self.has(|commands| &commands.resume)
     }
 
-    /// Whether there is a way to start it.
+    /// Returns true if the member has a `start` command.
     pub fn can_start(&self) -> bool {
         self.cluster.command(&self.named, |commands| &commands.start).is_some()
     }
@@ -69,7 +69,7 @@ impl Process {
     /// Kills the process, by default with SIGKILL, and waits for it to exit.
     ///
     /// # Errors
-    /// The command failed, or the process is still there.
+    /// Fails if the command or signal fails, or if the process is still running after the timeout.
     pub fn kill(&mut self) -> Result<String> {
         let pid = self.named.pid().ok();
         self.signal(|commands| &commands.kill, Signal::SIGKILL)?;
@@ -81,7 +81,7 @@ impl Process {
     /// Pauses the process, by default with SIGSTOP.
     ///
     /// # Errors
-    /// As [`Process::kill`].
+    /// Fails if the command or signal fails.
     pub fn pause(&mut self) -> Result<String> {
         self.signal(|commands| &commands.pause, Signal::SIGSTOP)?;
         self.state = State::Paused;
@@ -91,17 +91,17 @@ impl Process {
     /// Resumes the process, by default with SIGCONT.
     ///
     /// # Errors
-    /// As [`Process::kill`].
+    /// Fails if the command or signal fails.
     pub fn resume(&mut self) -> Result<String> {
         self.signal(|commands| &commands.resume, Signal::SIGCONT)?;
         self.state = State::Runs;
         Ok(format!("resumed {}", self.told(self.named.pid().ok())))
     }
 
-    /// Starts a dead one; ends a living one in order before.
+    /// Starts the process. If it is running or paused, it is stopped gracefully first.
     ///
     /// # Errors
-    /// As [`Process::kill`].
+    /// Fails if there is no `start` command, if a command or signal fails, or if the process does not exit in time.
     pub fn restart(&mut self) -> Result<String> {
         if self.state == State::Paused {
             self.resume()?;
@@ -123,7 +123,7 @@ impl Process {
     /// exited by itself, if that is detectable.
     ///
     /// # Errors
-    /// As [`Process::kill`].
+    /// Fails if the process cannot be resumed or restarted.
     pub fn heal(&mut self) -> Result<Option<String>> {
         if self.state == State::Runs && self.has_ended() {
             self.state = State::Dead;
@@ -135,7 +135,7 @@ impl Process {
         }
     }
 
-    /// Whether it is gone for certain.
+    /// Returns true if the `is_running` command or the pid file shows that the process has exited.
     fn has_ended(&self) -> bool {
         if let Some(command) = self.cluster.command(&self.named, |commands| &commands.is_running) {
             return self.shell(&command).is_err();
@@ -156,7 +156,7 @@ impl Process {
         }
     }
 
-    /// Waits for the end of a process of this machine; of others their commands tell.
+    /// Waits for a local process to exit. Without a pid it returns immediately, relying on the command to have waited.
     fn await_end(&self, pid: Option<i32>) -> Result<()> {
         let start = Instant::now();
         while pid.is_some_and(is_alive) {
@@ -170,10 +170,10 @@ impl Process {
         pid.map_or_else(|| self.member.to_string(), |pid| format!("{} (pid {pid})", self.member))
     }
 
-    /// Runs a command with nothing to read; its output is told where it fails.
+    /// Runs a shell command with empty input. If it fails, the error includes its output.
     fn shell(&self, command: &str) -> Result<()> {
         let file = tempfile::tempfile()?;
-        // A file and not a pipe: a process that the command leaves behind would keep a pipe open.
+        // Output goes to a file, because a daemon started by the command would keep a pipe open.
         let mut child = Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::null())
@@ -199,12 +199,12 @@ impl Process {
 fn said(mut file: std::fs::File) -> String {
     use std::io::{Read, Seek};
     let mut bytes = Vec::new();
-    // What it said is only for the error that is told anyway.
+    // The output only adds detail to an error that is reported anyway, so a failed read is ignored.
     let _unread = file.rewind().and_then(|()| file.read_to_end(&mut bytes));
     String::from_utf8_lossy(&bytes).chars().take(500).collect()
 }
 
-/// Whether a process of this machine runs; one that nobody has waited for has ended.
+/// Returns true if a local process is running. A zombie counts as exited.
 fn is_alive(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| !rest.trim_start().starts_with(['Z', 'X'])))

@@ -1,19 +1,19 @@
 //! Limits a member's CPU and memory with cgroups, created below our own group (v1) or below the root (v2). They are
-//! removed on drop. [`sweep`] removes the empty groups that a killed run left behind.
+//! removed on drop. [`clean_up_leftovers`] removes the empty groups that a killed run left behind.
 
 use crate::lab::tool::{self, lives};
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Before the process id in the name of a group.
+/// The start of every cgroup's name. The test's process id follows it.
 const PREFIX: &str = "docent-lab-";
 const ROOT: &str = "/sys/fs/cgroup";
-/// The scheduler's period, in microseconds: what both versions have by default.
+/// The CPU scheduler's period in microseconds, which is the default in both cgroup versions.
 const PERIOD_US: u64 = 100_000;
 const CONTROLLERS: [&str; 2] = ["cpu", "memory"];
 
-/// The groups of one member: one directory a controller (version 1), or one for all (version 2).
+/// The cgroups of one member: one directory per controller in v1, or a single directory in v2.
 #[derive(Debug)]
 pub struct Cage {
     cpu: PathBuf,
@@ -21,7 +21,7 @@ pub struct Cage {
     is_unified: bool,
 }
 
-/// The reason cgroups cannot be created on this machine, if any.
+/// Returns the reason why cgroups cannot be created on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("control groups need root".to_owned());
@@ -34,7 +34,7 @@ fn is_unified() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
-/// The directory below which groups for `controller` go.
+/// Returns the directory in which groups for `controller` are created.
 fn parent(controller: &str) -> Result<PathBuf> {
     if is_unified() {
         let offered = fs::read_to_string(Path::new(ROOT).join("cgroup.controllers"))?;
@@ -58,7 +58,7 @@ fn write(path: &Path, value: &str) -> Result<()> {
 }
 
 impl Cage {
-    /// Groups without limits; nobody is in them yet.
+    /// Creates empty cgroups without limits.
     pub fn build(name: &str) -> Result<Cage> {
         sweep();
         let own = format!("{PREFIX}{}-{name}-{}", std::process::id(), tool::serial());
@@ -74,12 +74,12 @@ impl Cage {
         Ok(cage)
     }
 
-    /// A process and all of its threads move in.
+    /// Moves a process, with all of its threads, into the cgroups.
     pub fn admit(&self, pid: i32) -> Result<()> {
         [&self.cpu, &self.memory].iter().try_for_each(|dir| write(&dir.join("cgroup.procs"), &pid.to_string()))
     }
 
-    /// So much of one processor; all of them without a number.
+    /// Limits CPU time to `percent` of one core. `None` removes the limit.
     pub fn limit_cpu(&self, percent: Option<u8>) -> Result<()> {
         let quota = percent.map(|percent| PERIOD_US * u64::from(percent.max(1)) / 100);
         if self.is_unified {
@@ -89,14 +89,14 @@ impl Cage {
         write(&self.cpu.join("cpu.cfs_quota_us"), &quota.map_or_else(|| "-1".to_owned(), |quota| quota.to_string()))
     }
 
-    /// So many MiB, above which the kernel ends it; as many as there are without a number.
+    /// Limits memory to `mib` MiB, above which the kernel kills the process. `None` removes the limit.
     pub fn limit_memory(&self, mib: Option<u32>) -> Result<()> {
         let bytes = mib.map(|mib| (u64::from(mib) << 20).to_string());
         let (file, unlimited) = if self.is_unified { ("memory.max", "max") } else { ("memory.limit_in_bytes", "-1") };
         write(&self.memory.join(file), bytes.as_deref().unwrap_or(unlimited))
     }
 
-    /// Times that a member was held back since the cage was built.
+    /// Returns how often the CPU limit has throttled the member since the cgroup was created.
     pub fn throttled(&self) -> Result<u64> {
         let stat = fs::read_to_string(self.cpu.join("cpu.stat"))?;
         let count = stat.lines().find_map(|line| line.strip_prefix("nr_throttled "));
@@ -107,7 +107,8 @@ impl Cage {
 impl Drop for Cage {
     fn drop(&mut self) {
         for dir in [&self.cpu, &self.memory] {
-            // Who is still inside goes to the parent: a member outlives its cage only in a test that failed.
+            // Only an empty cgroup can be removed, so move any remaining processes to the parent. Processes remain only
+            // after a failed test.
             let inside = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             for pid in inside.lines() {
                 let _moved = dir.parent().map(|parent| fs::write(parent.join("cgroup.procs"), pid));
@@ -117,7 +118,7 @@ impl Drop for Cage {
     }
 }
 
-/// Groups of labs, with their processes' ids.
+/// Lists the cgroups of all test clusters, each with the id of the process that created it.
 fn labs() -> Vec<(PathBuf, u32)> {
     let parents = CONTROLLERS.iter().filter_map(|controller| parent(controller).ok());
     let entries = parents.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
@@ -129,15 +130,15 @@ fn labs() -> Vec<(PathBuf, u32)> {
     entries.filter_map(of).collect()
 }
 
-/// Groups that carry the name of process `pid`.
+/// Returns the existing cgroups that process `pid` created.
 pub fn left_by(pid: u32) -> Vec<PathBuf> {
     labs().into_iter().filter(|(_, owner)| *owner == pid).map(|(path, _)| path).collect()
 }
 
-/// Removes the groups of labs whose process is gone.
+/// Removes the cgroups whose creating process has exited.
 pub fn sweep() {
     for (path, _) in labs().into_iter().filter(|(_, pid)| !lives(*pid)) {
-        // One with a process in it stays until that has ended.
+        // This fails while the group still contains a process; a later clean-up removes it.
         let _gone = fs::remove_dir(path);
     }
 }

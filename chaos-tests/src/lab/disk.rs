@@ -1,9 +1,11 @@
-//! A file system of a member's own: ext4 on a loop device whose image lies in memory. It can lose power (what was neither synced nor
-//! written back is gone, and the kernel's own recovery runs at the next mount), run full, and fall back to read-only.
+//! A private file system for one member: ext4 on a loop device whose image is held in memory.
 //!
-//! The kernel writes back by itself what is older than 30 s (`vm.dirty_expire_centisecs`), as on any machine: a loss reaches back so far
-//! at most. The log of the file system itself is committed at each sync of any file, so that a forgotten sync of a *directory* is seldom
-//! seen.
+//! It can fill up, become read-only, or lose power. A power loss discards everything that was neither synced nor
+//! written back, and the kernel's own recovery runs at the next mount.
+//!
+//! Two properties limit what a power loss reveals. The kernel writes back data older than 30 s
+//! (`vm.dirty_expire_centisecs`), so older writes survive. Also, ext4 commits its journal whenever any file is synced,
+//! so a missing sync of a *directory* is seldom detected.
 
 use crate::faults::files;
 use crate::lab::tool::{self, lives, run, text};
@@ -12,9 +14,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Room of a member's disk, taken only where it is written.
+/// The capacity of a member's disk. The image is sparse, so only written blocks use memory.
 const BYTES: u64 = 1 << 30;
-/// In the name of every mount point, before the process id.
+/// Appears in the path of every mount point, followed by the test's process id.
 pub(crate) const PREFIX: &str = "docent-lab-";
 
 /// A mounted file system.
@@ -25,13 +27,13 @@ pub struct Disk {
     cut: PathBuf,
 }
 
-/// Images of a lab's disks, in memory: a sync costs nothing but what the member itself does.
+/// A tmpfs that holds a test cluster's disk images, so that syncs do not wait for a physical device.
 #[derive(Debug)]
 pub struct Shelf {
     dir: PathBuf,
 }
 
-/// The reason the lab cannot have its own file systems on this machine, if any.
+/// Returns the reason why loop disks cannot be used on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("mounting needs root".to_owned());
@@ -47,14 +49,14 @@ pub fn why_not() -> Option<String> {
     tried.err().map(|error| format!("{error:#}"))
 }
 
-/// A temporary directory whose name tells whose it is.
+/// Creates a temporary directory whose name contains this process's id, so that leftover mounts can be traced to it.
 pub fn workshop() -> Result<tempfile::TempDir> {
     let prefix = format!("{PREFIX}{}-", std::process::id());
     Ok(tempfile::Builder::new().prefix(&prefix).tempdir()?)
 }
 
 impl Shelf {
-    /// Mounts it at `dir`, which is created.
+    /// Creates `dir` and mounts the tmpfs there.
     pub fn build(dir: &Path) -> Result<Shelf> {
         sweep();
         fs::create_dir_all(dir)?;
@@ -62,7 +64,7 @@ impl Shelf {
         Ok(Shelf { dir: dir.to_owned() })
     }
 
-    /// A new disk, mounted at `name` below `dir`.
+    /// Formats a new disk and mounts it at `dir/NAME.disk`.
     pub fn disk(&self, dir: &Path, name: &str) -> Result<Disk> {
         let image = self.dir.join(name);
         let at = dir.join(format!("{name}.disk"));
@@ -81,7 +83,7 @@ impl Drop for Shelf {
 }
 
 impl Disk {
-    /// The mount point.
+    /// Returns the mount point.
     pub fn root(&self) -> &Path {
         &self.at
     }
@@ -94,7 +96,8 @@ impl Disk {
     }
 
     fn mount(&self) -> Result<()> {
-        // Its log is written when somebody syncs, not every five seconds; an error inside makes it read-only.
+        // `commit=600` makes ext4 commit its journal on a sync rather than every five seconds, so a power loss has
+        // unsynced data to discard.
         let options = "loop,noatime,commit=600,errors=remount-ro";
         run("mount", &["-t", "ext4", "-o", options, text(&self.image)?, text(&self.at)?])?;
         Ok(())
@@ -105,7 +108,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends it as a power cut does, and mounts it again. Nobody may use it. With `is_torn`, the journal has half of what was not synced.
+    /// Simulates a power loss, remounts the disk and returns the damage. No process may be using the disk.
+    ///
+    /// If `is_torn` is set, each of Docent's journal files keeps the first half of its unsynced bytes.
     pub fn lose_power(&self, is_torn: bool) -> Result<Loss> {
         let before = Contents::of(&self.at)?;
         run(text(&self.cut)?, &[text(&self.at)?])?;
@@ -114,14 +119,14 @@ impl Disk {
         before.compare(is_torn)
     }
 
-    /// An empty one in its place. Nobody may use it.
+    /// Replaces the disk with an empty one. No process may be using it.
     pub fn replace(&self) -> Result<()> {
         self.unmount()?;
         self.format()?;
         self.mount()
     }
 
-    /// Somebody else's file takes all room.
+    /// Uses up all free space with a filler file.
     pub fn fill(&self) -> Result<()> {
         let file = File::options().create(true).append(true).open(self.filler())?;
         let (mut length, mut step) = (i64::try_from(file.metadata()?.len())?, 64 << 20);
@@ -135,7 +140,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Falls back to read-only, as ext4 does when it finds an error in itself.
+    /// Triggers an ext4 error, which makes the file system read-only.
     pub fn fail_read_only(&self) -> Result<()> {
         let source = run("findmnt", &["-n", "-o", "SOURCE", text(&self.at)?])?;
         let device = Path::new(source.trim()).file_name().context("the disk has no device")?.to_owned();
@@ -149,7 +154,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether it has fallen back to read-only.
+    /// Returns true if the file system has become read-only.
     pub fn is_read_only(&self) -> bool {
         nix::sys::statvfs::statvfs(&self.at)
             .is_ok_and(|stat| stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY))
@@ -161,16 +166,16 @@ impl Disk {
                 .is_err_and(|error| error.kind() == std::io::ErrorKind::ReadOnlyFilesystem)
     }
 
-    /// Repairs it and mounts it again. Nobody may use it.
+    /// Runs `fsck` and remounts the disk. No process may be using it.
     pub fn repair(&self) -> Result<()> {
         self.unmount()?;
-        // 1: errors were found and mended.
+        // Exit code 1 means that errors were found and corrected.
         let checked = std::process::Command::new("fsck.ext4").args(["-p", text(&self.image)?]).output()?;
         ensure!(checked.status.code().is_some_and(|code| code <= 1), "fsck.ext4: {checked:?}");
         self.mount()
     }
 
-    /// That file goes.
+    /// Deletes the filler file, if it exists.
     pub fn clear(&self) -> Result<()> {
         match fs::remove_file(self.filler()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
@@ -185,7 +190,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: a member that a failed test left running lets go of it when it ends.
+        // Unmount lazily, because a failed test may have left a member running on this disk.
         let _gone = run("umount", &["-l", &self.at.to_string_lossy()]);
     }
 }
@@ -193,9 +198,9 @@ impl Drop for Disk {
 /// The damage done by a power loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// Files that are not what their writer last saw.
+    /// The number of files whose contents changed.
     pub files: u64,
-    /// Files of which half of the unsynced write is there.
+    /// The number of files that kept half of their unsynced bytes.
     pub torn: u64,
 }
 
@@ -206,7 +211,7 @@ impl std::ops::AddAssign for Loss {
     }
 }
 
-/// The files of a disk as their writers see them.
+/// The contents of a disk's files before a power loss, including unsynced writes.
 #[derive(Debug)]
 struct Contents {
     files: Vec<(PathBuf, Vec<u8>)>,
@@ -218,7 +223,8 @@ impl Contents {
         Ok(Contents { files: files(dir, "")?.into_iter().map(read).collect::<Result<_>>()? })
     }
 
-    /// After the power came back. A crash in the middle of a write leaves its first half: a torn file gets it.
+    /// Counts the files that differ after the power loss. If `is_torn` is set, also restores the first half of each
+    /// journal file's lost bytes, as a crash in the middle of a write would leave them.
     fn compare(self, is_torn: bool) -> Result<Loss> {
         let mut loss = Loss::default();
         for (path, written) in self.files {
@@ -232,7 +238,7 @@ impl Contents {
     }
 }
 
-/// Writes the first half of what differs; whether anything did.
+/// Writes the first half of the range in which `written` differs from `kept`. Returns true if it wrote anything.
 fn tear(path: &Path, written: &[u8], kept: &[u8]) -> Result<bool> {
     let differs = |(at, byte): (usize, &u8)| (kept.get(at) != Some(byte)).then_some(at);
     let mut places = written.iter().enumerate().filter_map(differs);
@@ -245,7 +251,7 @@ fn tear(path: &Path, written: &[u8], kept: &[u8]) -> Result<bool> {
     Ok(true)
 }
 
-/// Mount points of labs, innermost first, with their processes' ids.
+/// Lists the mount points of all test clusters, innermost first, each with the id of the process that created it.
 fn mounts() -> Vec<(String, u32)> {
     let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let of = |line: &str| {
@@ -258,12 +264,12 @@ fn mounts() -> Vec<(String, u32)> {
     found
 }
 
-/// Mount points that carry the name of process `pid`.
+/// Returns the existing mount points that process `pid` created.
 pub fn left_by(pid: u32) -> Vec<String> {
     mounts().into_iter().filter(|(_, owner)| *owner == pid).map(|(at, _)| at).collect()
 }
 
-/// Unmounts what labs left whose process is gone.
+/// Unmounts the file systems whose creating process has exited.
 pub fn sweep() {
     for (at, _) in mounts().into_iter().filter(|(_, pid)| !lives(*pid)) {
         let _gone = run("umount", &["-l", &at]);

@@ -1,5 +1,7 @@
-//! The forwarder that carries packets late: one process with a device in each namespace (`shim/lag.c`), because many kernels come
-//! without netem. It ends with this value, or with the lab's process, whose pipe it listens to.
+//! A user-space proxy that delays, reorders and duplicates packets. It replaces netem, which many kernels lack.
+//!
+//! The proxy (`shim/lag.c`) is one process with a TUN device in each namespace. It exits when its handle is dropped, or
+//! when the test process dies and its input pipe closes.
 
 use crate::lab::net::Home;
 use crate::lab::rules::Way;
@@ -10,20 +12,20 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// A running forwarder.
+/// A handle to the running proxy process.
 #[derive(Debug)]
 pub struct Forwarder {
     child: Child,
     orders: ChildStdin,
     answers: BufReader<ChildStdout>,
-    /// Directions whose route leads into it.
+    /// The link directions that are currently routed through the proxy.
     pub(super) routed: BTreeSet<Way>,
-    /// Packets that came twice, and that overtook others, as of its last answer.
+    /// The numbers of duplicated and of reordered packets, as of the proxy's last reply.
     pub(super) counts: (u64, u64),
 }
 
 impl Forwarder {
-    /// Starts it with a device in each of these namespaces; no packet goes its way yet.
+    /// Starts the proxy with a device in each of the namespaces. No traffic is routed through it yet.
     pub fn start(homes: &[Home], workshop: &Path) -> Result<Forwarder> {
         let mut command = Command::new(tool::LAG.build(workshop)?);
         for home in homes {
@@ -41,7 +43,8 @@ impl Forwarder {
         Ok(forwarder)
     }
 
-    /// Gives it a whole set of rules, as [`super::rules::Rules::lags`] writes them.
+    /// Replaces all of the proxy's rules. The format is that of
+    /// [`super::network_rules::NetworkRules::delay_proxy_config`].
     pub fn set(&mut self, lags: &str) -> Result<()> {
         self.orders.write_all(lags.as_bytes())?;
         self.orders.write_all(b".\n")?;
@@ -61,7 +64,7 @@ impl Forwarder {
 
 impl Drop for Forwarder {
     fn drop(&mut self) {
-        // One that is gone already is what we want.
+        // The error is ignored because the process may already have exited.
         let _gone = self.child.kill().and_then(|()| self.child.wait());
     }
 }

@@ -1,4 +1,4 @@
-//! One process of a lab, and what it stands on: a namespace, a disk, a preloaded library, a cage, each where the lab has it.
+//! One process of a test cluster, and the sandbox in which it runs.
 
 use crate::lab::cage::Cage;
 use crate::lab::disk::Disk;
@@ -17,16 +17,16 @@ use std::process::{Child, Command, Stdio};
 pub struct Site {
     pub home: Option<Home>,
     pub disk: Option<Disk>,
-    /// Its clock and its syncs.
+    /// Injects clock and sync faults.
     pub shim: Option<Shim>,
-    /// Its processor and its memory.
+    /// Limits CPU and memory.
     pub cage: Option<Cage>,
 }
 
-/// A process of a lab.
+/// A coordinator or node process of a test cluster.
 #[derive(Debug)]
 pub struct Member {
-    /// `coordinator-1`, `node-1`, ...
+    /// The member's name, such as `coordinator-1` or `node-1`.
     pub name: String,
     pub(super) kind: &'static str,
     pub(super) config: PathBuf,
@@ -42,7 +42,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Its settings are on disk; it does not run.
+    /// Writes the member's settings file. The process is not started.
     pub(super) fn write(
         dir: &Path,
         (name, kind): (String, &'static str),
@@ -56,7 +56,8 @@ impl Member {
         Ok(Member { name, kind, config, log, child: None, binary, query_addr, data, site })
     }
 
-    /// Starts the process. It ends with the *thread* that called this: call it from one that lives as long as the lab.
+    /// Starts the process. It exits when the calling *thread* does, so call this from a thread that outlives the
+    /// cluster.
     pub fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
         let mut words = self.site.home.as_ref().map(Home::wrap).unwrap_or_default();
@@ -74,7 +75,7 @@ impl Member {
         }
     }
 
-    /// Nothing is left of what it wrote. It must not run.
+    /// Deletes all of the member's data. Fails if the process is running.
     pub fn lose_data(&self) -> Result<()> {
         ensure!(self.child.is_none(), "{} runs: its data cannot go", self.name);
         match &self.site.disk {
@@ -87,20 +88,21 @@ impl Member {
         self.config.with_extension("copy")
     }
 
-    /// Copies its directory as it is at this moment, beside the settings.
+    /// Saves a copy of the running member's data directory next to its settings file.
     pub fn copy_data(&self) -> Result<()> {
         let (from, to) = (&self.data, self.copy());
         if to.exists() {
             std::fs::remove_dir_all(&to)?;
         }
-        // Stopped meanwhile: a machine's snapshot is of one moment too.
+        // Pause the process so that the copy reflects a single point in time, like a VM snapshot.
         self.signal(Signal::SIGSTOP)?;
         let copied = run("cp", &["-a", "--sparse=always", text(from)?, text(&to)?]);
         self.signal(Signal::SIGCONT)?;
         copied.map(drop)
     }
 
-    /// Puts that copy in the place of its directory; whether there was one. It must not run.
+    /// Replaces the data directory with the saved copy. Returns false if there is no copy. The process must not be
+    /// running.
     pub fn restore_data(&self) -> Result<bool> {
         let copy = self.copy();
         if !copy.exists() {
@@ -113,7 +115,7 @@ impl Member {
         Ok(true)
     }
 
-    /// Its process id while it runs. The process was not waited for, so the id is nobody else's.
+    /// Returns the process id, if the process was started and has not been reaped. Until then the id cannot be reused.
     pub fn pid(&self) -> Option<i32> {
         self.child.as_ref().and_then(|child| i32::try_from(child.id()).ok())
     }
@@ -127,14 +129,15 @@ impl Member {
         Ok(())
     }
 
-    /// SIGTERM; waits for the end.
+    /// Sends SIGTERM, waits for the process to exit and returns its exit status.
     pub fn terminate(&mut self) -> Result<std::process::ExitStatus> {
         let mut child = self.child.take().context("not running")?;
         kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGTERM)?;
         Ok(child.wait()?)
     }
 
-    /// Returns the exit status once if the process exited by itself; `None` while it runs or if the lab stopped it.
+    /// Returns the exit status once if the process exited on its own. Returns `None` while it runs or if the test
+    /// stopped it.
     pub fn ended(&mut self) -> Result<Option<std::process::ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
@@ -154,7 +157,7 @@ impl Member {
         &self.log
     }
 
-    /// The last lines of its log.
+    /// Returns the last `lines` lines of the member's log.
     pub fn tail(&self, lines: usize) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();
@@ -164,7 +167,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // A process that is gone already is what we want.
+        // The error is ignored because the process may already have exited.
         let _gone = self.kill();
     }
 }

@@ -1,21 +1,25 @@
-//! A cluster of real processes. Everything started is ended by its own process id, and every file lies in one temporary
-//! directory that goes with the lab. Labs on loopback run side by side; those with namespaces or disks take turns ([`lock`]).
+//! A local test cluster of real processes.
 //!
-//! By itself a lab runs on loopback, with a directory a member, and needs nothing of the machine. On a better [`Ground`] every member has
-//! a network namespace, a disk, a clock of its own, and faults can be done to them: [`world::LabWorld`].
+//! Each process is stopped by its own process id, and all files are in one temporary directory that is deleted with the
+//! cluster. Clusters on loopback can run concurrently. Clusters that use network namespaces or loop disks run one at a
+//! time (see [`lock_machine`]).
 //!
-//! | module | owns |
+//! By default a cluster runs on loopback with one directory per member and needs no privileges. With
+//! [`FaultFacilities`], each member gets its own network namespace, disk and clock, into which
+//! [`backend::LocalBackend`] injects faults.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | [`member`] | one process, and what it stands on |
-//! | `ports` | loopback ports that no other lab gets |
-//! | [`probe`] | what the machine allows, and why not |
-//! | [`net`], [`rules`], [`lag`] | namespaces on a bridge; what is wrong between them; packets that come late |
-//! | [`disk`] | a file system that can lose power, run full, fall back to read-only |
-//! | [`shim`] | a clock that jumps and drifts, syncs that are slow or fail |
-//! | [`cage`] | processor and memory |
-//! | [`repeater`] | calls that arrive twice |
-//! | [`world`] | all of it as a `docent_trial::World` |
-//! | [`tool`] | the machine's tools, and our C |
+//! | [`member`] | one process and its sandbox |
+//! | `ports` | reserving loopback ports |
+//! | [`capabilities`] | detecting which facilities this machine supports |
+//! | [`network`], [`network_rules`], [`delay_proxy`] | namespaces on a bridge, faults between them, and packet delay |
+//! | [`disk`] | a file system that can lose power, fill up or become read-only |
+//! | [`shim`] | clock jumps and drift, and slow or failing syncs |
+//! | [`cgroup`] | CPU and memory limits |
+//! | [`duplicating_proxy`] | delivering requests twice |
+//! | [`backend`] | the `docent_trial::FaultBackend` built from these parts |
+//! | [`host_tools`] | running system tools and compiling the C helpers |
 
 pub mod cage;
 pub mod disk;
@@ -47,11 +51,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Ports of members that have an address of their own.
+/// The fixed ports of members that have their own network namespace.
 const INTERNAL_PORT: u16 = 7_400;
 const QUERY_PORT: u16 = 7_501;
 
-/// The topology and settings of a lab's cluster.
+/// The topology and settings of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: usize,
@@ -60,19 +64,20 @@ pub struct Options {
     pub replication: usize,
     pub user_shards: usize,
     pub item_shards: usize,
-    /// The key of the slot hash, so that labs of different sizes place ids alike.
+    /// The key of the slot hash. It is fixed so that clusters of different sizes map ids to the same slots.
     pub placement_key: String,
-    /// Further lines of every node's settings file.
+    /// Extra lines appended to every node's settings file.
     pub node_settings: String,
-    /// Further lines of every coordinator's settings file.
+    /// Extra lines appended to every coordinator's settings file.
     pub coordinator_settings: String,
     /// The members' initial binary; defaults to the binary under test.
     pub binary: Option<PathBuf>,
-    /// Fault injection facilities for the members. The machine must support them ([`Abilities::ground`]).
+    /// Fault injection facilities for the members. The machine must support them (see
+    /// [`HostCapabilities::facilities`]).
     pub ground: Ground,
-    /// Zones, given to nodes in turn; one for all where there are none.
+    /// The zones, assigned to nodes round-robin. If empty, all nodes share one zone.
     pub zones: Vec<String>,
-    /// Whether a [`repeater`] stands before every node; on loopback alone.
+    /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
     pub repeats: bool,
 }
 
@@ -98,11 +103,12 @@ impl Default for Options {
 /// A running cluster.
 #[derive(Debug)]
 pub struct Lab {
-    /// Coordinators, from 0.
+    /// The coordinators; index 0 is `coordinator-1`.
     pub coordinators: Vec<Member>,
-    /// Nodes, from 0.
+    /// The nodes; index 0 is `node-1`.
     pub nodes: Vec<Member>,
-    // What members stand on goes after them, and before the directory: fields are dropped in their order.
+    // Fields are dropped in declaration order. Disks and the network must outlive the members, and the directory must
+    // outlive them all.
     shelf: Option<Shelf>,
     network: Option<Network>,
     repeater: Option<Repeater>,
@@ -114,11 +120,11 @@ pub struct Lab {
     /// The binary for new members.
     binary: PathBuf,
     ports: PortReservations,
-    /// Held by a lab with namespaces or disks, and shared with the labs that are started beside it.
+    /// Held if the cluster uses namespaces or disks, and shared with clusters created by `start_another`.
     machine_lock: Option<Arc<Flock<File>>>,
 }
 
-/// The binary under test: beside the test's own.
+/// Returns the path of the `docent` binary under test, which is searched for near the current executable.
 pub fn docent() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let found = own.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
@@ -129,7 +135,8 @@ pub fn docent() -> Result<PathBuf> {
 
 /// Takes the lock on what exists once on a machine: fixed ports, network namespaces and mounts. Waits until it is free.
 ///
-/// A lab with namespaces or disks takes it by itself, so its caller must not hold it. A lab on loopback ignores it.
+/// A cluster with namespaces or disks takes this lock itself, so its caller must not hold it. A cluster on loopback
+/// ignores it.
 pub fn lock() -> Result<Flock<File>> {
     let file = File::create(std::env::temp_dir().join("docent-lab.lock"))?;
     Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
@@ -206,7 +213,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Sets up a new member's host address, data directory and [`Site`].
+    /// Sets up a new member's host address, data directory and [`MemberSandbox`].
     fn site(&mut self, name: &str) -> Result<(String, PathBuf, Site)> {
         let dir = self.dir.path().to_owned();
         let home = self.network.as_mut().map(Network::add).transpose()?;
@@ -236,12 +243,13 @@ impl Lab {
         Ok(())
     }
 
-    /// Nobody but this machine reaches the lab's own network.
+    /// Returns the setting that allows insecure listening in a namespace. This is safe because only this machine can
+    /// reach the bridge.
     fn trust(&self) -> &'static str {
         if self.network.is_some() { "insecure = true\n" } else { "" }
     }
 
-    /// A join token of its own for a node.
+    /// Creates a new join token for a node and returns the path of its file.
     fn write_token(&self, name: &str) -> Result<PathBuf> {
         let token = self.dir.path().join(format!("{name}.token"));
         std::fs::write(&token, run(&["token", "create", "--secret-file", path(&self.dir.path().join("secret"))?])?)?;
@@ -249,7 +257,7 @@ impl Lab {
         Ok(token)
     }
 
-    /// The settings of one more node.
+    /// Adds a node and writes its settings file, without starting it.
     fn write_node(&mut self, [internal, query]: [u16; 2], zone: Option<&str>) -> Result<()> {
         let place = self.nodes.len();
         let name = format!("node-{}", place + 1);
@@ -281,7 +289,7 @@ impl Lab {
         self.wait_ready(Duration::from_secs(90))
     }
 
-    /// Starts one more node, in a zone; the next one in turn where none is named.
+    /// Starts one more node without waiting for it. If `zone` is `None`, the next configured zone is used.
     pub fn launch_node(&mut self, zone: Option<&str>) -> Result<()> {
         let ports = match self.network {
             Some(_) => [INTERNAL_PORT, QUERY_PORT],
@@ -291,38 +299,39 @@ impl Lab {
         self.nodes.iter_mut().last().context("no node was added")?.start()
     }
 
-    /// A dead node loses all of its data, and is a new one when it starts again.
+    /// Deletes a stopped node's data and gives it a new join token, so that it joins as a new node when restarted.
     pub fn wipe_node(&mut self, place: usize) -> Result<()> {
         self.write_token(&format!("node-{}", place + 1))?;
         self.nodes[place].lose_data()
     }
 
-    /// The network, where the lab has one of its own.
+    /// Returns the bridge network, or `None` if the cluster runs on loopback.
     pub fn network(&mut self) -> Option<&mut Network> {
         self.network.as_mut()
     }
 
-    /// The proxy in front of the nodes, if any.
+    /// Returns the proxy in front of the nodes, if any.
     pub fn repeater(&self) -> Option<&Repeater> {
         self.repeater.as_ref()
     }
 
-    /// The lab's directory.
+    /// Returns the cluster's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A client of node `index`.
+    /// Returns a client for the node at `index`.
     pub fn client(&self, index: usize) -> Client {
         Client::new(&self.nodes[index].query_addr)
     }
 
-    /// Query addresses of all nodes, as `--node` takes them.
+    /// Returns the query addresses of all nodes, in the form that `--node` accepts.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.query_addr.clone()).collect()
     }
 
-    /// Waits until every living node says that it is ready; on a time-out, with the tails of the logs.
+    /// Waits until every running node reports that it is ready. Fails, quoting the logs, on timeout or if a member
+    /// exits.
     pub fn wait_ready(&mut self, within: Duration) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -349,25 +358,25 @@ impl Lab {
         Ok(())
     }
 
-    /// The coordinators, then the nodes.
+    /// Iterates over the coordinators, then the nodes.
     pub fn members(&mut self) -> impl Iterator<Item = &mut Member> {
         self.coordinators.iter_mut().chain(&mut self.nodes)
     }
 
-    /// SIGKILL to every process at once, then all of them again.
+    /// Kills every process with SIGKILL, restarts them all, and waits until the cluster is ready.
     pub fn kill_all_and_restart(&mut self) -> Result<()> {
         self.members().try_for_each(Member::kill)?;
         self.members().try_for_each(Member::start)?;
         self.wait_ready(Duration::from_secs(90))
     }
 
-    /// The last lines of every log.
+    /// Returns the last `lines` lines of every member's log.
     pub fn logs(&self, lines: usize) -> String {
         let members = self.coordinators.iter().chain(&self.nodes);
         members.map(|member| format!("--- {}\n{}\n", member.name, member.tail(lines))).collect()
     }
 
-    /// Runs the tool against this cluster; returns what it printed.
+    /// Runs the CLI against this cluster and returns its standard output. Fails on a non-zero exit status.
     pub fn docent(&self, arguments: &[&str]) -> Result<String> {
         let output = self.docent_output(arguments)?;
         ensure!(
@@ -380,13 +389,13 @@ impl Lab {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// As [`Lab::docent`], whatever the exit status.
+    /// Runs the CLI like [`TestCluster::run_cli`], but returns its output whatever the exit status.
     pub fn docent_output(&self, arguments: &[&str]) -> Result<std::process::Output> {
         let nodes = self.addresses().join(",");
         Ok(Command::new(docent()?).args(arguments).env("DOCENT_NODES", nodes).output()?)
     }
 
-    /// Starts the tool against this cluster and does not wait.
+    /// Starts the CLI against this cluster without waiting for it.
     pub fn docent_spawn(&self, arguments: &[&str]) -> Result<Child> {
         let nodes = self.addresses().join(",");
         let mut command = Command::new(docent()?);
@@ -394,13 +403,13 @@ impl Lab {
         Ok(command.spawn()?)
     }
 
-    /// User plus system time of all processes, in seconds.
+    /// Returns the total user and system CPU time of all running members, in seconds.
     pub fn cpu_seconds(&self) -> Result<f64> {
         let pids = self.coordinators.iter().chain(&self.nodes).filter_map(Member::pid);
         pids.map(cpu_seconds).sum()
     }
 
-    /// Lines of WARN, ERROR or panic in any log.
+    /// Returns every WARN, ERROR or panic line of the logs, prefixed with the member's name.
     pub fn complaints(&self) -> Vec<String> {
         let mut found = Vec::new();
         for member in self.coordinators.iter().chain(&self.nodes) {
@@ -413,7 +422,7 @@ impl Lab {
     }
 }
 
-/// CPU seconds of a process, from `/proc/PID/stat` (fields 14 and 15, in clock ticks of 1/100 s).
+/// Returns a process's CPU time in seconds, from `/proc/PID/stat` (fields 14 and 15, in clock ticks of 1/100 s).
 pub fn cpu_seconds(pid: i32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let after_name = stat.rsplit(')').next().context("malformed stat")?;

@@ -1,5 +1,8 @@
-//! A network of a lab's own: one namespace a member, joined by a bridge; what is wrong in it follows [`Rules`]. Everything carries the
-//! lab's tag (`dl`, its process id and a letter), is taken down when it is dropped, and, where a run was killed, by the next lab's [`sweep`].
+//! A private network for a test cluster: one namespace per member, joined by a bridge, with faults described by
+//! [`NetworkRules`].
+//!
+//! Every namespace and link is named with the network's tag, which consists of `dl`, the test's process id and a
+//! letter. They are removed on drop or, if the run was killed, by the next run's [`clean_up_leftovers`].
 
 use crate::lab::lag::Forwarder;
 use crate::lab::rules::{Rules, Way};
@@ -11,15 +14,15 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-/// Before the process id in every name.
+/// The start of every namespace and link name. The test's process id follows it.
 const PREFIX: &str = "dl";
-/// The first member's last byte; the bridge, where clients are, has 1.
+/// The last octet of the first member's address. The bridge, from which clients connect, uses 1.
 const FIRST: u8 = 11;
 
 /// A member's network namespace and address.
 #[derive(Clone, Debug)]
 pub struct Home {
-    /// Its namespace's name.
+    /// The name of the namespace.
     pub namespace: String,
     pub address: Ipv4Addr,
 }
@@ -31,25 +34,26 @@ pub struct Network {
     subnet: u8,
     homes: Vec<Home>,
     rules: Rules,
-    /// Packets lost by rules that are gone.
+    /// The number of packets dropped by rules that have since been replaced.
     lost: u64,
     forwarder: Option<Forwarder>,
-    /// The forwarder's build directory.
+    /// The directory in which the delay proxy is compiled.
     workshop: PathBuf,
 }
 
 impl Home {
-    /// The file that stands for its namespace.
+    /// Returns the path of the namespace's file under `/run/netns`.
     pub fn file(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.namespace)
     }
 
-    /// Starts a command inside: `nsenter` becomes it, so the process id stays.
+    /// Returns the command prefix that runs a program in this namespace. `nsenter` execs the program, so the process id
+    /// stays the same.
     pub fn wrap(&self) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net={}", self.file().display())]
     }
 
-    /// Runs a tool inside.
+    /// Runs a system tool in this namespace and returns its standard output.
     pub fn run(&self, arguments: &[&str], input: &str) -> Result<String> {
         let net = format!("--net={}", self.file().display());
         let all: Vec<&str> = std::iter::once(net.as_str()).chain(arguments.iter().copied()).collect();
@@ -57,7 +61,7 @@ impl Home {
     }
 }
 
-/// The reason the lab cannot have its own network on this machine, if any.
+/// Returns the reason why network namespaces cannot be used on this machine, if any.
 pub fn why_not() -> Option<String> {
     if !tool::is_root() {
         return Some("network namespaces need root".to_owned());
@@ -71,7 +75,8 @@ pub fn why_not() -> Option<String> {
 }
 
 impl Network {
-    /// An empty one, on the first free `10.77.x.0/24`. `workshop` is a directory for what it compiles.
+    /// Creates a bridge without members on the first free `10.77.x.0/24` subnet. Helpers are compiled in the given
+    /// directory.
     pub fn build(workshop: &Path) -> Result<Network> {
         sweep()?;
         let letter = char::from(b'a' + (tool::serial() % 26) as u8);
@@ -91,7 +96,8 @@ impl Network {
         Ok(network)
     }
 
-    /// The bridge's own address is the claim; where two labs claimed at once, the later sees two and goes on.
+    /// Claims a subnet by assigning its first address to the bridge. If another test cluster has claimed the same
+    /// subnet concurrently, the address appears twice, and this one tries the next subnet.
     fn take_subnet(&mut self) -> Result<()> {
         for subnet in 0..=255 {
             let address = format!("10.77.{subnet}.1/24");
@@ -108,7 +114,7 @@ impl Network {
         anyhow::bail!("no 10.77.x.0/24 is free: other labs left theirs (`ip addr`)")
     }
 
-    /// One more namespace with an address of its own.
+    /// Creates a namespace with its own address and connects it to the bridge.
     pub fn add(&mut self) -> Result<Home> {
         let number = u8::try_from(self.homes.len())?;
         let last = FIRST.checked_add(number).context("a network holds at most 244 members")?;
@@ -120,12 +126,13 @@ impl Network {
         run("ip", &["link", "add", outer, "type", "veth", "peer", "name", "eth0", "netns", space])?;
         run("ip", &["link", "set", outer, "master", &self.tag, "up"])?;
         let address = format!("{}/24", home.address);
-        // Packets of a forwarder come by another device than answers leave by.
+        // Reverse-path filtering is turned off below, because delayed packets arrive on a different device than their
+        // replies leave by.
         let batch = format!("link set lo up\naddr add {address} dev eth0\nlink set eth0 up\n");
         run_with("ip", &["-n", space, "-batch", "-"], &batch)?;
         home.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter"], "")?;
         if self.forwarder.is_some() {
-            // It knows its members from its start.
+            // The delay proxy learns its namespaces at startup, so it must be restarted.
             self.forwarder = None;
             let rules = self.rules.clone();
             self.lag(&rules)?;
@@ -133,17 +140,17 @@ impl Network {
         Ok(home)
     }
 
-    /// Its members, in the order of [`Network::add`].
+    /// Returns the namespaces in the order in which they were added.
     pub fn homes(&self) -> &[Home] {
         &self.homes
     }
 
-    /// The active network faults.
+    /// Returns the active network faults.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
 
-    /// From now on this is wrong, and nothing else.
+    /// Replaces all active network faults with `rules`.
     pub fn set(&mut self, rules: Rules) -> Result<()> {
         for home in &self.homes {
             let table = rules.table(home.address);
@@ -159,12 +166,12 @@ impl Network {
         Ok(())
     }
 
-    /// Packets that rules dropped since the beginning.
+    /// Returns the total number of packets that fault rules have dropped.
     pub fn lost(&self) -> Result<u64> {
         self.homes.iter().try_fold(self.lost, |sum, home| Ok(sum + lost_at(home)?))
     }
 
-    /// Packets that came twice, and that overtook others, since the last start of the forwarder.
+    /// Returns the numbers of duplicated and of reordered packets since the delay proxy was last started.
     pub fn repeated_and_reordered(&self) -> (u64, u64) {
         self.forwarder.as_ref().map_or((0, 0), |forwarder| forwarder.counts)
     }
@@ -198,7 +205,7 @@ impl Network {
     }
 }
 
-/// Packets that the rules of one receiver dropped.
+/// Returns the number of packets that the current rules in one namespace have dropped.
 fn lost_at(home: &Home) -> Result<u64> {
     let ruleset = home.run(&["nft", "list", "ruleset"], "")?;
     let counts = ruleset.split("counter packets ").skip(1);
@@ -212,11 +219,11 @@ impl Drop for Network {
     }
 }
 
-/// Removes the namespaces and links of a tag. What is gone already is what we want.
+/// Removes the namespaces and links with the given tag. Errors are ignored, because they may already be gone.
 fn take_down(tag: &str) {
     let own = format!("{tag}n");
     for name in namespaces().unwrap_or_default().iter().filter(|name| name.starts_with(&own)) {
-        // A paused member of a killed run does not notice that its lab is gone.
+        // A member that was paused when its run was killed cannot exit by itself, so kill whatever is still inside.
         let inside = run("ip", &["netns", "pids", name]).unwrap_or_default();
         for pid in inside.lines().filter_map(|pid| pid.trim().parse().ok()) {
             let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
@@ -224,7 +231,7 @@ fn take_down(tag: &str) {
         let _gone = run("ip", &["netns", "del", name]);
     }
     for name in links().unwrap_or_default().iter().filter(|name| *name == tag || name.starts_with(&own)) {
-        // A namespace's end takes its cable with it, a moment later.
+        // Deleting a namespace also deletes its veth pair, but asynchronously, so the link may or may not still exist.
         let _gone = run("ip", &["link", "del", name]);
     }
 }
@@ -240,7 +247,7 @@ fn links() -> Result<Vec<String>> {
     Ok(listed.lines().filter_map(name).collect())
 }
 
-/// Everything on this machine that carries the tag of process `pid`: namespaces and links.
+/// Returns the existing namespaces and links that process `pid` created.
 pub fn left_by(pid: u32) -> Result<Vec<String>> {
     let mut all = namespaces()?;
     all.extend(links()?);
@@ -248,7 +255,7 @@ pub fn left_by(pid: u32) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// The process id in a name of ours.
+/// Extracts the process id from a namespace or link name. Returns `None` if no test cluster created the name.
 fn owner(name: &str) -> Option<u32> {
     let rest = name.strip_prefix(PREFIX)?;
     let (pid, letter) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
@@ -259,12 +266,12 @@ fn owner(name: &str) -> Option<u32> {
     pid.parse().ok().filter(|_| is_ours)
 }
 
-/// A name without the number of its member.
+/// Strips the member suffix from a name, which leaves the network's tag.
 fn tag_of(name: &str) -> String {
     name.split_once('n').map_or(name, |(tag, _)| tag).to_owned()
 }
 
-/// Takes down what labs left whose process is gone.
+/// Removes the namespaces and links whose creating process has exited.
 pub fn sweep() -> Result<()> {
     let mut names = namespaces()?;
     names.extend(links()?);

@@ -18,9 +18,9 @@ pub(crate) struct PortReservations {
 }
 
 impl PortReservations {
-    /// Reserves one more TCP port on which nobody listens.
+    /// Reserves one more TCP port that is not in use.
     pub(crate) fn reserve(&mut self) -> Result<u16> {
-        // Processes start at different places, so that a port is seldom reused right after its release.
+        // Each process starts at a different offset, so that a port is seldom reused right after its release.
         let offset = (std::process::id() as usize).wrapping_mul(97) % PORT_RANGE.len();
         for port in PORT_RANGE.cycle().skip(offset).take(PORT_RANGE.len()) {
             let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else {

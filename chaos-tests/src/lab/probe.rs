@@ -1,37 +1,38 @@
-//! Detects the lab facilities that this machine supports, with a reason for each missing one. Probed once per process.
+//! Detects the fault injection facilities that this machine supports, with a reason for each missing one. The detection
+//! runs once per process.
 
 use crate::lab::{cage, disk, net, shim};
 use std::fmt;
 use std::sync::OnceLock;
 
-/// Each ability, or the reason why it is not there.
+/// The facilities that this machine supports. Each field is `Ok`, or holds the reason why the facility is unavailable.
 #[derive(Clone, Debug)]
 pub struct Abilities {
     /// Network namespaces with a bridge and nftables: partitions, loss, bandwidth, resets.
     pub network: Result<(), String>,
     /// TUN devices: delay, jitter, reordering, duplicates.
     pub lag: Result<(), String>,
-    /// File systems of a member's own: power loss, full and read-only disks.
+    /// Loop disks: power loss, full and read-only disks.
     pub disks: Result<(), String>,
     /// A preloaded library: clocks, slow and failing syncs.
     pub shim: Result<(), String>,
-    /// Control groups: processor and memory.
+    /// Cgroups: CPU and memory limits.
     pub cages: Result<(), String>,
 }
 
-/// The fault injection facilities that a lab's members run on.
+/// The fault injection facilities that a test cluster's members run with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ground {
-    /// A network namespace a member instead of loopback.
+    /// Whether each member has its own network namespace instead of sharing loopback.
     pub network: bool,
-    /// A file system a member.
+    /// Whether each member has its own loop disk.
     pub disks: bool,
-    /// A library in each process that its clock and its syncs obey.
+    /// Whether each process preloads the library that injects clock and sync faults.
     pub shim: bool,
 }
 
 impl Abilities {
-    /// Of this machine.
+    /// Returns this machine's capabilities, detecting them on the first call.
     pub fn here() -> &'static Abilities {
         static HERE: OnceLock<Abilities> = OnceLock::new();
         HERE.get_or_init(Abilities::probe)
@@ -54,7 +55,7 @@ impl Abilities {
         }
     }
 
-    /// Everything that is there.
+    /// Returns the facilities with every supported one enabled.
     pub fn ground(&self) -> Ground {
         Ground { network: self.network.is_ok(), disks: self.disks.is_ok(), shim: self.shim.is_ok() }
     }

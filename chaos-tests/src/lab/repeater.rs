@@ -1,8 +1,11 @@
-//! Between the members: what one of them sends to a node goes through here, and what trainers ask arrives twice.
+//! A proxy in front of each node's internal port that delivers every training request twice.
 //!
-//! A network gives no request twice that it was given once; a sender that never saw the answer does. Here that is the rule: each call or read between trainers
-//! is made, answered, and made again, and the sender gets the second answer. Everything else passes as it is. A node whose process is gone
-//! looks like one that answers with errors, so a lab with repeaters is not one to kill nodes in.
+//! In production, a sender that misses a response repeats its request, so training requests must be idempotent. The
+//! proxy forwards each such request, discards the response, forwards the request again and returns the second response.
+//! All other traffic passes through unchanged.
+//!
+//! Behind the proxy, a dead node looks like a node that returns errors, so tests that use the proxy should not kill
+//! nodes.
 
 use anyhow::Result;
 use docent_proto::internal::Service;
@@ -24,12 +27,12 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The header by which members know each other (`docent_rpc::guests`).
+/// The header in which members send their cluster id. The proxy must forward it.
 const CLUSTER_KEY: &str = "docent-cluster";
-/// Beyond what members send each other at once.
+/// A limit above the size of any message between members.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// Stands before the nodes of a lab.
+/// The proxy for all nodes of a test cluster.
 #[derive(Debug)]
 pub struct Repeater {
     runtime: Runtime,
@@ -37,13 +40,13 @@ pub struct Repeater {
 }
 
 impl Repeater {
-    /// One that stands before nobody yet.
+    /// Creates a proxy that is not yet listening for any node.
     pub(super) fn build() -> Result<Repeater> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         Ok(Repeater { runtime, repeated: Arc::default() })
     }
 
-    /// Stands before the member that listens at `address`; gives where others reach it from now on.
+    /// Starts proxying for the member at `address`, and returns the address that other members should use instead.
     pub(super) fn before(&self, address: &str) -> Result<SocketAddr> {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let own = listener.local_addr()?;
@@ -57,19 +60,20 @@ impl Repeater {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (calls, connections) = mpsc::channel(1);
         let server = Server::builder().add_service(service).serve_with_incoming(ReceiverStream::new(connections));
-        // Both end with the runtime.
+        // Both tasks stop when the runtime is dropped.
         self.runtime.spawn(server);
         self.runtime.spawn(sort(listener, calls, address.to_owned(), self.repeated.clone()));
         Ok(own)
     }
 
-    /// Calls that arrived twice.
+    /// Returns the number of requests that were delivered twice.
     pub fn repeated(&self) -> u64 {
         self.repeated.load(Ordering::Relaxed)
     }
 }
 
-/// Takes connections: those for bytes in bulk begin with a greeting, and all others with HTTP/2's `PRI`.
+/// Accepts connections and routes them by their first byte. Bulk transfers start with Docent's greeting, and gRPC
+/// connections with HTTP/2's `PRI`.
 async fn sort(
     listener: TcpListener,
     calls: mpsc::Sender<io::Result<TcpStream>>,
@@ -89,7 +93,8 @@ async fn sort(
     }
 }
 
-/// Bytes in bulk, which are trainers' alone: each read is made, taken to its end, and made again. Ends when one of both does.
+/// Proxies a bulk transfer connection, which only training uses. Each read is completed once and discarded, then
+/// repeated for the caller. Returns when either side closes.
 async fn read_twice(mut reader: TcpStream, mut member: TcpStream, repeated: &AtomicU64) -> io::Result<()> {
     reader.set_nodelay(true)?;
     member.set_nodelay(true)?;
@@ -98,7 +103,7 @@ async fn read_twice(mut reader: TcpStream, mut member: TcpStream, repeated: &Ato
         byte = reader.read_u8().await?;
         member.write_u8(byte).await?;
     }
-    // The cluster's id.
+    // The greeting is followed by the cluster id.
     member.write_u128(reader.read_u128().await?).await?;
     loop {
         let request = frame(&mut reader).await?;
@@ -110,7 +115,7 @@ async fn read_twice(mut reader: TcpStream, mut member: TcpStream, repeated: &Ato
     }
 }
 
-/// An answer: its head, and chunks until one is empty.
+/// Forwards one bulk response: a header frame, then chunks up to and including an empty one.
 async fn hand_on(from: &mut TcpStream, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     to.write_all(&frame(from).await?).await?;
     loop {
@@ -122,7 +127,7 @@ async fn hand_on(from: &mut TcpStream, to: &mut (impl AsyncWrite + Unpin)) -> io
     }
 }
 
-/// A frame behind its length.
+/// Reads one length-prefixed frame and returns it with its prefix.
 async fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = from.read_u32_le().await?;
     let mut frame = length.to_le_bytes().to_vec();
@@ -130,7 +135,7 @@ async fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// Before one member.
+/// The gRPC service that forwards requests to one member.
 struct Before {
     member: InternalClient<Channel>,
     repeated: Arc<AtomicU64>,
@@ -169,7 +174,7 @@ impl Internal for Before {
     }
 }
 
-/// The same message under the name of the cluster that its sender gave.
+/// Wraps a message in a request that carries the original sender's cluster id header.
 fn of<T>(from: &MetadataMap, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(cluster) = from.get(CLUSTER_KEY) {

@@ -1,49 +1,49 @@
-//! Network faults between pairs of members, and the nftables rules that implement them on each member. Pure.
+//! Describes network faults between pairs of members and translates them to nftables rules. This module does no I/O.
 //!
-//! A direction is an ordered pair (from, to). A packet is judged where it arrives, so that a cut is one-way unless both are there; only
-//! the rate of a sender is judged where it leaves.
+//! Faults apply to one direction of a link and are enforced by the receiver, so a two-way partition needs both
+//! directions. Only rate limits are enforced by the sender.
 
 use super::INTERNAL_PORT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-/// From whom to whom.
+/// One direction of a link, as (sender, receiver).
 pub type Way = (Ipv4Addr, Ipv4Addr);
 
-/// The table in a member's namespace.
+/// The name of the nftables table in each member's namespace.
 const TABLE: &str = "inet docent_lab";
 
 /// Delay, reordering and duplication of packets in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lag {
-    /// Each of them, in milliseconds.
+    /// The delay added to every packet.
     pub delay_ms: u32,
-    /// More or less by so much, evenly drawn; the order stays.
+    /// The maximum deviation from the delay, drawn uniformly in both directions. Jitter does not reorder packets.
     pub jitter_ms: u32,
-    /// Of a hundred, so many overtake all that wait.
+    /// The percentage of packets that overtake all queued packets.
     pub reorder_percent: u8,
-    /// Of a hundred, so many come twice.
+    /// The percentage of packets that are delivered twice.
     pub duplicate_percent: u8,
 }
 
-/// Everything that is wrong in a network.
+/// A complete set of network faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Directions in which all packets are dropped.
     pub cut: BTreeSet<Way>,
-    /// Connections to the members' port are refused, and those that there are break.
+    /// Directions in which connections to the internal port are refused and existing ones are reset.
     pub refused: BTreeSet<Way>,
-    /// Of a hundred packets, so many are lost.
+    /// The percentage of packets dropped in each direction.
     pub loss: BTreeMap<Way, u8>,
-    /// No more than so many kilobytes a second leave; the rest is lost.
+    /// Each sender's rate limit in kilobytes per second. Packets above the limit are dropped.
     pub rate: BTreeMap<Ipv4Addr, u32>,
-    /// Late, twice, out of turn.
+    /// The delay, reordering and duplication in each direction.
     pub lag: BTreeMap<Way, Lag>,
 }
 
 impl Rules {
-    /// The whole table of one member, replacing what was there, as `nft -f -` takes it.
+    /// Returns the script for `nft -f -` that replaces one member's table.
     pub fn table(&self, member: Ipv4Addr) -> String {
         let mut text = format!("table {TABLE}\ndelete table {TABLE}\n");
         let (arrivals, departures) = (self.arrivals(member), self.departures(member));
@@ -80,7 +80,8 @@ impl Rules {
         self.rate.get(&member).map(line).into_iter().collect()
     }
 
-    /// The forwarder's configuration, one line per direction: `FROM TO delay_us jitter_us reorder% duplicate%`.
+    /// Returns the delay proxy's configuration, one line per direction: `FROM TO delay_us jitter_us reorder%
+    /// duplicate%`.
     pub fn lags(&self) -> String {
         let line = |((from, to), lag): (&Way, &Lag)| {
             let Lag { delay_ms, jitter_ms, reorder_percent, duplicate_percent } = lag;
@@ -89,7 +90,7 @@ impl Rules {
         self.lag.iter().map(line).collect()
     }
 
-    /// All is well again between these and everybody.
+    /// Removes every fault that involves one of the given addresses.
     pub fn heal(&mut self, whom: &BTreeSet<Ipv4Addr>) {
         let stays = |way: &Way| !whom.contains(&way.0) && !whom.contains(&way.1);
         self.cut.retain(|way| stays(way));
@@ -99,7 +100,7 @@ impl Rules {
         self.lag.retain(|way, _| stays(way));
     }
 
-    /// Whether nothing is wrong.
+    /// Returns true if there are no faults.
     pub fn is_empty(&self) -> bool {
         *self == Rules::default()
     }

@@ -7,27 +7,27 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Input and output error, as `errno` has it.
+/// The `errno` value for an I/O error.
 const EIO: i64 = 5;
 
-/// Bytes of `struct controls`, and where in it the library counts syncs that it let fail.
+/// The size of the library's `struct controls`. The next constant is the offset of its counter of failed syncs.
 const BYTES: u64 = 48;
 const FAILED_AT: u64 = 40;
 
 /// The faults that the library injects into one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Added to the wall clock.
+    /// The offset added to the wall clock.
     pub clock_offset_ms: i64,
-    /// Millionths by which it runs faster, or slower.
+    /// How much faster the wall clock runs, in parts per million. Negative values slow it down.
     pub clock_drift_ppm: i32,
-    /// Added to each sync.
+    /// The delay added to each sync.
     pub sync_delay_ms: u32,
     /// Whether syncs fail with EIO.
     pub syncs_fail: bool,
 }
 
-/// The library for one process, and the file that it reads.
+/// The preloaded library of one process, and the control file from which it reads its settings.
 #[derive(Debug)]
 pub struct Shim {
     library: PathBuf,
@@ -37,7 +37,7 @@ pub struct Shim {
     drift_from_ns: i64,
 }
 
-/// The reason the library cannot be preloaded on this machine, if any.
+/// Returns the reason why the library cannot be preloaded on this machine, if any.
 pub fn why_not() -> Option<String> {
     let tried = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
         let mut shim = Shim::build(dir.path(), "probe")?;
@@ -53,7 +53,7 @@ pub fn why_not() -> Option<String> {
 }
 
 impl Shim {
-    /// Compiles the library into `dir`, where it also keeps the controls of `name`.
+    /// Compiles the library into `dir` and creates the control file for member `name` there.
     pub fn build(dir: &Path, name: &str) -> Result<Shim> {
         let library = tool::SHIM.build(dir)?;
         let mut shim = Shim {
@@ -68,7 +68,7 @@ impl Shim {
         Ok(shim)
     }
 
-    /// Lets a command's process obey.
+    /// Configures a command so that its process preloads the library.
     pub fn equip(&self, command: &mut Command) {
         command.env("LD_PRELOAD", &self.library).env("DOCENT_SHIM", &self.controls);
     }
@@ -77,22 +77,23 @@ impl Shim {
         self.settings
     }
 
-    /// Syncs that failed because they were told to.
+    /// Returns the number of sync failures that the library has injected.
     pub fn syncs_failed(&self) -> Result<u64> {
         let mut bytes = [0; 8];
         File::open(&self.controls)?.read_exact_at(&mut bytes, FAILED_AT)?;
         Ok(u64::from_ne_bytes(bytes))
     }
 
-    /// From now on this is wrong, and nothing else; also for a process that starts later. Another drift begins at the true time.
+    /// Replaces the injected faults, both for the running process and for later restarts. Changing the drift rate
+    /// discards the drift accumulated so far.
     pub fn set(&mut self, settings: Settings) -> Result<()> {
         if settings.clock_drift_ppm != self.settings.clock_drift_ppm {
-            // What the monotonic clock shows, to 10 ms: the kernel counts both from its start.
+            // The uptime approximates the monotonic clock to within 10 ms, because both count from boot.
             let uptime = std::fs::read_to_string("/proc/uptime")?;
             let seconds: f64 = uptime.split(' ').next().context("/proc/uptime is empty")?.parse()?;
             self.drift_from_ns = (seconds * 1e9) as i64;
         }
-        // As `struct controls` has them.
+        // The order and units must match `struct controls` in `shim/shim.c`.
         let words = [
             settings.clock_offset_ms * 1_000_000,
             i64::from(settings.clock_drift_ppm),

@@ -1,4 +1,4 @@
-//! Tools of the machine that a lab calls: run one, say what it said when it failed; and the C of `shim/`, compiled where it is needed.
+//! Runs system tools for the test cluster, and compiles the C helpers in `shim/` on demand.
 
 use anyhow::{Context, Result, ensure};
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Runs a tool to its end; what it printed. An error names the tool, its arguments and its complaint.
+/// Runs a tool and returns its standard output. On failure, the error includes the command line and standard error.
 pub fn run(name: &str, arguments: &[&str]) -> Result<String> {
     run_with(name, arguments, "")
 }
@@ -18,7 +18,7 @@ pub fn run_with(name: &str, arguments: &[&str], input: &str) -> Result<String> {
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("{name} does not start: install it"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A tool that ends without reading says why in its status.
+        // A tool that exits without reading its input reports the reason through its exit status.
         let _closed = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;
@@ -27,12 +27,12 @@ pub fn run_with(name: &str, arguments: &[&str], input: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A path as an argument.
+/// Converts a path to a command-line argument. Fails if the path is not UTF-8.
 pub fn text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }
 
-/// A C source of `shim/` that is built with the machine's `cc` (Rust's linker, so it is there).
+/// A C source file from `shim/`. It is compiled with `cc`, which is available because Rust uses it as its linker.
 #[derive(Clone, Copy, Debug)]
 pub struct Source {
     name: &'static str,
@@ -43,13 +43,13 @@ pub struct Source {
 /// Shifts a process's wall clock and makes its syncs slow or fail.
 pub const SHIM: Source =
     Source { name: "shim.so", text: include_str!("../../shim/shim.c"), flags: &["-shared", "-fPIC", "-ldl"] };
-/// Carries packets late, twice or out of turn.
+/// Delays, duplicates and reorders packets.
 pub const LAG: Source = Source { name: "lag", text: include_str!("../../shim/lag.c"), flags: &[] };
-/// Ends a file system as a power cut does.
+/// Shuts a file system down abruptly, as a power loss would.
 pub const CUT: Source = Source { name: "cut", text: include_str!("../../shim/cut.c"), flags: &[] };
 
 impl Source {
-    /// Compiles it into `dir`, once.
+    /// Compiles the source into `dir`, unless it is already there, and returns the path of the result.
     pub fn build(&self, dir: &Path) -> Result<PathBuf> {
         let built = dir.join(self.name);
         if !built.exists() {
@@ -61,18 +61,19 @@ impl Source {
     }
 }
 
-/// A number that no other caller in this process gets: names of things that labs of one process make.
+/// Returns a number that is unique within this process, for naming the resources of its test clusters.
 pub fn serial() -> u32 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Whether we may do what root may.
+/// Returns true if this process runs as root.
 pub fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
 
-/// Whether a process of this id lives: what a killed run left behind belongs to one that does not.
+/// Returns true if a process with this id exists. This distinguishes resources in use from those that a killed run left
+/// behind.
 pub fn lives(pid: u32) -> bool {
     Path::new("/proc").join(pid.to_string()).exists()
 }

@@ -1,17 +1,19 @@
-//! The lab as a [`World`]: every fault that this machine allows, done to real processes; what it does not allow is skipped, with its
-//! reason, never silently.
+//! The local [`FaultBackend`], which injects faults into the real processes of a test cluster.
 //!
-//! Faults of the network are between members. Clients stay in reach of everybody: what a member that is cut off tells them is part of
-//! what is judged. Members end with the thread that starts them, so a world stays on the thread on which it was started.
+//! A fault that this machine does not support is reported as skipped, with the reason. Network faults apply only
+//! between members. Clients can still reach every node, so the responses of a partitioned node are checked too.
 //!
-//! | module | owns |
+//! Members exit with the thread that started them, so a backend must stay on the thread that created it.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | [`scene`] | who is who now |
-//! | [`process`], [`wires`], [`storage`], [`means`] | faults of processes, network, disks, and of clocks and resources |
-//! | [`operator`] | what an operator does, by the `docent` tool |
-//! | [`watch`] | logs and counts, for the history |
+//! | [`cluster_roles`] | the members' current roles |
+//! | [`process_faults`], [`network_faults`], [`disk_faults`] | faults of processes, the network and disks |
+//! | [`resource_faults`] | faults of clocks, CPU and memory |
+//! | [`operator_actions`] | operator actions, run with the `docent` CLI |
+//! | [`observer`] | log lines and counters for the history |
 
-/// Unwraps the members that a fault hits, or returns early if there are none.
+/// Unwraps the members that a fault targets, or returns early with a skipped result if there are none.
 macro_rules! whom {
     ($hit:expr) => {
         match $hit {
@@ -37,25 +39,25 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use watch::Watch;
 
-/// A lab to which faults can be done.
+/// Injects faults into a local test cluster.
 #[derive(Debug)]
 pub struct LabWorld {
     lab: Lab,
     abilities: Abilities,
-    /// Stopped where they stand.
+    /// The members that are paused with SIGSTOP.
     paused: BTreeSet<Member>,
-    /// Those whose next end without order takes what they had not synced.
+    /// The members that will lose their unsynced writes when they are next killed.
     forgetful: BTreeSet<Member>,
-    /// Those whose next end without order leaves a write half done.
+    /// The members that will be left with a torn write when they are next killed.
     tearing: BTreeSet<Member>,
     watch: Watch,
 }
 
-/// The members that a fault hits, or the reason there are none.
+/// The members that a fault targets, or the skipped result to report if there are none.
 type Hit = std::result::Result<BTreeSet<Member>, Applied>;
 
 impl LabWorld {
-    /// Starts a cluster on the best ground that the machine has, and waits until every shard has a leader.
+    /// Starts a cluster with every facility that the machine supports, and waits until every shard has a leader.
     pub fn start(options: &Options) -> Result<LabWorld> {
         let abilities = Abilities::here().clone();
         let lab = Lab::start(&Options { ground: abilities.ground(), ..options.clone() })?;
@@ -63,7 +65,7 @@ impl LabWorld {
         Ok(LabWorld { lab, abilities, paused, forgetful, tearing, watch: Watch::default() })
     }
 
-    /// Starts what a scenario needs.
+    /// Starts a cluster that meets a scenario's requirements.
     pub fn for_needs(needs: &Needs) -> Result<LabWorld> {
         LabWorld::start(&Options {
             nodes: needs.nodes as usize,
@@ -77,22 +79,22 @@ impl LabWorld {
         })
     }
 
-    /// The cluster itself.
+    /// Returns the underlying test cluster.
     pub fn lab(&self) -> &Lab {
         &self.lab
     }
 
-    /// The cluster itself, for what is no fault.
+    /// Returns the underlying test cluster, for changes that are not faults.
     pub fn lab_mut(&mut self) -> &mut Lab {
         &mut self.lab
     }
 
-    /// The facilities that this machine supports.
+    /// Returns the facilities that this machine supports.
     pub fn abilities(&self) -> &Abilities {
         &self.abilities
     }
 
-    /// Every member that ever was.
+    /// Returns every member that was ever started, including dead and removed ones.
     pub fn members(&self) -> Vec<Member> {
         let coordinators = (1..=self.lab.coordinators.len()).map(|number| Member::coordinator(number as u32));
         coordinators.chain((1..=self.lab.nodes.len()).map(|number| Member::node(number as u32))).collect()
@@ -108,7 +110,7 @@ impl LabWorld {
         all.get_mut(name.number as usize - 1).with_context(|| format!("the lab has no {name}"))
     }
 
-    /// Its process runs: neither dead nor paused.
+    /// Returns true if the member's process is neither dead nor paused.
     fn is_up(&self, name: Member) -> bool {
         self.member(name).is_ok_and(|member| member.pid().is_some()) && !self.paused.contains(&name)
     }
@@ -168,7 +170,7 @@ fn list(members: &BTreeSet<Member>) -> String {
     members.iter().map(Member::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Everybody whom a fault names.
+/// Returns all targets that a fault names, such as both sides of a partition.
 fn fault_targets(fault: &Fault) -> Vec<&Target> {
     let mut all: Vec<&Target> = fault.target().into_iter().collect();
     match fault {

@@ -1,4 +1,5 @@
-//! One run after another, each in a process of its own with the bug in its environment, until the bug is caught; and the table.
+//! Runs the mutation tests. Each run is a child process in which an environment variable activates one planted bug.
+//! Runs continue until the bug is caught or its plan is exhausted.
 
 use super::Finding;
 use super::plan::{self, PLANS, Plan, World};
@@ -11,17 +12,17 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The environment variable that chooses a bug.
+/// The environment variable that selects the planted bug.
 const BUG: &str = "DOCENT_SABOTAGE";
-/// No run lasts longer; one that hangs is ended with everything that it started.
+/// The time after which a run is killed, together with the processes that it started.
 const RUN_MAX: Duration = Duration::from_secs(400);
 
 /// The result of the search for one planted bug.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// The bug's name; empty for a run without one.
+    /// The bug's name, or an empty string for a control run without a bug.
     pub bug: String,
-    /// The world that caught it, or had to pass without it.
+    /// The detection method that caught the bug or ran as the control. If the bug was not caught, all methods tried.
     pub world: String,
     /// The checker that caught it.
     pub checker: Option<Checker>,
@@ -31,19 +32,19 @@ pub struct Row {
     pub runs: u64,
     /// Total duration of the runs.
     pub seconds: f64,
-    /// Whether it is as it has to be: a bug caught, a run without one clean.
+    /// Whether the result is the expected one: the bug was caught, or the control run found nothing.
     pub is_good: bool,
 }
 
 /// The results for all bugs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Table {
-    /// A row a bug, and a row a run without one.
+    /// One row per control run, followed by one row per bug.
     pub rows: Vec<Row>,
 }
 
 impl Table {
-    /// Whether every bug was caught, and nothing was found where there is none.
+    /// Returns true if every bug was caught and no control run reported a violation.
     pub fn is_proof(&self) -> bool {
         !self.rows.is_empty() && self.rows.iter().all(|row| row.is_good)
     }
@@ -75,11 +76,13 @@ impl fmt::Display for Table {
     }
 }
 
-/// Hunts `bugs`, or all where none is named; with `has_control` every world passes without a bug first. Beside `binary` lie `docent-sim` and
-/// `docent-chaos`, where a plan needs them.
+/// Tries to catch each of `bugs`, or every planted bug if the list is empty.
+///
+/// If `has_control` is set, each detection method first runs without a bug and must find nothing. `docent-sim` and
+/// `docent-chaos` must be in the same directory as `binary` if a plan uses them.
 ///
 /// # Errors
-/// A binary without planted bugs, an unknown bug.
+/// Fails if `binary` was built without planted bugs, or if a bug name is unknown.
 pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<Table> {
     check_binary(binary)?;
     let plans: Vec<&Plan> = match bugs.is_empty() {
@@ -101,7 +104,7 @@ fn unknown(bug: &str) -> String {
     format!("there is no bug {bug:?}; there are: {}", names.join(", "))
 }
 
-/// Each row when it is known: all of them take long.
+/// Prints a result as soon as it is known, because the whole suite takes a long time.
 fn tell(row: Row) -> Row {
     let bug = if row.bug.is_empty() { "no bug" } else { &row.bug };
     let how = if row.is_good { "as it has to be" } else { "NOT AS IT HAS TO BE" };
@@ -109,7 +112,7 @@ fn tell(row: Row) -> Row {
     row
 }
 
-/// A build without bugs would prove nothing.
+/// Fails unless the binary was built with the planted bugs, without which the tests would be meaningless.
 fn check_binary(binary: &Path) -> Result<()> {
     let output = Command::new(binary).arg("--version").output();
     let output = output.with_context(|| format!("{} does not run: use `make sabotage`", binary.display()))?;
@@ -118,7 +121,7 @@ fn check_binary(binary: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A run without a bug must find nothing.
+/// Runs a detection method without a bug, in which case it must find nothing.
 fn control(binary: &Path, world: World) -> Row {
     let start = Instant::now();
     let outcome = once(binary, None, world, 1);
@@ -167,8 +170,8 @@ fn hunt(binary: &Path, plan: &Plan) -> Row {
     }
 }
 
-/// Runs one seed with the bug. Returns a finding by an expected checker that does not occur without the bug, or else
-/// the other findings.
+/// Runs one seed with the bug. Returns a violation that an expected checker reports only when the bug is active, or
+/// else descriptions of the other violations.
 fn capture(binary: &Path, plan: &Plan, world: World, seed: u64) -> Result<Result<Finding, Vec<String>>> {
     let found = once(binary, Some(plan.bug), world, seed)?;
     let (ours, others): (Vec<_>, Vec<_>) =
@@ -176,7 +179,7 @@ fn capture(binary: &Path, plan: &Plan, world: World, seed: u64) -> Result<Result
     let told = |other: Finding| format!("{} (not whose business it is): {}", other.checker, other.what);
     let mut told: Vec<String> = others.into_iter().map(told).collect();
     if matches!(world, World::Sim | World::Theme(_)) && !ours.is_empty() {
-        // The control does not run every seed: this one, then.
+        // The control run covers only one seed, so check that this seed passes without the bug.
         let anyway = once(binary, None, world, seed)?;
         if let Some(same) = anyway.into_iter().find(|anyway| ours.iter().any(|ours| ours.checker == anyway.checker)) {
             told.push(format!("{} speaks up in seed {seed} without the bug too: {}", same.checker, same.what));
@@ -186,7 +189,7 @@ fn capture(binary: &Path, plan: &Plan, world: World, seed: u64) -> Result<Result
     Ok(ours.into_iter().next().ok_or(told))
 }
 
-/// One run in a process of its own.
+/// Executes one run in a child process and returns its violations.
 fn once(binary: &Path, bug: Option<&str>, world: World, seed: u64) -> Result<Vec<Finding>> {
     let seed = seed.to_string();
     let mut command = match world {
@@ -242,7 +245,7 @@ fn judged(report: &[u8]) -> Result<Vec<Finding>> {
     Ok(failed.chain(stuck).collect())
 }
 
-/// Runs a command to its end, or kills it. What it started ends with it: members follow their parent.
+/// Runs a command and kills it if it exceeds `limit`. Cluster members that it started exit with their parent.
 fn within(mut command: Command, limit: Duration) -> Result<std::process::Output> {
     let child = command.spawn()?;
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id())?);
@@ -250,7 +253,8 @@ fn within(mut command: Command, limit: Duration) -> Result<std::process::Output>
     let guard = std::thread::spawn(move || {
         let is_late = deadline.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
         if is_late {
-            // Not waited for yet, so the id is nobody else's; one that is gone already is what we want.
+            // The child has not been reaped, so its id cannot have been reused. The error is ignored because it may
+            // have just exited.
             let _gone = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
         is_late

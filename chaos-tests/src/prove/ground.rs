@@ -1,4 +1,4 @@
-//! Lab operations and requests shared by the probes.
+//! Cluster operations and requests shared by the probes.
 
 use crate::client::Client;
 use crate::lab::{Ground, Lab, Options};
@@ -11,17 +11,17 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Between polls of another process.
+/// The pause between polls of the cluster.
 const POLL: Duration = Duration::from_millis(50);
-/// A write waits through an election; an answer that has not come by then does not come.
+/// The client timeout of a write, which is long enough for the write to wait out an election.
 const WRITE: Duration = Duration::from_secs(12);
 
-/// A lab's options: few shards, so that each has work.
+/// Returns cluster options with few shards, so that every shard receives load.
 pub(crate) fn options(binary: &Option<PathBuf>) -> Options {
     Options { user_shards: 4, item_shards: 2, binary: binary.clone(), ..Options::default() }
 }
 
-/// The same over disks that can lose power.
+/// Returns the same options with loop disks, which can lose power.
 pub(crate) fn options_with_disks(binary: &Option<PathBuf>) -> Options {
     Options { ground: Ground { disks: true, ..Ground::default() }, ..options(binary) }
 }
@@ -31,7 +31,7 @@ pub(crate) fn event(id: &str, user: &str, item: &str) -> Value {
     json!({ "event_id": id, "user_id": user, "item_id": item, "type": "like" })
 }
 
-/// One event at a time from a thread a node, until `stop` says so; each is noted.
+/// Sends one event at a time to a node until `stop` is set, and returns the recorded outcomes.
 fn write_until(addr: &str, name: &str, thread: usize, stop: &AtomicBool) -> Ledger {
     let (client, mut ledger) = (Client::with_timeout(addr, WRITE), Ledger::default());
     for number in 0.. {
@@ -49,7 +49,7 @@ fn write_until(addr: &str, name: &str, thread: usize, stop: &AtomicBool) -> Ledg
     ledger
 }
 
-/// Does something to the lab while `threads` clients send events through every node; what was said of them.
+/// Runs `change` while `threads` clients, spread over all nodes, write events. Returns the outcomes of those writes.
 pub(crate) fn under_writes(
     lab: &mut Lab,
     name: &str,
@@ -76,14 +76,14 @@ pub(crate) fn under_writes(
     })
 }
 
-/// The node that leads most shards.
+/// Returns the index of the running node that leads the most shards.
 pub(crate) fn busiest(lab: &Lab) -> usize {
     let led = |index: usize| leaders::replicas(&lab.client(index)).map_or(0, |all| leaders::led(&all).len());
     let living = (0..lab.nodes.len()).filter(|index| lab.nodes[*index].pid().is_some());
     living.max_by_key(|index| led(*index)).unwrap_or(0)
 }
 
-/// Waits until the nodes but `without` lead all `groups` between them.
+/// Waits until the nodes other than `without` together lead `groups` shards.
 pub(crate) fn wait_led(lab: &Lab, without: usize, groups: usize, within: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -96,24 +96,24 @@ pub(crate) fn wait_led(lab: &Lab, without: usize, groups: usize, within: Duratio
     }
 }
 
-/// SIGKILL to every process at once, then all of them again; an error names the one that does not come back.
+/// Kills every process with SIGKILL, restarts them all, and waits until the cluster is ready.
 pub(crate) fn restart_all(lab: &mut Lab, within: Duration) -> Result<()> {
     lab.members().try_for_each(crate::lab::Member::kill)?;
     lab.members().try_for_each(crate::lab::Member::start)?;
     lab.wait_ready(within)
 }
 
-/// Stops a process as SIGSTOP does.
+/// Pauses a node with SIGSTOP.
 pub(crate) fn pause(lab: &Lab, node: usize) -> Result<()> {
     lab.nodes[node].signal(Signal::SIGSTOP)
 }
 
-/// Lets it go on.
+/// Resumes a paused node with SIGCONT.
 pub(crate) fn resume(lab: &Lab, node: usize) -> Result<()> {
     lab.nodes[node].signal(Signal::SIGCONT)
 }
 
-/// Sends a batch that must be accepted as a whole.
+/// Writes events in batches, and fails unless every one is accepted.
 pub(crate) fn seed(client: &Client, events: &[Value]) -> Result<()> {
     for events in events.chunks(500) {
         let outcomes = client.ingest(events)?;
@@ -123,7 +123,7 @@ pub(crate) fn seed(client: &Client, events: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// A write that may be repeated, until it is acked.
+/// Retries an idempotent PUT request until it is acknowledged or the retries time out.
 pub(crate) fn put(client: &Client, path: &str, body: &Value) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -141,7 +141,7 @@ pub(crate) fn recommend_flag(client: &Client, user: &str) -> Result<Option<bool>
     Ok((status == 200).then(|| body["recommend"].as_bool()).flatten())
 }
 
-/// Acked consent: personal answers or none.
+/// Sets a user's consent to personalized recommendations and waits for the acknowledgement.
 pub(crate) fn set_recommend(client: &Client, user: &str, allows: bool) -> Result<()> {
     let flags = json!({ "collect": true, "recommend": allows, "train": true });
     put(client, &format!("/v1/users/{user}/consent"), &flags)

@@ -1,13 +1,14 @@
-//! Proves the provers: a build that carries known bugs is put before the worlds, and each bug must be caught.
+//! Mutation tests for the checkers: a build with known planted bugs is tested, and every bug must be caught.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`plan`] | which world and which checker owes the capture of which bug |
-//! | [`drive`] | one run after another in child processes until the bug is caught, and the table |
-//! | [`ground`] | what the probes do to a lab |
-//! | [`writes`], [`reads`], [`replicas`] | the probes: small directed runs over the lab, which judge by themselves |
+//! | [`plan`] | which detection method and checker must catch each bug |
+//! | [`runner`] | running child processes until a bug is caught, and reporting the results |
+//! | [`helpers`] | cluster operations shared by the probes |
+//! | [`write_probes`], [`read_probes`], [`replica_probes`] | the probes |
 //!
-//! A probe is told nothing of the bug: it does to a cluster what its promise must survive, and it must find nothing in a sound one.
+//! A probe is a short, directed test on a local cluster that checks one guarantee. It does not know which bug is
+//! active, and it must report nothing on a correct build.
 
 pub mod drive;
 mod ground;
@@ -21,7 +22,7 @@ use docent_trial::check::Checker;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// A broken promise that a run saw.
+/// A violation of a guarantee that a run detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The checker responsible for the violated guarantee.
@@ -41,17 +42,17 @@ impl Finding {
 pub struct Subject {
     /// The members' binary; defaults to the one next to this executable.
     pub binary: Option<PathBuf>,
-    /// From 1; varies what a probe does.
+    /// The round number, starting at 1. Probes use it to vary their timing or target.
     pub round: u64,
 }
 
-/// A probe's findings. An error means that the probe was inconclusive.
+/// The violations that a probe found. An error means that the probe was inconclusive.
 pub type Outcome = Result<Vec<Finding>>;
 
-/// A small directed run.
+/// The entry point of a probe.
 pub type Probe = fn(&Subject) -> Outcome;
 
-/// Every probe by its name.
+/// All probes, with the names by which plans refer to them.
 pub const PROBES: &[(&str, Probe)] = &[
     ("leader-killed", writes::leader_killed),
     ("leader-paused", writes::leader_paused),
@@ -73,19 +74,19 @@ pub const PROBES: &[(&str, Probe)] = &[
     ("lagging-coordinator", replicas::lagging_coordinator),
 ];
 
-/// The probe of a name.
+/// Looks up a probe by name.
 ///
 /// # Errors
-/// There is none.
+/// Fails if no probe has this name.
 pub fn probe(name: &str) -> Result<Probe> {
     let found = PROBES.iter().find(|(known, _)| *known == name).map(|(_, probe)| *probe);
     found.with_context(|| format!("there is no probe {name:?}"))
 }
 
-/// Runs a probe. A member that ends by itself, and a cluster that does not come up, are findings of any of them.
+/// Runs a probe. If a member crashes or the cluster does not become ready, that is reported as a liveness violation.
 ///
 /// # Errors
-/// Where nothing can be told.
+/// Fails if the probe is unknown or was inconclusive.
 pub fn carry_out(name: &str, subject: &Subject) -> Outcome {
     probe(name)?(subject).or_else(|error| {
         let text = format!("{error:#}");

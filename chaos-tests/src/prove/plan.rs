@@ -1,20 +1,21 @@
-//! Assigns each planted bug to the worlds and checkers that must catch it.
+//! Assigns each planted bug to the detection methods and checkers that must catch it.
 //!
-//! The bugs' names are those of `docent_types::sabotage`, which this crate does not know; a test compares the two lists.
+//! The bug names come from `docent_types::sabotage`. This crate does not depend on that one, so a test compares the two
+//! lists.
 
 use docent_trial::check::Checker;
 use std::fmt;
 
-/// An environment in which a bug may be caught.
+/// A kind of run that may catch a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum World {
-    /// The simulation, by its own seeds.
+    /// The simulation with its default schedules.
     Sim,
-    /// The simulation, by the seeds of one theme.
+    /// The simulation with the schedules of one fault theme.
     Theme(&'static str),
-    /// A scenario of the matrix in the lab.
+    /// A chaos scenario on a local test cluster.
     Scenario(&'static str),
-    /// A probe of [`super::PROBES`] over the lab.
+    /// One of the [`super::PROBES`] on a local test cluster.
     Probe(&'static str),
 }
 
@@ -29,22 +30,22 @@ impl fmt::Display for World {
     }
 }
 
-/// One way to catch a bug.
+/// A detection method with its budget of runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
     pub world: World,
-    /// Seeds, from 1 on, within which it must be caught there.
+    /// The method runs with seeds from 1 up to this number, until the bug is caught.
     pub seeds: u64,
 }
 
-/// A bug and who owes its capture.
+/// Specifies how one planted bug must be caught.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The bug's name.
     pub bug: &'static str,
     /// Tried in order until one catches it.
     pub attempts: &'static [Attempt],
-    /// The checkers whose business it is: a capture by another does not count.
+    /// The checkers that are expected to catch the bug. A violation from any other checker does not count.
     pub checkers: &'static [Checker],
 }
 
@@ -113,7 +114,7 @@ const fn plan(bug: &'static str, attempts: &'static [Attempt], checkers: &'stati
     Plan { bug, attempts, checkers }
 }
 
-/// The plan of a bug.
+/// Returns the plan for the bug with this name.
 pub fn of(bug: &str) -> Option<&'static Plan> {
     PLANS.iter().find(|plan| plan.bug == bug)
 }
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The list of the planted bugs is another crate's, which this one may not know.
+    /// Parses the list of bugs from the source of `docent-types`, because this crate must not depend on it.
     #[test]
     fn every_planted_bug_has_a_plan() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster/types/src/sabotage.rs");

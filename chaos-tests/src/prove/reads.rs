@@ -1,4 +1,4 @@
-//! Probes of answers: what a query says is so, on every node, whatever was killed, paused or cached.
+//! Probes which check that queries return correct results on every node, despite kills, pauses and caching.
 
 use super::ground::{
     busiest, event, options, pause, put, recommend_flag, restart_all, resume, seed, set_recommend, wait_led,
@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Every item of a probe fits one answer.
+/// A query whose limit is high enough to return every item that a probe creates.
 const ALL: &str = "/v1/popular?n=1000";
-/// Requests wait at the door of a stopped process for so long.
+/// The timeout of requests that wait for a paused node to resume.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Everybody clicks something.
+/// Builds `like` events that cover every user and every item at least twice.
 fn clicks(users: usize, items: usize) -> Vec<Value> {
     let of = |n: usize| event(&format!("click-{n}"), &format!("u{}", n % users), &format!("i{}", n % items));
     (0..users.max(items) * 2).map(of).collect()
@@ -40,7 +40,7 @@ fn at_the_door<T: Send>(lab: &Lab, node: usize, asks: Vec<Ask<'_, T>>) -> Result
     })
 }
 
-/// A leader that was stopped while others took over must not answer from what it knew.
+/// Checks that a leader that was paused and replaced does not serve stale reads when it resumes.
 pub(super) fn stale_read(subject: &Subject) -> Outcome {
     let lab = Lab::start(&options(&subject.binary))?;
     let users: Vec<String> = (0..40).map(|i| format!("u{i}")).collect();
@@ -82,7 +82,7 @@ fn shows(client: &Client, item: &str) -> Result<bool> {
     Ok(status == 200 && ids(&body).iter().any(|id| id == item))
 }
 
-/// After an acked take-down no node shows the item.
+/// Checks that no node returns an item once its take-down has been acknowledged.
 pub(super) fn take_down(subject: &Subject) -> Outcome {
     let lab = Lab::start(&options(&subject.binary))?;
     let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
@@ -102,7 +102,8 @@ pub(super) fn take_down(subject: &Subject) -> Outcome {
     Ok(found)
 }
 
-/// A replica that was stopped for longer than it may be silent shows nothing of what it has until it has heard from its leader.
+/// Checks that a replica that was paused beyond its staleness limit serves no items until it has heard from its leader,
+/// so that a take-down it missed is still honored.
 pub(super) fn paused_replica(subject: &Subject) -> Outcome {
     let lab = Lab::start(&options(&subject.binary))?;
     seed(&lab.client(0), &clicks(60, 60))?;
@@ -145,7 +146,7 @@ pub(super) fn blocks(subject: &Subject) -> Outcome {
     Ok(found)
 }
 
-/// With one replica a shard, a dead node's items are missing, and the answer says so.
+/// Checks that a response reports incomplete coverage when the only replica of an item shard is down.
 pub(super) fn lost_shard(subject: &Subject) -> Outcome {
     let options = Options { replication: 1, item_shards: 4, ..options(&subject.binary) };
     let mut lab = Lab::start(&options)?;
@@ -160,11 +161,11 @@ pub(super) fn lost_shard(subject: &Subject) -> Outcome {
     Ok((is_full && items < whole).then(|| Finding::new(Checker::Answers, what)).into_iter().collect())
 }
 
-/// The best few are the first of the best many, and the best many are all.
+/// Checks that the top `n` popular items are a prefix of the complete ranking, for several values of `n`.
 pub(super) fn prefix(subject: &Subject) -> Outcome {
     let lab = Lab::start(&Options { item_shards: 4, ..options(&subject.binary) })?;
     seed(&lab.client(0), &clicks(60, 200))?;
-    // Counts move from user shards to item shards by themselves; then they are at rest.
+    // Wait for the popularity counts to propagate from the user shards to the item shards.
     std::thread::sleep(Duration::from_secs(3));
     let mut found = Vec::new();
     let all = ids(&lab.client(0).get(ALL)?.1);
@@ -194,13 +195,13 @@ fn fill(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Users that the model knows.
+/// Returns the users that the live model knows.
 fn known_users(lab: &Lab) -> Result<Vec<String>> {
     let exported = lab.docent(&["export", "recommendations", "-n", "1"])?;
     Ok(exported.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
 }
 
-/// The model's recommendations with the bits of their scores; `None` while the answer is degraded.
+/// Returns the items that the model recommends, each with the bits of its score, or `None` if the response is degraded.
 fn modelled(client: &Client, user: &str) -> Result<Option<Vec<(String, u32)>>> {
     let answer = client.recommend(user, 20)?;
     let coverage = &answer["coverage"];
@@ -215,7 +216,7 @@ fn modelled(client: &Client, user: &str) -> Result<Option<Vec<(String, u32)>>> {
     Ok(Some(items.iter().filter(|item| item["source"] == "model").map(of).collect()))
 }
 
-/// As [`modelled`], once it can be had.
+/// Retries [`model_items`] for up to a minute, until it returns a non-empty list.
 fn settled(client: &Client, user: &str) -> Result<Vec<(String, u32)>> {
     let start = Instant::now();
     loop {
@@ -227,7 +228,7 @@ fn settled(client: &Client, user: &str) -> Result<Vec<(String, u32)>> {
     }
 }
 
-/// Checks that caches change no answer: results are bit-identical after a full restart.
+/// Checks that caching does not change any response: results must be bit-identical after a full restart.
 pub(super) fn cached_answers(subject: &Subject) -> Outcome {
     let mut lab = Lab::start(&options(&subject.binary))?;
     fill(&lab)?;
@@ -237,7 +238,8 @@ pub(super) fn cached_answers(subject: &Subject) -> Outcome {
         settled(&lab.client(i % 3), user)?;
     }
     train(&lab, "2", "3")?;
-    // Half of the users are asked of the new version, and click something then.
+    // Query half of the users on the new version, then add an event for each, which must invalidate what was just
+    // cached.
     for (i, user) in users.iter().enumerate().filter(|(i, _)| i % 2 == 0) {
         let clicked = settled(&lab.client(i % 3), user)?[0].0.clone();
         lab.client((i + 1) % 3).ingest(&[event(&format!("late-{i}"), user, &clicked)])?;
@@ -256,8 +258,11 @@ pub(super) fn cached_answers(subject: &Subject) -> Outcome {
     Ok(told.take(5).collect())
 }
 
-/// While a version goes live without any fault, every answer is whole and of one version. Its index takes a moment to build, and no other
-/// replica could stand in.
+/// Checks that activating a model in a fault-free cluster causes no failed or degraded response, and that versions
+/// never go backwards.
+///
+/// The probe uses an HNSW index, which takes time to build, and a single replica per shard, so that no other replica
+/// can hide an early activation.
 pub(super) fn activation(subject: &Subject) -> Outcome {
     let node_settings = "serving.engine = \"hnsw\"".to_owned();
     let lab = Lab::start(&Options { node_settings, replication: 1, ..options(&subject.binary) })?;

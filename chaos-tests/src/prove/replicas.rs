@@ -1,4 +1,5 @@
-//! Probes of replicas and of the catalog: one state at one index, moves that end, versions that do not go back.
+//! Probes which check that replicas have identical state, that replica moves finish, and that the cluster metadata
+//! never goes backwards.
 
 use super::ground::{event, options, put, seed, under_writes};
 use super::{Finding, Outcome, Subject};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Between polls of another process.
+/// The pause between polls of the cluster.
 const POLL: Duration = Duration::from_millis(100);
 /// Time-out for moving a small shard; many times the expected duration.
 const MOVE: Duration = Duration::from_secs(40);
@@ -42,7 +43,7 @@ fn disagreements(lab: &Lab) -> Outcome {
     }
 }
 
-/// Under writes of many clients every replica comes to the same state.
+/// Checks that all replicas reach the same state under writes from many concurrent clients.
 pub(super) fn digests(subject: &Subject) -> Outcome {
     let mut lab = Lab::start(&options(&subject.binary))?;
     under_writes(&mut lab, "digest", 16, |_| {
@@ -52,7 +53,8 @@ pub(super) fn digests(subject: &Subject) -> Outcome {
     disagreements(&lab)
 }
 
-/// A replica that comes back by a snapshot has all that the others have, and knows which events it has seen.
+/// Checks that a replica restored from a Raft snapshot equals the others, including its blocks and the event ids used
+/// for deduplication.
 pub(super) fn snapshot(subject: &Subject) -> Outcome {
     let node_settings = "raft.snapshot_entries = 60\nraft.purge_margin_entries = 0\nraft.catch_up_bytes_max = 0\nraft.compaction_interval_ms = 300";
     let mut lab =
@@ -89,7 +91,7 @@ fn replica_ids(shard: &Value) -> BTreeSet<u64> {
     replicas.iter().filter_map(|replica| replica["id"].as_u64()).collect()
 }
 
-/// A replica moves away and back: each move ends, and each new replica has an id that was never there.
+/// Moves a replica back and forth, and checks that every move finishes and creates a replica with a new id.
 pub(super) fn moves(subject: &Subject) -> Outcome {
     let options =
         Options { nodes: 4, coordinator_settings: "auto_balance = false".to_owned(), ..options(&subject.binary) };
@@ -132,7 +134,7 @@ pub(super) fn moves(subject: &Subject) -> Outcome {
     Ok(Vec::new())
 }
 
-/// Nodes that have only a coordinator which missed an activation keep what they know.
+/// Checks that nodes do not revert to an older model when the only reachable coordinator has missed an activation.
 pub(super) fn lagging_coordinator(subject: &Subject) -> Outcome {
     use nix::sys::signal::Signal;
     let mut lab = Lab::start(&options(&subject.binary))?;
@@ -156,7 +158,7 @@ pub(super) fn lagging_coordinator(subject: &Subject) -> Outcome {
     train(&lab, "1")?;
     let lagging = (subject.round as usize) % 3;
     lab.coordinators[lagging].signal(Signal::SIGSTOP)?;
-    // Where it led, another has to be elected first.
+    // If the paused coordinator was the leader, training fails until another has been elected.
     let start = Instant::now();
     while train(&lab, "2").is_err() {
         ensure!(start.elapsed() < MOVE, "no training without one of three coordinators");

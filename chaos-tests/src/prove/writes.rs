@@ -1,4 +1,4 @@
-//! Probes of what was acknowledged: it is there afterwards, once, whatever dies.
+//! Probes which check that every acknowledged write is stored exactly once, despite crashes and power loss.
 
 use super::ground::{
     busiest, event, options, options_with_disks, pause, put, recommend_flag, restart_all, resume, seed, set_recommend,
@@ -14,10 +14,10 @@ use std::time::Duration;
 
 /// Time-out for a cluster to recover.
 const BACK: Duration = Duration::from_secs(60);
-/// Clients that send at the same time.
+/// The number of clients that write concurrently.
 const CLIENTS: usize = 12;
 
-/// Checks a full event export against the ledger.
+/// Checks a full event export against the acknowledged events.
 fn audit(lab: &Lab, ledger: &Ledger) -> Outcome {
     let exported = lab.docent(&["export", "events"])?;
     let events: Vec<Value> = exported.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
@@ -26,7 +26,7 @@ fn audit(lab: &Lab, ledger: &Ledger) -> Outcome {
     Ok(wrong.into_iter().take(10).map(|what| Finding::new(Checker::Events, what)).collect())
 }
 
-/// A cluster that does not come back is a finding, not an accident.
+/// Converts a failure to recover into a liveness violation, so that it is not mistaken for an inconclusive probe.
 fn back(outcome: Result<()>) -> Vec<Finding> {
     let told = |error: anyhow::Error| Finding::new(Checker::Liveness, briefly(&format!("{error:#}")));
     outcome.err().map(told).into_iter().collect()
@@ -37,14 +37,16 @@ struct Absence {
     name: &'static str,
     clients: usize,
     times: u32,
-    /// Load before each, so that every round meets the cluster elsewhere.
+    /// How long the load runs before each outage. It varies by round, so that the outage meets the cluster in different
+    /// states.
     load: Duration,
     leave: fn(&mut Lab, usize) -> Result<()>,
     come_back: fn(&mut Lab, usize) -> Result<()>,
 }
 
 impl Absence {
-    /// The node that leads most is away under writes until others lead all that it led.
+    /// Under write load, repeatedly takes down the node that leads the most shards until the others have taken over,
+    /// and brings it back. Then audits the events.
     fn of_leaders(&self, subject: &Subject) -> Outcome {
         let options = options(&subject.binary);
         let groups = options.user_shards + options.item_shards;
@@ -71,7 +73,7 @@ impl Absence {
     }
 }
 
-/// The node that leads most is killed under writes and comes back.
+/// Checks that no acknowledged event is lost or duplicated when the node that leads the most shards is killed.
 pub(super) fn leader_killed(subject: &Subject) -> Outcome {
     let kill = Absence {
         name: "kill",
@@ -84,7 +86,8 @@ pub(super) fn leader_killed(subject: &Subject) -> Outcome {
     kill.of_leaders(subject)
 }
 
-/// The node that leads most is stopped for longer than an election takes, with writes waiting at its door when it goes on.
+/// Checks that no acknowledged event is lost or duplicated when a leader is paused through an election and resumes with
+/// writes waiting in its sockets.
 pub(super) fn leader_paused(subject: &Subject) -> Outcome {
     let pause = Absence {
         name: "pause",
@@ -101,7 +104,7 @@ pub(super) fn leader_paused(subject: &Subject) -> Outcome {
     pause.of_leaders(subject)
 }
 
-/// Consent and profiles are read again after `kill -9` of everything.
+/// Checks that acknowledged consent changes survive `kill -9` of every process.
 pub(super) fn restart(subject: &Subject) -> Outcome {
     let mut lab = Lab::start(&options(&subject.binary))?;
     let users: Vec<String> = (0..40).map(|i| format!("u{i}")).collect();
@@ -125,7 +128,7 @@ pub(super) fn restart(subject: &Subject) -> Outcome {
     Ok(found)
 }
 
-/// Every member loses power at once: killed, and its disk has what was synced.
+/// Kills every member, discards the unsynced data on its disk, and starts it again.
 fn lose_power(lab: &mut Lab) -> Result<()> {
     lab.members().try_for_each(Member::kill)?;
     for member in lab.members() {
@@ -144,7 +147,7 @@ fn power_lost(lab: &mut Lab, ledger: &Ledger) -> Outcome {
     }
 }
 
-/// The whole cluster loses power while events come in.
+/// Checks that acknowledged events survive a power loss of the whole cluster right after a period of writes.
 pub(super) fn power_loss(subject: &Subject) -> Outcome {
     let mut lab = Lab::start(&options_with_disks(&subject.binary))?;
     let wait = Duration::from_millis(2_500 + subject.round * 130);
@@ -155,7 +158,7 @@ pub(super) fn power_loss(subject: &Subject) -> Outcome {
     power_lost(&mut lab, &ledger)
 }
 
-/// The same when logs were purged shortly before.
+/// Checks that acknowledged events survive a power loss shortly after the Raft logs were purged.
 pub(super) fn power_loss_after_purge(subject: &Subject) -> Outcome {
     let node_settings = "raft.snapshot_entries = 60\nraft.purge_margin_entries = 0\nraft.catch_up_bytes_max = 0\nraft.compaction_interval_ms = 300";
     let options = Options { node_settings: node_settings.to_owned(), ..options_with_disks(&subject.binary) };
@@ -167,7 +170,7 @@ pub(super) fn power_loss_after_purge(subject: &Subject) -> Outcome {
     power_lost(&mut lab, &ledger)
 }
 
-/// Nothing of an erased user is there when the user comes again.
+/// Checks that an erased user who returns has none of their old events, and that a resent old event is not stored.
 pub(super) fn erasure(subject: &Subject) -> Outcome {
     let lab = Lab::start(&options(&subject.binary))?;
     let mut found = Vec::new();

@@ -1,5 +1,7 @@
-//! The drawings, as SVG: a timeline of faults by member, and curves under it on the same axis of time. Each colour is one word of the
-//! page's style sheet, which has another for the dark; what colours say is said by words or dashes too.
+//! Draws the report's charts as SVG: a timeline of faults per member, and curves that share its time axis.
+//!
+//! The page's style sheet maps each color used here to a dark-mode equivalent. No information is conveyed by color
+//! alone.
 
 use super::story::{Bar, Point, Story};
 use anyhow::{Result, anyhow};
@@ -10,14 +12,14 @@ use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-/// Width of every drawing, in its own units; the page scales it.
+/// The width of every chart in SVG units. The page scales it to fit.
 pub(super) const WIDTH: u32 = 960;
 const CURVE_HEIGHT: u32 = 170;
-/// Room for the names of rows and the labels of axes, the same on every drawing so that times stand below each other.
+/// The space for row names and axis labels. It is the same in every chart, so that their time axes line up.
 const LEFT: u32 = 116;
 const RIGHT: u32 = 16;
 const LANE_HEIGHT: f64 = 20.0;
-/// Faults of one member that are drawn below each other; more share the last lane.
+/// The maximum number of lanes per member. Further overlapping faults share the last lane.
 const LANES_MAX: usize = 3;
 
 const INK: RGBColor = RGBColor(0x1f, 0x23, 0x28);
@@ -36,13 +38,13 @@ type Timeline<'a, 'b> = Chart<'a, 'b, RangedCoordf64>;
 /// The height and content of an `svg` element.
 #[derive(Clone, Debug)]
 pub(super) struct Svg {
-    /// In the drawing's units; its width is [`WIDTH`].
+    /// The height in SVG units. The width is always [`WIDTH`].
     pub(super) height: u32,
     /// Markup of the child elements.
     pub(super) inside: String,
 }
 
-/// All drawings of a page.
+/// All charts of a report.
 #[derive(Clone, Debug)]
 pub(super) struct Charts {
     pub(super) timeline: Svg,
@@ -52,17 +54,17 @@ pub(super) struct Charts {
     pub(super) latency: Svg,
 }
 
-/// A curve; where it has no value it is broken.
+/// The color and values of one curve. The line has a gap wherever the value is `None`.
 struct Curve {
     color: RGBColor,
     of: fn(&Point) -> Option<f64>,
 }
 
 impl Charts {
-    /// Of a story.
+    /// Draws all charts from the given data.
     ///
     /// # Errors
-    /// A drawing cannot be made.
+    /// Fails if the plotting library returns an error.
     pub(super) fn draw(story: &Story) -> Result<Charts> {
         let curve = |color: RGBColor, of: fn(&Point) -> Option<f64>| Curve { color, of };
         let counted = [
@@ -87,11 +89,11 @@ impl Charts {
 enum Scale {
     FromZero,
     Percent,
-    /// Logarithmic: an outage is a thousand times a good answer.
+    /// A logarithmic scale, because latency in an outage can be a thousand times the normal value.
     Milliseconds,
 }
 
-/// plotters' errors are of its backend, which here is a string.
+/// Converts an error of `plotters`, whose type depends on the drawing backend.
 fn told<E: std::fmt::Display>(error: E) -> anyhow::Error {
     anyhow!("a chart cannot be drawn: {error}")
 }
@@ -103,7 +105,7 @@ fn svg(height: u32, draw: impl FnOnce(&Area<'_>) -> Result<()>) -> Result<Svg> {
         draw(&area)?;
         area.present().map_err(told)?;
     }
-    // The page has an element of its own around it, with a title and a description.
+    // Strip the outer `svg` element, because the page supplies its own with a title and a description.
     let inside = text.split_once('>').and_then(|(_, rest)| rest.rsplit_once("</svg>")).map(|(inside, _)| inside);
     Ok(Svg { height, inside: inside.unwrap_or_default().trim().to_owned() })
 }
@@ -124,7 +126,7 @@ where
     mesh.x_label_formatter(&seconds).y_label_formatter(&number).draw().map_err(told)
 }
 
-/// Shades the times in which something was broken.
+/// Shades the periods in which any fault was active.
 fn shade<Y>(chart: &mut Chart<'_, '_, Y>, story: &Story, low: f64, high: f64) -> Result<()>
 where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
@@ -142,7 +144,7 @@ where
     chart.draw_series(merged.into_iter().map(band)).map(drop).map_err(told)
 }
 
-/// The drawn end of a bar, in seconds. A minimum width keeps instantaneous faults visible.
+/// Returns the time in seconds at which a bar is drawn to end. A minimum width keeps instantaneous faults visible.
 fn end(bar: &Bar, story: &Story) -> f64 {
     bar.until_s.max(bar.from_s + story.seconds * 0.004).min(story.seconds)
 }
@@ -235,7 +237,7 @@ fn timeline(story: &Story) -> Result<Svg> {
     })
 }
 
-/// A text beside a place; one that would leave the drawing ends there instead.
+/// Draws text to the right of a point, or to its left if the point is near the right edge.
 fn label(area: &Area<'_>, chart: &Timeline<'_, '_>, text: &str, (at_s, lane): (f64, f64), story: &Story) -> Result<()> {
     let (x, y) = chart.backend_coord(&(at_s, lane));
     let (side, shift) = if at_s > story.seconds * 0.85 { (HPos::Right, -4) } else { (HPos::Left, 4) };
@@ -247,7 +249,7 @@ fn draw_phases(area: &Area<'_>, chart: &mut Timeline<'_, '_>, story: &Story) -> 
     for span in &story.phases {
         let edge = PathElement::new([(span.from_s, 0.0), (span.from_s, 1.0)], SOFT.stroke_width(1));
         chart.draw_series([edge]).map_err(told)?;
-        // Healing takes no time to speak of: its name would cover the next one.
+        // Short phases, such as healing, get no label, because it would overlap the next one.
         if span.until_s - span.from_s > story.seconds * 0.06 {
             label(area, chart, span.phase.name(), (span.from_s, 0.5), story)?;
         }
@@ -272,7 +274,7 @@ fn draw_changes(chart: &mut Timeline<'_, '_>, story: &Story, lanes: f64) -> Resu
     chart.draw_series(story.changes.iter().map(|change| tick(change.at_s))).map(drop).map_err(told)
 }
 
-/// Light enough for ink on it.
+/// Returns the bar color of a fault layer. All colors are light enough for dark text to be readable on them.
 fn color(layer: Layer) -> RGBColor {
     match layer {
         Layer::Process => RGBColor(0xff, 0xc1, 0xba),

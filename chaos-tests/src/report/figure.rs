@@ -1,4 +1,4 @@
-//! A drawing on the page: its name, its keys, what it says in words, and the table behind it.
+//! Renders each chart as an HTML figure with a title, legend, text description and data table.
 
 use super::chart::{Charts, Svg, WIDTH};
 use super::page::ROWS_MAX;
@@ -6,7 +6,7 @@ use super::story::{Point, Story};
 use crate::run::Trial;
 use maud::{Markup, PreEscaped, html};
 
-/// A drawing with its name, what it says in words, its keys, and the table behind it.
+/// A chart together with the text and table that make it accessible.
 struct Figure<'a> {
     id: &'static str,
     title: &'static str,
@@ -37,7 +37,7 @@ impl Figure<'_> {
     }
 }
 
-/// All drawings, one below the other.
+/// Renders the section that contains all charts.
 pub(super) fn drawings(trial: &Trial, story: &Story, charts: &Charts) -> Markup {
     let figures = [
         timeline(story, &charts.timeline),
@@ -93,7 +93,7 @@ fn time(at_s: f64) -> Markup {
 /// A column's heading and the function that reads its value from a point.
 type Column = (&'static str, fn(&Point) -> Option<f64>);
 
-/// A table of figures, a row a point.
+/// Renders a data table with one row per chart point.
 fn table(story: &Story, columns: &[Column]) -> Markup {
     html! {
         table {

@@ -1,4 +1,4 @@
-//! The page around the drawings. maud escapes whatever a cluster, a file or a log has said.
+//! Renders the HTML page around the charts. `maud` escapes all text that comes from a cluster, a file or a log.
 
 use super::chart::Charts;
 use super::figure::drawings;
@@ -9,13 +9,13 @@ use docent_trial::check::{Checker, Verdict, Violation};
 use docent_trial::{Applied, WorldKind};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// Rows of a list at most; the rest is counted.
+/// The maximum number of rows in a list or table.
 pub(super) const ROWS_MAX: usize = 200;
-/// Characters of what somebody else has written, at most.
+/// The maximum length of external text, such as an error message, in characters.
 const TEXT_MAX: usize = 300;
 const SCHEDULE_MAX: usize = 20_000;
 
-/// A text that may be long, cut.
+/// Truncates text to `max` characters, and appends a marker if anything was removed.
 fn cut(text: &str, max: usize) -> String {
     let mut cut: String = text.chars().take(max).collect();
     if cut.len() < text.len() {
@@ -28,7 +28,7 @@ fn seconds(time: Option<f64>) -> String {
     time.map_or_else(|| "never".to_owned(), |time| format!("{time:.2} s"))
 }
 
-/// The whole page.
+/// Renders the complete page.
 pub(super) fn render(trial: &Trial, story: &Story, charts: &Charts) -> Markup {
     let name = cut(&trial.scenario, TEXT_MAX);
     html! {
@@ -83,7 +83,7 @@ fn place(world: WorldKind) -> &'static str {
 fn figures(trial: &Trial) -> Markup {
     let figures = &trial.figures;
     let felt = || figures.faults.iter().filter(|felt| felt.led > 0);
-    // The longest: what an operator has to reckon with.
+    // Show the worst case over all faults, because that is what an operator has to plan for.
     let longest = |of: fn(&Felt) -> Option<f64>| {
         let all: Option<Vec<f64>> = felt().map(of).collect();
         let longest = all.map(|all| all.into_iter().fold(0.0, f64::max));
@@ -242,7 +242,7 @@ fn again(trial: &Trial) -> Markup {
     }
 }
 
-/// A word of a shell.
+/// Quotes a word for a shell command line, if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }

@@ -7,11 +7,11 @@ use docent_trial::history::{FaultMark, Missing, Observed, PhaseMark};
 use docent_trial::{Applied, Group, History, Kind, Layer, Member, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Points of a curve at most: as many as a screen shows apart.
+/// The maximum number of points in a curve, which is about as many as can be told apart on a screen.
 pub(super) const POINTS_MAX: usize = 200;
-/// Bars and changes of leaders that are drawn at most.
+/// The maximum number of fault bars, and separately of leader changes, that are drawn.
 const MARKS_MAX: usize = 200;
-/// Members that have a row at most.
+/// The maximum number of members that get a row in the timeline.
 const ROWS_MAX: usize = 24;
 const SECOND_US: f64 = 1e6;
 
@@ -21,58 +21,59 @@ pub(super) struct Bar {
     pub(super) member: Member,
     pub(super) kind: &'static str,
     pub(super) layer: Layer,
-    /// Seconds of the run when it began to be done: a replacement takes a while.
+    /// The time at which the injection started, in seconds since the start of the run. Some, such as replacing a node,
+    /// take a while.
     pub(super) from_s: f64,
-    /// As `from_s` where it was over at once.
+    /// The time at which the fault ended, in seconds since the start of the run.
     pub(super) until_s: f64,
     /// Index among the member's overlapping faults, which are drawn one below the other.
     pub(super) lane: usize,
 }
 
-/// A time of the run.
+/// The time span of one phase.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Span {
     pub(super) phase: Phase,
-    /// Seconds of the run.
+    /// The start of the phase, in seconds since the start of the run.
     pub(super) from_s: f64,
-    /// Seconds of the run.
+    /// The end of the phase, in seconds since the start of the run.
     pub(super) until_s: f64,
 }
 
 /// A change of leader.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Change {
-    /// Seconds of the run.
+    /// The time of the observation, in seconds since the start of the run.
     pub(super) at_s: f64,
     pub(super) group: Group,
     /// The new leader.
     pub(super) member: Member,
 }
 
-/// A point of the curves: what happened in `width_s` seconds from `at_s` on.
+/// One point of the curves. It summarizes the `point_width_s` seconds that start at `at_s`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Point {
-    /// Seconds of the run.
+    /// The start of the interval, in seconds since the start of the run.
     pub(super) at_s: f64,
-    /// Queries that were answered, a second.
+    /// Successful queries per second.
     pub(super) answered: f64,
-    /// Queries that failed through living nodes, a second.
+    /// Queries per second that failed through a healthy gateway.
     pub(super) failed: f64,
-    /// Answers that were not personal though they could have been, a second.
+    /// Responses per second that were not personalized because the user's state was unavailable.
     pub(super) impersonal: f64,
-    /// Percent of the asked shards that answered, at worst.
+    /// The percentage of queried shards that responded, in the interval's worst second.
     pub(super) coverage: f64,
-    /// Percent of the answers that were personal, at worst.
+    /// The percentage of responses that were personalized, in the interval's worst second.
     pub(super) personal: f64,
-    /// Events acked, a second.
+    /// Acknowledged events per second.
     pub(super) acked: f64,
-    /// Milliseconds; `None` where nothing was answered.
+    /// The median query latency, or `None` if no query succeeded.
     pub(super) p50_ms: Option<f64>,
-    /// Milliseconds; `None` where nothing was answered.
+    /// The 99th percentile of the query latency, or `None` if no query succeeded.
     pub(super) p99_ms: Option<f64>,
 }
 
-/// Everything that is drawn.
+/// The data for all charts of a report.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Story {
     /// Duration of the run; never 0.
@@ -82,17 +83,17 @@ pub(super) struct Story {
     /// The members' faults.
     pub(super) bars: Vec<Bar>,
     pub(super) phases: Vec<Span>,
-    /// Changes of leaders after the first of each group.
+    /// The leader changes to draw. The first leader of a group does not count as a change.
     pub(super) changes: Vec<Change>,
     /// Total number of leader changes.
     pub(super) changed: usize,
     pub(super) points: Vec<Point>,
-    /// Seconds that a point stands for.
+    /// The number of seconds that each point summarizes.
     pub(super) width_s: usize,
 }
 
 impl Story {
-    /// Of a run.
+    /// Extracts the chart data from a finished run.
     pub(super) fn of(trial: &Trial) -> Story {
         let (history, seconds) = (&trial.history, trial.figures.seconds.max(1.0));
         let (changes, changed) = changes(history);
@@ -115,7 +116,7 @@ fn at_s(at_us: u64) -> f64 {
     at_us as f64 / SECOND_US
 }
 
-/// Those of the start, and those that came later.
+/// Returns the members that get a row: the initial ones, and any later ones that a fault affected.
 fn members(history: &History, bars: &[Bar]) -> Vec<Member> {
     let bounded = |count: u32| 1..=count.min(ROWS_MAX as u32);
     let nodes = bounded(history.header.nodes).map(Member::node);
@@ -151,7 +152,8 @@ fn changes(history: &History) -> (Vec<Change>, usize) {
     (changes, changed)
 }
 
-/// A fault's end time: its end mark, the next healing, or the end of the run. Operator actions have no duration.
+/// Returns a fault's end time: its end mark, the next healing, or the end of the run. Operator actions have no
+/// duration.
 fn until_s(history: &History, mark: &FaultMark, seconds: f64) -> f64 {
     let later = history.faults.iter().filter(|other| other.at_us > mark.at_us);
     let own = later.clone().find(|other| other.is_end && other.step.is_some() && other.step == mark.step);
@@ -178,7 +180,7 @@ fn bars(history: &History, seconds: f64) -> Vec<Bar> {
     bars
 }
 
-/// Query statistics that the curve of [`crate::run::figures`] lacks.
+/// Query statistics that the per-second data of [`crate::run::metrics`] does not include.
 #[derive(Default)]
 struct Answers {
     took_ms: Vec<f64>,

@@ -1,4 +1,4 @@
-//! The page of a history that was made by hand.
+//! Tests of the HTML report, using hand-built histories.
 
 use super::page;
 use crate::run::{Trial, judged};
@@ -73,7 +73,7 @@ fn mark(at_s: u64, step: usize, fault: &str, is_end: bool, applied: Applied) -> 
     FaultMark { from_us: at_us, at_us, step: Some(step), fault: fault.parse::<Fault>().unwrap(), is_end, applied }
 }
 
-/// A run in which something was done, something skipped, something wrong, and everything told in hostile words.
+/// Builds a failed run with an injected fault, a skipped fault, a violation, and HTML injection payloads in its texts.
 fn trial() -> Trial {
     let mut history = history(12, 40);
     let node = Member::node(2);
@@ -100,7 +100,7 @@ fn trial() -> Trial {
     trial
 }
 
-/// The names of elements in order of their tags, or what is wrong with their nesting.
+/// Checks that the page's tags are properly nested, and returns how many there are.
 fn nested(page: &str) -> Result<usize, String> {
     let (mut open, mut count, mut rest) = (Vec::new(), 0, page);
     while let Some((_, tag)) = rest.split_once('<') {
@@ -153,7 +153,7 @@ fn the_page_is_one_well_formed_file_with_a_table_behind_each_drawing() {
     }
     let count = |part: &str| page.matches(part).count();
     assert_eq!((count("<svg "), count("role=\"img\""), count("<desc "), count("<details>")), (5, 5, 5, 5));
-    // Names that are used as references are there, once.
+    // Each id that `aria-labelledby` refers to must exist exactly once.
     for id in ["timeline", "queries", "coverage", "acked", "latency"] {
         assert_eq!(count(&format!("<title id=\"{id}-title\">")), 1, "{id}");
     }
@@ -189,7 +189,7 @@ fn a_run_without_anything_has_a_page() {
     nested(&page(&judged(&scenario(), empty)).unwrap()).unwrap();
 }
 
-/// For a person who wants to look at it: `DOCENT_REPORT=FILE cargo test -p docent-chaos --lib report::`.
+/// To view a sample report, run `DOCENT_REPORT=FILE cargo test -p docent-chaos --lib report::`.
 #[test]
 fn a_sample_can_be_written_for_a_person() {
     let page = page(&trial()).unwrap();

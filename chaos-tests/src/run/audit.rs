@@ -10,10 +10,10 @@ use docent_trial::{Group, Member, Workload};
 use serde::Deserialize;
 use std::process::{Command, Output};
 
-/// Runs the tool against these nodes, whatever its exit status.
+/// Runs the CLI against the backend's nodes and returns its output, whatever the exit status.
 ///
 /// # Errors
-/// It does not start.
+/// Fails if the CLI cannot be started.
 pub fn tool(stage: &dyn Stage, arguments: &[&str]) -> Result<Output> {
     let nodes: Vec<String> = stage.gateways().into_iter().map(|(_, addr)| addr).collect();
     let tool = stage.tool();
@@ -21,10 +21,10 @@ pub fn tool(stage: &dyn Stage, arguments: &[&str]) -> Result<Output> {
     output.with_context(|| format!("{} does not start", tool.display()))
 }
 
-/// As [`tool`]; what it printed.
+/// Runs the CLI like [`run_cli`] and returns its standard output.
 ///
 /// # Errors
-/// It did not end with 0.
+/// Fails if the CLI cannot be started or exits with a non-zero status.
 pub fn printed(stage: &dyn Stage, arguments: &[&str]) -> Result<String> {
     let output = tool(stage, arguments)?;
     let error = String::from_utf8_lossy(&output.stderr);
@@ -40,10 +40,10 @@ struct Event {
     item_id: String,
 }
 
-/// Writes down every event of the run that the cluster exports; those of others are left out by their prefix.
+/// Exports the cluster's events and records those whose user id starts with the run's `prefix`.
 ///
 /// # Errors
-/// The export failed: then nothing is said of its end, and no event is taken for lost.
+/// Fails if the export fails. The end of the export is then not recorded, so no event is reported as lost.
 pub fn events(stage: &dyn Stage, tape: &Tape, prefix: &str) -> Result<()> {
     let exported = printed(stage, &["export", "events"])?;
     let mut events = 0;
@@ -80,10 +80,11 @@ struct Replica {
     error: Option<String>,
 }
 
-/// Lets every replica of every shard digest its state at one index, and writes the digests down.
+/// Runs `docent verify` and records the digest of every replica. All replicas of a shard compute it at the same log
+/// index.
 ///
 /// # Errors
-/// The tool gives no digests. Replicas that differ are no error here: the checker finds them.
+/// Fails if the CLI's output cannot be parsed. Divergent replicas are not an error here; the checker reports them.
 pub fn digests(stage: &dyn Stage, tape: &Tape, view: &Topology) -> Result<()> {
     let output = tool(stage, &["verify", "--output", "json"])?;
     let verified: Verified = serde_json::from_slice(&output.stdout)
@@ -110,7 +111,7 @@ pub fn digests(stage: &dyn Stage, tape: &Tape, view: &Topology) -> Result<()> {
     Ok(())
 }
 
-/// Reads every log to its end.
+/// Records the remaining observations from the logs, and the number of lines in each log.
 pub fn logs(stage: &mut dyn Stage, tape: &Tape) {
     let ends: Vec<(Member, usize)> = stage
         .logs()
@@ -121,7 +122,7 @@ pub fn logs(stage: &mut dyn Stage, tape: &Tape) {
     ends.into_iter().for_each(|(member, lines)| tape.see(Observed::LogEnd { member, lines: lines as u64 }));
 }
 
-/// Reads every user and every item of the run, each through the next node.
+/// Reads every user and item of the run, round-robin across the nodes, so that the history contains their final state.
 pub fn states(clients: &Clients<'_>, workload: &Workload) {
     let users = (0..workload.users).map(|user| Call::ReadUser { user: format!("u{user}") });
     let items = (0..workload.items).map(|item| Call::ReadItem { item: format!("i{item}") });

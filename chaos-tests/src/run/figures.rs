@@ -7,36 +7,36 @@ use docent_trial::{Applied, Group, History, Member, Phase};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Figures of a run.
+/// The summary metrics of a chaos run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Figures {
     /// Duration of the run.
     pub seconds: f64,
-    /// Events that were acked.
+    /// The number of distinct events that were acknowledged.
     pub events_acked: u64,
-    /// Acked events that the export lacks; `None` where there was no complete export.
+    /// The number of acknowledged events missing from the final export, or `None` if no export completed.
     pub events_lost: Option<u64>,
-    /// Events whose last try was neither acked nor surely refused.
+    /// The number of events that were never acknowledged but may have been applied.
     pub events_unknown: u64,
-    /// Tries of events that were not acked through nodes that were well, and sent again.
+    /// The number of failed attempts to write an event through a healthy gateway.
     pub tries_failed: u64,
-    /// Queries that were answered.
+    /// The number of successful queries.
     pub queries: u64,
-    /// Queries that failed through nodes that were well.
+    /// The number of queries that failed through a healthy gateway.
     pub queries_failed: u64,
-    /// Queries that failed because their own node was dead, paused or cut off.
+    /// The number of queries that failed while their gateway was down, paused or partitioned.
     pub queries_cut_off: u64,
-    /// Answers that missed something and said so.
+    /// The number of responses that reported incomplete coverage.
     pub degraded: u64,
-    /// Of these, answers that were not personal because the user's state could not be read.
+    /// The number of degraded responses that were not personalized because the user's state could not be read.
     pub impersonal: u64,
     /// Latencies of answered queries by phase.
     pub latencies: Vec<Latency>,
-    /// Every fault and what was felt of it.
+    /// The impact of each fault.
     pub faults: Vec<Felt>,
-    /// Second by second.
+    /// One entry for each second of the run.
     pub curve: Vec<Second>,
-    /// Notes of the run for its reader.
+    /// The free-text notes recorded during the run.
     pub notes: Vec<String>,
 }
 
@@ -44,29 +44,31 @@ pub struct Figures {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Latency {
     pub phase: Phase,
-    /// Half of the answers came within.
+    /// The median latency.
     pub p50_ms: f64,
-    /// 99 of 100 did.
+    /// The 99th percentile of the latency.
     pub p99_ms: f64,
     pub max_ms: f64,
 }
 
-/// A fault and what was felt of it.
+/// A fault and its effect on shard leadership.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Felt {
-    /// Seconds of the run when it was done.
+    /// The time at which the injection finished, in seconds since the start of the run.
     pub at_s: f64,
     /// The fault in its text form.
     pub fault: String,
     /// The outcome of injecting it.
     pub applied: String,
-    /// Whether it ends what another began.
+    /// Whether this entry undoes an earlier fault.
     pub is_end: bool,
-    /// Shards that lost their leader by it.
+    /// The number of shards whose leader the fault took down.
     pub led: u64,
-    /// Seconds until the first of these had another leader; `None` where none ever had, or none lost its leader.
+    /// The seconds until the first affected shard had a new leader. `None` if no shard was affected or none got a new
+    /// leader.
     pub detected_s: Option<f64>,
-    /// Seconds until all of these had another leader and took writes again; `None` where that never came, or nothing had to.
+    /// The seconds until all affected shards had a new leader and accepted writes again. `None` if no shard was
+    /// affected or one never recovered.
     pub recovered_s: Option<f64>,
 }
 
@@ -75,22 +77,22 @@ pub struct Felt {
 pub struct Second {
     /// Offset from the start of the run.
     pub at_s: u64,
-    /// Queries that were answered.
+    /// The number of successful queries.
     pub queries: u64,
-    /// Queries that failed through nodes that were well.
+    /// The number of queries that failed through a healthy gateway.
     pub failed: u64,
-    /// The share of the asked shards that answered; 1 where nothing was asked.
+    /// The fraction of queried shards that responded, or 1 if none was queried.
     pub coverage: f64,
-    /// Answers from the user's own state, of those that could be.
+    /// The fraction of recommendation responses for which the user's state was available, or 1 if there were none.
     pub personal: f64,
-    /// Events that were acked.
+    /// The number of acknowledged event writes.
     pub acked: u64,
 }
 
 const SECOND_US: u64 = 1_000_000;
 
 impl Figures {
-    /// Of a history.
+    /// Computes the metrics of a recorded history.
     pub fn of(history: &History) -> Figures {
         let ends = history.operations.iter().filter_map(|operation| operation.returned_us);
         let last = ends.chain(history.observed.iter().map(|one| one.at_us)).max().unwrap_or(0);
@@ -176,13 +178,13 @@ fn user_of_event(call: &Call) -> Option<(&str, &str)> {
     }
 }
 
-/// Users of whom an erasure was tried: their events may be gone.
+/// Returns the users whose erasure was attempted. Their events may legitimately be missing from the export.
 fn erased(history: &History) -> BTreeSet<&str> {
     let user = |operation: &'_ Operation| matches!(operation.call, Call::EraseUser { .. });
     history.operations.iter().filter(|one| user(one)).filter_map(|one| one.call.user()).collect()
 }
 
-/// Events that somebody tried to take back: they may be gone.
+/// Returns the ids of events whose deletion was attempted. They may legitimately be missing from the export.
 fn taken_back(history: &History) -> BTreeSet<&str> {
     fn id(call: &Call) -> Option<&str> {
         match call {
@@ -206,7 +208,7 @@ fn latencies(history: &History) -> Vec<Latency> {
     by_phase.into_iter().map(latency).collect()
 }
 
-/// A leader that was seen.
+/// An observation that a member was the leader in a term.
 #[derive(Clone, Copy)]
 struct Led {
     at_us: u64,
@@ -246,7 +248,7 @@ fn felt_of(mark: &FaultMark, leaders: &BTreeMap<Group, Vec<Led>>, acks: &BTreeMa
         let after =
             seen.iter().filter(|one| one.at_us > mark.from_us && one.term > before.term).min_by_key(|one| one.at_us);
         detected.extend(after.map(|one| since(one.at_us)));
-        // A gauge is read a little after its replica led: an ack may be older than the sighting of its leader.
+        // Leaders are observed by polling, so the new leader's first ack may precede the observation.
         let first_ack = |led: &Led| {
             acks.get(group)?.iter().copied().filter(|at| *at > mark.at_us).find(|at| *at + SECOND_US > led.at_us)
         };

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 /// Time-out for a gateway's health check.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// A client's patience: above the deadline of a write (10 s), below what a phase can wait for.
+/// The clients' request timeout. It exceeds the 10 s deadline of a write, yet is short enough for a phase to wait for
+/// it.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A time in which a gateway's answers are nobody's fault.
+/// A period in which a gateway was affected by a fault, so that calls through it are expected to fail.
 #[derive(Clone, Copy, Debug)]
 struct Trouble {
     from_us: u64,
@@ -24,21 +25,21 @@ struct Trouble {
     is_undone: bool,
 }
 
-/// Nodes as clients know them.
+/// Tracks which nodes clients may use, and when each was affected by a fault.
 #[derive(Debug)]
 pub struct Gates {
     gateways: Gateways,
-    /// By place in `gateways`.
+    /// The name and query address of each node, in the same order as `gateways`.
     members: RwLock<Vec<(Member, String)>>,
     troubles: RwLock<BTreeMap<Member, Vec<Trouble>>>,
-    /// Those that the cluster has no more: nobody waits for them.
+    /// Nodes that have left the cluster. The run does not wait for them to recover.
     gone: RwLock<BTreeSet<Member>>,
-    /// Those that never come back, though the cluster lists them.
+    /// Nodes that were killed permanently, although the cluster may still list them.
     lost: RwLock<BTreeSet<Member>>,
 }
 
 impl Gates {
-    /// All of these.
+    /// Creates a tracker in which all the given nodes are healthy.
     pub fn new(gateways: &[(Member, String)]) -> Gates {
         let addrs: Vec<String> = gateways.iter().map(|(_, addr)| addr.clone()).collect();
         let gateways_now = Gateways::with_timeout(&addrs, TIMEOUT);
@@ -46,22 +47,22 @@ impl Gates {
         Gates { gateways: gateways_now, members: RwLock::new(gateways.to_vec()), troubles, gone, lost }
     }
 
-    /// The `number`th that clients may use, counted round.
+    /// Returns the usable gateway that `number` selects round-robin.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if no gateway is usable.
     pub fn pick(&self, number: usize) -> anyhow::Result<(Member, Arc<Gateway>)> {
         let gateway = self.gateways.pick(number)?;
         let member = self.read_members().get(gateway.index).map(|(member, _)| *member);
         Ok((member.unwrap_or_else(|| Member::node(0)), gateway))
     }
 
-    /// Everybody, also who may not be used now.
+    /// Returns every known node with its address, including those that are currently unusable.
     pub fn all(&self) -> Vec<(Member, String)> {
         self.read_members().clone()
     }
 
-    /// Those that clients may use now.
+    /// Returns the gateways that clients may currently use.
     pub fn usable(&self) -> Vec<(Member, Arc<Gateway>)> {
         let members = self.read_members();
         let named = |gateway: Arc<Gateway>| Some((members.get(gateway.index)?.0, gateway));
@@ -72,7 +73,8 @@ impl Gates {
         self.members.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in nodes that joined, and new addresses of old ones. Clients use them once they say that they are ready.
+    /// Registers nodes that have joined or changed their address. Clients use them only after they report that they are
+    /// ready.
     pub fn refresh(&self, now: &[(Member, String)], now_us: u64) {
         let mut troubles = self.troubles.write().unwrap_or_else(PoisonError::into_inner);
         let mut members = self.members.write().unwrap_or_else(PoisonError::into_inner);
@@ -118,12 +120,15 @@ impl Gates {
         self.lost.read().unwrap_or_else(PoisonError::into_inner).contains(&member)
     }
 
-    /// Whether the node at this address never comes back.
+    /// Returns true if the node at this address was killed permanently.
     pub fn is_lost_at(&self, addr: &str) -> bool {
         self.all().into_iter().any(|(member, known)| known == addr && self.is_lost(member))
     }
 
-    /// Does something to the cluster. Nobody is blamed before it is known who was hit: what fails meanwhile waits for that.
+    /// Runs `work`, which injects faults, and opens a fault window for each affected gateway.
+    ///
+    /// The lock on the windows is held meanwhile, so that a call that fails during the injection is attributed only
+    /// after the affected members are known.
     pub fn disturb<T>(&self, at_us: u64, scene: &Scene, work: impl FnOnce() -> (T, Vec<(Fault, Applied)>)) -> T {
         let mut troubles = self.troubles.write().unwrap_or_else(PoisonError::into_inner);
         let (done, faults) = work();
@@ -169,13 +174,14 @@ impl Gates {
         }
     }
 
-    /// No request goes to it until it is ready again.
+    /// Stops routing requests to a member until it is ready again.
     fn condemn(&self, member: Member) {
         let place = self.read_members().iter().position(|(one, _)| *one == member);
         place.into_iter().for_each(|place| self.gateways.condemn(place));
     }
 
-    /// Asks a gateway in trouble, once that was undone, whether it is well; then clients may use it again.
+    /// Polls the readiness of a gateway whose fault has been undone. If it is ready, its fault window is closed and
+    /// clients use it again.
     pub fn ask(&self, member: Member, addr: &str, now_us: impl Fn() -> u64) {
         let is_open = |trouble: &Trouble| trouble.until_us.is_none() && trouble.is_undone;
         let is_asked = {
@@ -197,7 +203,7 @@ impl Gates {
         }
     }
 
-    /// Whether nobody is in trouble any more.
+    /// Returns true if no node that still belongs to the cluster has an open fault window.
     pub fn are_all_well(&self) -> bool {
         let troubles = self.troubles.read().unwrap_or_else(PoisonError::into_inner);
         let gone = self.gone.read().unwrap_or_else(PoisonError::into_inner);
@@ -205,7 +211,7 @@ impl Gates {
         of_those_there.flat_map(|(_, all)| all).all(|trouble| trouble.until_us.is_some())
     }
 
-    /// Notes in a failed call whether its gateway was in trouble meanwhile.
+    /// Records in a failed operation whether it overlapped a fault window of its gateway.
     pub fn blame(&self, operation: &mut Operation) {
         let (called, returned) = (operation.called_us, operation.returned_us.unwrap_or(u64::MAX));
         let (Outcome::Rejected(refusal) | Outcome::Unknown(refusal)) = &mut operation.outcome else { return };
@@ -216,7 +222,8 @@ impl Gates {
     }
 }
 
-/// The members that a fault cuts off from the cluster; for a partition, the smaller side.
+/// Returns the members that a fault cuts off from the cluster. For a partition, these are the nodes on the smaller
+/// side.
 fn smaller_side(fault: &Fault, hit: &BTreeSet<Member>, scene: &Scene) -> BTreeSet<Member> {
     let (side, other) = match fault {
         Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => (side, from),
@@ -226,7 +233,7 @@ fn smaller_side(fault: &Fault, hit: &BTreeSet<Member>, scene: &Scene) -> BTreeSe
     let nodes = |members: BTreeSet<Member>| members.into_iter().filter(|member| member.role == Role::Node);
     let side: BTreeSet<Member> = nodes(side.resolve(scene, 0)).collect();
     let other: BTreeSet<Member> = nodes(other.resolve(scene, 0)).filter(|member| !side.contains(member)).collect();
-    // A side whose target plays another role by now is found among those that were hit.
+    // If the target no longer resolves because roles have changed, derive the side from the affected members.
     match side.is_empty() {
         true => nodes(hit.clone()).filter(|member| !other.contains(member)).collect(),
         false if side.len() <= other.len() => side,
@@ -234,13 +241,13 @@ fn smaller_side(fault: &Fault, hit: &BTreeSet<Member>, scene: &Scene) -> BTreeSe
     }
 }
 
-/// Whether clients cannot even connect while it lasts.
+/// Returns true if the fault stops or pauses the process, so that clients cannot reach it at all.
 fn ends_process(kind: Kind) -> bool {
     kind.layer() == Layer::Process
         || matches!(kind, Kind::RestartWith | Kind::Replace | Kind::LoseForGood | Kind::SyncError | Kind::RestoreDisk)
 }
 
-/// Whether it may end what another fault began.
+/// Returns true if a fault of this kind can end an earlier fault.
 fn undoes(kind: Kind) -> bool {
     matches!(
         kind,

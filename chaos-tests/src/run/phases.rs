@@ -1,4 +1,5 @@
-//! A run's phases: carrying a schedule out under load, healing, and waiting until everything came back.
+//! Executes the phases of a run: injects the scheduled faults under load, heals them, and waits for the cluster to
+//! recover.
 
 use crate::run::gates::Gates;
 use crate::run::stage::Stage;
@@ -16,14 +17,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Between two looks at what is due.
+/// The pause between checks for a step that is due.
 const TICK: Duration = Duration::from_millis(10);
-/// Between two looks at the world's roles and logs.
+/// The interval at which the backend's roles and logs are polled.
 const LOOK: Duration = Duration::from_millis(250);
 /// Time for which the cluster must stay healthy to count as recovered.
 const MOMENT: Duration = Duration::from_secs(1);
 
-/// A run under way.
+/// The state of a run in progress.
 pub(super) struct Run<'a> {
     hands: Hands<'a>,
     scenario: &'a Scenario,
@@ -34,7 +35,7 @@ pub(super) struct Run<'a> {
     scene: Scene,
 }
 
-/// The world with a clock: when each fault was begun and done, with nobody blamed for it meanwhile.
+/// Wraps a backend to record when each injection started and finished, and to report it to the gateway tracker.
 struct Hands<'a> {
     stage: &'a mut dyn Stage,
     tape: &'a Tape,
@@ -85,7 +86,7 @@ impl<'a> Run<'a> {
         Run { hands, scenario, options, clients, looked: Instant::now(), served, scene }
     }
 
-    /// Everything under load.
+    /// Runs the phases that take place under load: baseline, chaos, heal and converge.
     pub(super) fn phases(&mut self, schedule: Schedule) -> Result<()> {
         self.begin(Phase::Baseline);
         self.look();
@@ -103,7 +104,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Everything is read, exported and compared.
+    /// Records the cluster's final users, items, replica digests, events and logs. Does nothing if the run was
+    /// cancelled.
     pub(super) fn audit(&mut self) -> Result<()> {
         if self.is_cancelled() {
             return Ok(());
@@ -151,7 +153,7 @@ impl<'a> Run<'a> {
             if has_changed {
                 self.look();
             }
-            // A step that waits for something is looked at as often as it can be.
+            // Polling takes time, so skip it while a step waits for its trigger or is due within 100 ms.
             if !conductor.is_waiting()
                 && conductor.next_ms().is_none_or(|next| next > start.elapsed().as_millis() as u64 + 100)
             {
@@ -181,7 +183,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Roles, logs, and who can serve what.
+    /// Polls the backend and records new log observations, role changes, and changes in whether a group has a running
+    /// replica.
     fn look(&mut self) {
         let Hands { stage, tape, gates, .. } = &mut self.hands;
         gates.refresh(&stage.gateways(), tape.now_us());
@@ -206,7 +209,8 @@ impl<'a> Run<'a> {
         topology::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
     }
 
-    /// Waits until everything came back, and has been back for a moment.
+    /// Waits until the cluster has been continuously healthy for `MIN_HEALTHY_DURATION`. On timeout, records the reason
+    /// as a note.
     fn converge(&mut self, healed_us: u64) {
         let length = Duration::from_millis(self.scenario.phases.converge_ms);
         let (start, mut back) = (Instant::now(), None);
@@ -228,7 +232,7 @@ impl<'a> Run<'a> {
         self.hands.tape.see(Observed::Note { text: format!("not everything came back in time: {missing}") });
     }
 
-    /// The first thing that is not as it should be.
+    /// Returns the first reason why the cluster has not yet recovered, or `None` if it has.
     fn missing(&self, healed_us: u64) -> Option<String> {
         if !self.hands.gates.are_all_well() {
             return Some("a node that was down is not ready".to_owned());

@@ -1,5 +1,7 @@
-//! Extends [`World`] with the runner's needs for real processes: client addresses and observations. The lab and a named
-//! cluster are stages. The simulation has its own runner, because its clients run in simulated time.
+//! Extends [`FaultBackend`] with what the runner needs from real processes: client addresses and observations.
+//!
+//! The local test cluster and drills implement it. The simulation has its own runner, because its clients run in
+//! simulated time.
 
 use crate::lab::{self, world::LabWorld};
 use crate::logs;
@@ -7,26 +9,26 @@ use docent_trial::history::Observed;
 use docent_trial::{Member, World};
 use std::path::PathBuf;
 
-/// A cluster of real processes that a trial runs on.
+/// A cluster of real processes on which a chaos run can be executed.
 pub trait Stage: World {
     /// The client-facing address of every past or present node, dead ones included, ordered by number. Called
     /// repeatedly, because nodes join.
     fn gateways(&self) -> Vec<(Member, String)>;
 
-    /// Takes the observations since the last call. [`Observed::Log`] must cover every WARN, ERROR or panic line; other
-    /// lines are optional. [`Observed::Seen`] carries counts that only the stage has, such as restarts and lost
-    /// packets.
+    /// Takes the observations since the last call. They must include every WARN, ERROR or panic line of the logs; other
+    /// lines are optional. They also carry counts that only the backend knows, such as restarts and dropped packets.
     fn observe(&mut self) -> Vec<Observed>;
 
-    /// The `docent` tool, for exports and the comparison of replicas.
+    /// Returns the path of the `docent` CLI, which the audit uses to export events and compare replicas.
     fn tool(&self) -> PathBuf;
 
-    /// The longest time that a member waits before it wants an election: its setting `raft.election_timeout_max_ms`.
+    /// Returns the members' `raft.election_timeout_max_ms`, the longest time a follower waits before it starts an
+    /// election.
     fn election_timeout_max_ms(&self) -> u64 {
         1_500
     }
 
-    /// The logs that can be read here.
+    /// Returns the paths of the logs that are readable on this machine.
     fn logs(&self) -> Vec<(Member, PathBuf)>;
 }
 
@@ -41,7 +43,7 @@ impl Stage for LabWorld {
     }
 
     fn tool(&self) -> PathBuf {
-        // The lab has found it before it started anybody.
+        // Starting the test cluster normally requires this binary, so the fallback is not expected to be used.
         lab::docent().unwrap_or_else(|_| PathBuf::from("docent"))
     }
 
@@ -53,7 +55,7 @@ impl Stage for LabWorld {
     }
 }
 
-/// The last lines of every log that can be read, for a person who looks for what went wrong.
+/// Returns the last `lines` lines of every readable log, for diagnosing a failed run.
 pub fn tails(stage: &dyn Stage, lines: usize) -> String {
     stage.logs().into_iter().map(|(member, path)| format!("--- {member}\n{}\n", logs::tail(&path, lines))).collect()
 }

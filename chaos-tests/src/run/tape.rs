@@ -1,4 +1,5 @@
-//! Writes a run's history down while it happens: one clock for everybody, one thread that writes, a bounded queue before it.
+//! Records the history of a run as it happens. All threads share one clock and send their records through a bounded
+//! queue to a single recording thread.
 
 use crate::run::gates::Gates;
 use anyhow::{Context, Result, ensure};
@@ -13,12 +14,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-/// Records that wait to be written: what clients do while a fault is carried out, with much room.
+/// The capacity of the record queue. It comfortably holds the operations that clients complete while a fault is being
+/// injected, during which recording is blocked.
 const QUEUE: usize = 65_536;
-/// Records of a run; a history is judged in memory, and one takes about a kilobyte.
+/// The maximum number of records in a run. A history is checked in memory, where a record takes about a kilobyte.
 const RECORDS_MAX: usize = 4_000_000;
 
-/// The side of the writers.
+/// The shared handle through which threads add records to the history.
 #[derive(Debug)]
 pub struct Tape {
     start: Instant,
@@ -27,16 +29,17 @@ pub struct Tape {
     is_full: Arc<AtomicBool>,
 }
 
-/// The side that keeps.
+/// The background thread that collects the records.
 #[derive(Debug)]
 pub struct Recorder {
     thread: std::thread::JoinHandle<Result<History>>,
 }
 
-/// A history that begins now. It is also written to `file`, a line a record, as it grows.
+/// Starts recording and sets the run's clock to zero. If `file` is given, records are also streamed to it, one per
+/// line.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be created.
 pub fn begin(header: Header, gates: Arc<Gates>, file: Option<&Path>) -> Result<(Arc<Tape>, Recorder)> {
     let create =
         |path: &Path| File::create(path).with_context(|| format!("cannot write the history {}", path.display()));
@@ -54,12 +57,12 @@ pub fn begin(header: Header, gates: Arc<Gates>, file: Option<&Path>) -> Result<(
 }
 
 impl Tape {
-    /// Microseconds from the beginning.
+    /// Returns the microseconds since recording started.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Whether the run is too long to be kept: then it is no run.
+    /// Returns true if the run has exceeded the record limit. Its history is then incomplete and cannot be checked.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
@@ -68,39 +71,39 @@ impl Tape {
     pub fn write(&self, record: Record) {
         let sender = self.queue.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(sender) = sender {
-            // The receiver ends before its senders only when the file cannot be written, which the recorder tells.
+            // Sending fails only if the recorder could not write the file, and the recorder reports that error.
             let _ended = sender.send(record);
         }
     }
 
-    /// Adds what a client did.
+    /// Records a client's call, which has just returned with `outcome`.
     pub fn operation(&self, client: u32, gateway: Member, call: Call, called_us: u64, outcome: Outcome) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let returned_us = Some(self.now_us());
         self.write(Record::Operation(Operation { id, client, gateway, call, called_us, returned_us, outcome }));
     }
 
-    /// Adds what was seen now.
+    /// Records an observation at the current time.
     pub fn see(&self, what: Observed) {
         self.write(Record::Observed(Sighting { at_us: self.now_us(), what }));
     }
 
-    /// A phase begins now.
+    /// Records that a phase starts at the current time.
     pub fn phase(&self, phase: Phase) {
         self.write(Record::Phase(PhaseMark { at_us: self.now_us(), phase }));
     }
 
-    /// Nothing is added any more.
+    /// Closes the queue, so that the recorder can finish. Later records are dropped.
     pub fn end(&self) {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 }
 
 impl Recorder {
-    /// The whole history, once the tape has ended.
+    /// Waits until the writer is closed and returns the complete history.
     ///
     /// # Errors
-    /// The file could not be written, or there was too much to keep.
+    /// Fails if the file could not be written or the run exceeded the record limit.
     pub fn history(self) -> Result<History> {
         self.thread.join().map_err(|_| anyhow::anyhow!("the recorder panicked"))?
     }

@@ -1,4 +1,4 @@
-//! The cluster as its nodes tell it to anybody: members, shards, leaders, moves, jobs.
+//! Reads a cluster's members, shards, leaders, replica moves and jobs through the nodes' public HTTP API.
 
 use crate::client::Client;
 use crate::leaders::{self, Replicas};
@@ -17,36 +17,34 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Deserialize)]
 pub struct Topology {
     pub cluster_id: Option<String>,
-    /// The live model; 0 for none.
+    /// The version of the live model, or 0 if there is none.
     pub live_version: u64,
-    /// Replicas that a shard should have.
+    /// The desired number of replicas per shard.
     pub replication: u32,
-    /// Coordinators that there are.
     pub coordinators: Vec<Coordinator>,
-    /// Nodes that there are.
     pub nodes: Vec<Node>,
     pub shards: Vec<Shard>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Coordinator {
-    /// Its id: the number in its name.
+    /// The coordinator's id, which is also the number in its member name.
     pub id: u64,
-    /// Heard of lately.
+    /// Whether the cluster has heard from this coordinator recently.
     pub is_alive: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Node {
-    /// The cluster's id of it.
+    /// The node id that the cluster assigned.
     pub id: u64,
     /// The client-facing address.
     pub query_addr: String,
-    /// Its failure domain.
+    /// The node's failure domain.
     pub zone: String,
-    /// Heard of lately.
+    /// Whether the cluster has heard from this node recently.
     pub is_alive: bool,
-    /// `active`, `draining`, `removed`.
+    /// One of `active`, `draining` and `removed`.
     pub state: String,
 }
 
@@ -56,20 +54,20 @@ pub struct Shard {
     /// The leader, as far as the queried node knows.
     pub leader: Option<u64>,
     pub replicas: Vec<Replica>,
-    /// A replica on its way.
+    /// The replica move in progress, if any.
     #[serde(rename = "move", default)]
     pub under_way: Option<Move>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Replica {
-    /// Never reused.
+    /// The replica id, which is never reused.
     pub id: u64,
-    /// The node that holds it.
+    /// The id of the node that hosts the replica.
     pub node: u64,
 }
 
-/// A replica on its way.
+/// A replica move in progress.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Move {
     /// The source node; `None` if the shard only gains a replica.
@@ -96,18 +94,18 @@ struct Progress {
     epochs: u64,
 }
 
-/// Asks a node.
+/// Fetches the topology from one node.
 ///
 /// # Errors
-/// It does not answer, or with something else.
+/// Fails if the node does not respond, returns an error, or sends a body that cannot be parsed.
 pub fn look(client: &Client) -> Result<Topology> {
     read(client, "/v1/cluster")
 }
 
-/// Asks one after the other of these addresses until one answers.
+/// Tries the addresses in order and returns the topology from the first that responds.
 ///
 /// # Errors
-/// None does.
+/// Returns the last error if none responds.
 pub fn look_through<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<Topology> {
     let mut last = anyhow::anyhow!("no node is known");
     for addr in addrs {
@@ -126,19 +124,20 @@ fn read<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> Result<T
 }
 
 impl Topology {
-    /// The member of a node's id, by the address where clients reach it.
+    /// Returns the member with the given node id, matched by its query address.
     pub fn member(&self, id: u64, gateways: &[(Member, String)]) -> Option<Member> {
         let node = self.nodes.iter().find(|node| node.id == id)?;
         gateways.iter().find(|(_, addr)| *addr == node.query_addr).map(|(member, _)| *member)
     }
 
-    /// The cluster's id of a node.
+    /// Returns the node id of a member, matched by its query address.
     pub fn id(&self, member: Member, gateways: &[(Member, String)]) -> Option<u64> {
         let (_, addr) = gateways.iter().find(|(one, _)| *one == member)?;
         self.nodes.iter().find(|node| node.query_addr == *addr).map(|node| node.id)
     }
 
-    /// Whether a shard has fewer replicas on living nodes than it could have.
+    /// Returns true if a shard has fewer replicas on live, active nodes than the replication factor and the number of
+    /// such nodes allow.
     pub fn is_thin(&self, shard: &Shard) -> bool {
         let living: BTreeSet<u64> =
             self.nodes.iter().filter(|node| node.is_alive && node.state == "active").map(|node| node.id).collect();
@@ -146,13 +145,13 @@ impl Topology {
         there < living.len().min(self.replication as usize)
     }
 
-    /// Source and target of every replica on its way.
+    /// Returns the replica moves in progress, by shard.
     pub fn moves(&self) -> BTreeMap<Group, Move> {
         self.shards.iter().filter_map(|shard| Some((shard.id, shard.under_way.clone()?))).collect()
     }
 
-    /// Builds the scene against which targets are resolved. The world supplies `is_up` and the coordinator leader;
-    /// shard leaders are polled from every live node.
+    /// Builds the cluster roles against which fault targets are resolved. The backend supplies `is_up` and the
+    /// coordinator leader; shard leaders are polled from every live node.
     pub fn scene(
         &self,
         gateways: &[(Member, String)],
@@ -195,7 +194,7 @@ fn gauges(addr: &str) -> Replicas {
     leaders::replicas(&Client::with_timeout(addr, PATIENCE)).unwrap_or_default()
 }
 
-/// The raft group of a number in the gauges.
+/// Converts the numeric group label of a gauge to its Raft group.
 pub fn group(number: u64) -> Option<Group> {
     leaders::shard(number).parse().ok()
 }
@@ -205,10 +204,10 @@ fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<Job> {
     addrs.filter_map(jobs).next()?.jobs.into_iter().find(|job| job.state == "running")
 }
 
-/// Whether what a step waits for is the case, as far as nodes tell it to anybody.
+/// Returns whether the condition that a schedule step waits for is met, using only the nodes' public API.
 ///
 /// # Errors
-/// Why it cannot be told.
+/// Fails if no node responds, or if the API does not expose the condition.
 pub fn holds(trigger: &Trigger, addrs: &[String]) -> Result<bool, String> {
     let each = || addrs.iter().map(String::as_str);
     match trigger {

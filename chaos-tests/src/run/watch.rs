@@ -1,4 +1,4 @@
-//! Looks at every node all the time: who leads in which term, which replicas are on their way, who is well again.
+//! Polls every node throughout a run to record leaders and their terms, replica moves, and the recovery of gateways.
 
 use crate::client::Client;
 use crate::leaders;
@@ -12,14 +12,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
 use std::time::Duration;
 
-/// Between two looks at the gauges of a node: what is told of leaders is late by at most two of these and an answer.
+/// The interval at which a node's gauges are polled. A new leader is recorded at most two intervals plus one response
+/// time late.
 const LOOK: Duration = Duration::from_millis(50);
-/// Between two looks at the catalog.
+/// The interval at which the cluster metadata is polled.
 const CATALOG: Duration = Duration::from_millis(250);
 /// Time-out for one poll.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Everybody who looks.
+/// The state shared by the polling threads.
 #[derive(Debug)]
 pub struct Watch<'a> {
     /// Records the observations.
@@ -34,7 +35,8 @@ impl<'a> Watch<'a> {
         !self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Looks at every node that there is and that joins, a thread each, until it is over.
+    /// Spawns one thread that polls the cluster metadata and one per node, including nodes that join later. They run
+    /// until `is_stopped` is set.
     pub fn spawn<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         scope.spawn(move || {
             let mut watched = BTreeSet::new();
@@ -51,8 +53,10 @@ impl<'a> Watch<'a> {
         });
     }
 
-    /// Leaders as one node's gauges have them, each told when two looks in a row agree. A page of metrics is no snapshot: of a leader that hears of the
-    /// next term it may have the old belief beside the new term.
+    /// Records the groups that one node leads according to its gauges.
+    ///
+    /// A leader is recorded only when two consecutive polls agree. A metrics page is not an atomic snapshot, so a
+    /// leader that is stepping down may show its old role together with the new term.
     fn node(&self, member: Member, addr: &str) {
         let client = Client::with_timeout(addr, PATIENCE);
         let (mut before, mut told) = (BTreeMap::new(), BTreeMap::new());
@@ -73,7 +77,8 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Replicas that set out and those that arrived or were given up, changes of groups, nodes that left.
+    /// Records started and finished replica moves and membership changes, and reports departed nodes to the gateway
+    /// tracker.
     fn catalog(&self, seen: &mut Seen) {
         let gateways = self.gates.all();
         let usable = self.gates.usable();
@@ -93,7 +98,8 @@ impl<'a> Watch<'a> {
         for shard in &view.shards {
             let voters: BTreeSet<Member> =
                 shard.replicas.iter().filter_map(|one| view.member(one.node, &gateways)).collect();
-            // The catalog does not tell the entry that made a membership; the newest replica's id was the index of the order for it.
+            // The API does not expose the log index of a membership change. The newest replica's id stands in for it,
+            // because that id is the index of the command that created the replica.
             let index = shard.replicas.iter().map(|replica| replica.id).max().unwrap_or(0);
             if seen.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
                 let (group, learners) = (shard.id, BTreeSet::new());
@@ -105,7 +111,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// The catalog state already recorded.
+/// The moves and memberships already recorded, so that only changes are added to the history.
 #[derive(Debug, Default)]
 struct Seen {
     moves: BTreeMap<Group, Move>,

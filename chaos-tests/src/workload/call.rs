@@ -1,4 +1,4 @@
-//! One call of the vocabulary as an HTTP request to one node, and the node's answer as an outcome.
+//! Converts a history's calls to HTTP requests, and classifies each response as succeeded, rejected or unknown.
 
 use crate::client::{Client, Reply};
 use docent_trial::history::{
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Calls a node; a batch of events goes with [`events`].
+/// Sends one call to a node and returns its outcome. Use [`send_events`] for a batch of events.
 pub fn make(client: &Client, call: &Call) -> Outcome {
     if let Call::Event { .. } = call {
         return events(client, std::slice::from_ref(call)).pop().unwrap_or_else(|| unreadable("no result"));
@@ -26,7 +26,7 @@ pub fn make(client: &Client, call: &Call) -> Outcome {
     }
 }
 
-/// Sends events in one request; an outcome for each, in order.
+/// Sends events in one request and returns their outcomes in the same order.
 pub fn events(client: &Client, calls: &[Call]) -> Vec<Outcome> {
     let body = json!({ "events": calls.iter().filter_map(event).collect::<Vec<Value>>() });
     match client.post("/v1/events", &body) {
@@ -36,7 +36,7 @@ pub fn events(client: &Client, calls: &[Call]) -> Vec<Outcome> {
     }
 }
 
-/// An event as clients write it.
+/// Returns the JSON form of an event, or `None` if the call is not an event.
 fn event(call: &Call) -> Option<Value> {
     let Call::Event { event_id, user, item, event_type } = call else { return None };
     Some(json!({ "event_id": event_id, "user_id": user, "item_id": item, "type": event_type }))
@@ -96,12 +96,12 @@ fn request(client: &Client, call: &Call) -> anyhow::Result<Reply> {
     }
 }
 
-/// A schema of likes alone.
+/// Builds a schema whose only event type is `like`, with the given weight.
 fn schema(weight: u32) -> Value {
     json!({ "types": { "like": { "meaning": "positive", "weight": weight, "hides": "always" } } })
 }
 
-/// Whether "there is none" is an answer to it.
+/// Returns true if status 404 is a valid result of the call rather than an error.
 fn has_absence(call: &Call) -> bool {
     let item =
         matches!(call, Call::ReadItem { .. } | Call::DeleteItem { .. } | Call::TakeDown { .. } | Call::Restore { .. });
@@ -236,7 +236,7 @@ struct Covered {
     degraded: Vec<Lack>,
 }
 
-/// The answer names the node too, which a history does not.
+/// An entry of `coverage.degraded`. The response also names the node, which the history does not record.
 #[derive(Deserialize)]
 struct Lack {
     what: Missing,
@@ -263,7 +263,8 @@ fn refusal(error: &Value, otherwise: &str) -> Refusal {
     Refusal::new(error["kind"].as_str().unwrap_or(otherwise), error["message"].as_str().unwrap_or_default())
 }
 
-/// An error status: where the node does not know the outcome, or broke on the way, the write may have happened.
+/// Classifies an error response. If the node timed out, failed internally or does not know the outcome, a write may
+/// have been applied, so the outcome is unknown.
 fn refused(status: u16, error: &Value) -> Outcome {
     let refusal = refusal(error, &format!("http_{status}"));
     match refusal.kind.as_str() {
@@ -272,7 +273,7 @@ fn refused(status: u16, error: &Value) -> Outcome {
     }
 }
 
-/// No answer at all: only a connection that nobody took is a request that surely nobody read.
+/// Classifies a request that got no response. Only a failure to connect proves that the request was not applied.
 fn unanswered(error: &anyhow::Error) -> Outcome {
     let kind = match error.downcast_ref::<ureq::Error>() {
         Some(ureq::Error::Timeout(_)) => "timeout",
@@ -284,7 +285,7 @@ fn unanswered(error: &anyhow::Error) -> Outcome {
     if kind == "refused" { Outcome::Rejected(refusal) } else { Outcome::Unknown(refusal) }
 }
 
-/// An answer that says nothing we know: whatever was asked for may have happened, and the checkers are told.
+/// Returns the outcome for a response that cannot be parsed. It is unknown, because the request may have been applied.
 fn unreadable(why: &str) -> Outcome {
     let told: String = why.chars().take(200).collect();
     Outcome::Unknown(Refusal::new("unreadable", told))

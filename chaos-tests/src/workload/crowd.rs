@@ -1,4 +1,4 @@
-//! Extra load in the chaos phase: a growing catalogue, and clients that barely read their responses.
+//! Extra load in the chaos phase: a growing catalog, and clients that flood a node with requests.
 
 use super::{Clients, GIVE_UP, RETRY, SEED_BATCH, is_acked};
 use anyhow::{Result, ensure};
@@ -8,17 +8,17 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Events of each newcomer: enough for a place in the next model.
+/// The number of events per new item, which is enough for the next model to include the item.
 const EVENTS_EACH: u32 = 5;
-/// Questions that a slow reader asks at once: their answers are more than any socket buffer holds.
+/// The number of requests that a flooding client pipelines. Their responses exceed any socket buffer.
 const QUESTIONS: usize = 500;
-/// Bytes that it takes a second.
+/// The number of bytes that a slow client reads per second.
 const SIP: usize = 1 << 10;
-/// Bytes that somebody in a hurry takes at once.
+/// The size of a fast client's read buffer.
 const GULP: usize = 1 << 16;
 
 impl Clients<'_> {
-    /// Gives every newcomer its events, once the chaos phase has begun.
+    /// Waits for the chaos phase, then writes the events of all new items.
     pub(super) fn grow(&self) -> Result<()> {
         let events: Vec<Call> =
             (0..self.workload.newcomers * EVENTS_EACH).map(|number| self.newcomer(number)).collect();
@@ -35,7 +35,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Events of items that nobody has seen before, behind those of the workload.
+    /// Builds an event for a new item. New items are numbered after the workload's regular items.
     fn newcomer(&self, number: u32) -> Call {
         let (item, round) = (number / EVENTS_EACH, number % EVENTS_EACH);
         self.named(Call::Event {
@@ -46,8 +46,8 @@ impl Clients<'_> {
         })
     }
 
-    /// One client that asks for hundreds of long lists at once, from the beginning of the chaos phase to its end, and hardly reads them where it
-    /// `is_slow`.
+    /// Pipelines hundreds of requests for long lists, from the start of the chaos phase until the load stops. If
+    /// `is_slow` is set, the responses are read very slowly.
     pub(super) fn swamp(&self, number: usize, is_slow: bool) -> Result<()> {
         if !self.is_chaos_awaited() {
             return Ok(());
@@ -55,7 +55,7 @@ impl Clients<'_> {
         let question = "GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(QUESTIONS);
         while !self.reads.is_over() {
             let Ok((_, gateway)) = self.gates.pick(number) else { continue };
-            // A node that dies or cuts it off ends the connection: then there is another.
+            // The connection ends if the node dies or evicts this client. The next iteration reconnects.
             let read = if is_slow { Self::sip } else { Self::gulp };
             let _ended = read(self, &gateway.addr, question.as_bytes());
             std::thread::sleep(RETRY); // a client's pause before it tries again
@@ -68,14 +68,15 @@ impl Clients<'_> {
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         stream.write_all(question)?;
         let mut gulp = vec![0; GULP];
-        // Until nothing comes any more: all is answered, or the node is gone.
+        // Read until all responses have arrived and the read times out, or the node closes the connection.
         while !self.reads.is_over() && stream.read(&mut gulp)? > 0 {}
         Ok(())
     }
 
     fn sip(&self, addr: &str, question: &[u8]) -> std::io::Result<()> {
         let mut stream = TcpStream::connect(addr)?;
-        // Else the kernel takes megabytes for it, and what slows the others is a flood of questions.
+        // Without a small buffer the kernel would accept megabytes, and the node would see a flood of requests instead
+        // of a slow reader.
         SockRef::from(&stream).set_recv_buffer_size(SIP)?;
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         stream.write_all(question)?;
@@ -91,7 +92,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Waits for the chaos phase; `false` where the run ends before it.
+    /// Waits for the chaos phase to start. Returns false if the run stops first.
     fn is_chaos_awaited(&self) -> bool {
         while !self.reads.is_chaos() && !self.reads.is_over() {
             std::thread::sleep(RETRY); // the phases are another thread's

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The times of one kind of requests.
+/// Schedules the requests of one kind, such as reads or writes.
 #[derive(Debug)]
 pub struct Pace {
     rate: f64,
@@ -20,35 +20,36 @@ pub struct Pace {
 const SLICE: Duration = Duration::from_millis(20);
 
 impl Pace {
-    /// From now on, `rate` a second.
+    /// Creates a pacer for `rate` requests per second, multiplied during the workload's surges.
     pub fn new(rate: f64, workload: &Workload) -> Pace {
         let start = Instant::now() + Duration::from_millis(50);
         let next = Mutex::new((0, start));
         Pace { rate, next, surges: workload.clone(), chaos: OnceLock::new(), is_over: AtomicBool::new(false) }
     }
 
-    /// The chaos phase begins.
+    /// Marks the start of the chaos phase. Later calls have no effect.
     pub fn begin_chaos(&self) {
         let _again = self.chaos.set(Instant::now());
     }
 
-    /// Whether the chaos phase has begun.
+    /// Returns true if the chaos phase has started.
     pub fn is_chaos(&self) -> bool {
         self.chaos.get().is_some()
     }
 
-    /// No further requests.
+    /// Stops issuing requests.
     pub fn stop(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// Whether nothing more is wanted.
+    /// Returns true if the pacer has been stopped.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Waits for the next request: its number and when it was due; `None` at the end. One worker waits here for all, so that nobody holds a
-    /// number whose time is far.
+    /// Waits until the next request is due and returns its number and scheduled time, or `None` once stopped.
+    ///
+    /// The caller sleeps while holding the lock, so no worker claims a request that is due far in the future.
     pub fn next(&self) -> Option<(usize, Instant)> {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         loop {

@@ -1,4 +1,4 @@
-//! Sharding does not change the answer, the cluster does not change the model.
+//! Checks that sharding changes neither the recommendations nor the trained model, compared with a single machine.
 
 use crate::{blend, graph};
 use anyhow::{Context, Result, ensure};
@@ -8,15 +8,16 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Users asked of the brute-force oracle.
+/// The number of users whose recommendations are compared with the brute-force oracle.
 const ORACLE_USERS: usize = 100;
-/// Items of one category without a single event: their first vectors are equal, so that every scan holds ties.
+/// The number of items that share a category and have no events. Their initial vectors are equal, which produces tied
+/// scores.
 const TIED_ITEMS: usize = 40;
 
-/// Imports a generated data set, with a block of items that tie.
+/// Imports a generated dataset, and adds a group of items with tied scores.
 fn fill(lab: &Lab) -> Result<()> {
     lab.docent(&["import", "generated", "--users", "500", "--items", "250", "--events", "10000", "--seed", "7"])?;
-    // The generator's own categories are trained, so that a new item of one has a first vector.
+    // Use one of the generator's categories. The model learns those, so a new item in one gets an initial vector.
     let category = trained_category(lab)?;
     let items =
         (0..TIED_ITEMS).map(|i| json!({ "item_id": format!("tied-{i:02}"), "title": "tie", "categories": [category] }));
@@ -36,7 +37,7 @@ fn train(lab: &Lab) -> Result<()> {
         .map(drop)
 }
 
-/// Every exported vector by id.
+/// Exports the vectors of a keyspace, keyed by id.
 fn vectors(lab: &Lab, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
     let exported = lab.docent(&["export", "vectors", "--of", keyspace])?;
     let parse = |line: &str| -> Result<(String, Vec<f32>)> {
@@ -48,7 +49,7 @@ fn vectors(lab: &Lab, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
     exported.lines().map(parse).collect()
 }
 
-/// The items hidden from each user: those rated. The generator's purchases are years old and no longer hide anything.
+/// Returns each user's hidden items, which are the rated ones. The generator's purchases are too old to hide anything.
 fn seen(lab: &Lab) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let mut seen: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for line in lab.docent(&["export", "events"])?.lines() {
@@ -62,12 +63,12 @@ fn seen(lab: &Lab) -> Result<BTreeMap<String, BTreeSet<String>>> {
     Ok(seen)
 }
 
-/// The documented score: components ascending, each product and each sum rounded to f32.
+/// Computes the score as documented: components are summed in index order, and each product and sum is rounded to f32.
 pub(crate) fn dot(a: &[f32], b: &[f32]) -> f32 {
     a.iter().zip(b).fold(0.0, |sum, (x, y)| sum + x * y)
 }
 
-/// The true top `n` of one machine that holds all items.
+/// Returns the exact top `n` unseen items, as a single machine holding all items would compute them.
 fn brute_force(
     user: &[f32],
     items: &BTreeMap<String, Vec<f32>>,
@@ -89,8 +90,8 @@ pub(crate) fn answered(answer: &Value) -> Vec<(String, f32)> {
     items.iter().map(pair).collect()
 }
 
-/// Asks every gateway in turn and compares ids, order and scores, bit by bit: the top 20, and of every twentieth user the top 500, where
-/// the items that tie stand. Returns the ties met.
+/// Queries the gateways in turn, and compares ids, order and scores exactly with the oracle. It checks the top 20, and
+/// for every twentieth user the top 500, which includes the tied items. Returns the number of ties encountered.
 fn compare_with_oracle(lab: &Lab) -> Result<usize> {
     let (users, items, seen) = (vectors(lab, "users")?, vectors(lab, "items")?, seen(lab)?);
     ensure!(items.len() >= 250 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
@@ -115,7 +116,7 @@ fn compare_with_oracle(lab: &Lab) -> Result<usize> {
     Ok(ties)
 }
 
-/// blake3 of every part of the live model.
+/// Returns the BLAKE3 hash of every part of the live model.
 pub(crate) fn part_hashes(lab: &Lab) -> Result<Vec<(u64, String)>> {
     let client = lab.client(0);
     let (_, body) = client.get("/v1/models")?;
@@ -124,7 +125,8 @@ pub(crate) fn part_hashes(lab: &Lab) -> Result<Vec<(u64, String)>> {
     jobs::part_hashes(&client, version)
 }
 
-/// Hashes of the parts of a model of each family, and ties met.
+/// Trains and checks several algorithms on a cluster of this size. Returns the hashes of their model parts, and the
+/// number of ties encountered.
 fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     let replication = nodes.min(3);
     let mut lab = Lab::start(&Options { nodes, coordinators: 1, replication, ..Options::default() })?;
@@ -149,7 +151,8 @@ fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     Ok((hashes, ties))
 }
 
-/// Promises 4 and 5 on one and on five nodes. With five nodes at RF 3 some gateway holds neither the user's shard nor some item shards.
+/// With five nodes and three replicas, some gateway hosts neither the user's shard nor all item shards, so remote reads
+/// are tested too.
 #[test]
 fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
     let (one, ties) = oracle_lab(1).unwrap();
@@ -158,7 +161,8 @@ fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
     assert_eq!(five, one, "the model of five nodes differs from that of one");
 }
 
-/// Popular items of a healthy cluster say how many items there are; those of a broken one must say how many are left, and no more.
+/// The coverage of a popular-items response must report all items in a healthy cluster, and only the reachable ones
+/// after a shard is lost.
 #[test]
 fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
     let mut lab = Lab::start(&Options { coordinators: 1, replication: 1, ..Options::default() }).unwrap();
@@ -176,7 +180,7 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
         coverage["degraded"].as_array().unwrap().iter().filter(|what| what["what"] == "missing_shard").count() as u64;
     assert!(missing > 0, "{coverage}");
     assert_eq!(coverage["asked"].as_u64().unwrap(), coverage["answered"].as_u64().unwrap() + missing);
-    // What is still answered is exactly what the answering shards hold.
+    // The response contains exactly the items of the shards that responded.
     let left = ids(&broken);
     assert_eq!(left.len() as u64, coverage["items"].as_u64().unwrap());
     let all: BTreeSet<String> = ids(&healthy).into_iter().collect();
@@ -187,7 +191,7 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
     assert_eq!(lab.client(0).get("/v1/popular?n=1000").unwrap().1["coverage"]["items"].as_u64().unwrap(), total);
 }
 
-/// D3: what somebody likes is kept from them however long the history, and a like counts at once.
+/// Liked items are excluded however long the user's history is, and a new like takes effect immediately.
 #[test]
 fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     const ITEMS: usize = 3_200;
@@ -208,7 +212,8 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
         for node in 0..3 {
             assert_eq!(left(&lab.client(node)), expected(ITEMS - 5), "{algorithm}");
         }
-        // The work of a job does not grow with the square of such a history: 3,000 items of it count, and the model says so.
+        // Training uses only 3,000 items of such a history, to avoid quadratic work. The model's metrics report the
+        // truncation.
         let (_, listed) = client.get("/v1/models").unwrap();
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
         let figure = |name: &str| live["metrics"][name].as_f64();

@@ -1,4 +1,4 @@
-//! Digests, backup and restore over real processes.
+//! Tests replica verification, backup and restore on clusters of real processes.
 
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{Client, ids};
@@ -22,7 +22,7 @@ fn event(number: u64) -> Value {
     })
 }
 
-/// Sends a batch and notes what was acked. A failed request leaves every event of it unknown.
+/// Sends a batch and records the outcomes. If the request fails, the outcome of all its events is unknown.
 fn send(client: &Client, numbers: std::ops::Range<u64>, ledger: &mut Ledger) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
@@ -34,7 +34,7 @@ fn exported(lab: &Lab) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The digest of each shard; fails where replicas do not agree.
+/// Returns the digest of each shard. Fails if any replicas diverge.
 fn digests(lab: &Lab) -> Result<BTreeMap<String, String>> {
     let told: Value = serde_json::from_str(&lab.docent(&["verify", "--output", "json"])?)?;
     ensure!(told["agrees"] == true, "{told:#}");
@@ -63,13 +63,13 @@ fn copy(from: &Path, to: &Path) {
 
 /// The source cluster's state, against which restored clusters are checked.
 struct Source {
-    /// Acked before the backup began: there, exactly once. What was sent later may be there.
+    /// Events acknowledged before the backup started must be restored exactly once. Later events may be missing.
     ledger: Ledger,
-    /// By shard, from the manifest.
+    /// Each shard's digest, from the backup's manifest.
     digests: BTreeMap<String, String>,
 }
 
-/// A cluster of three nodes, backed up into `dir/b` while two writers are at work.
+/// Starts a cluster of three nodes, and backs it up into `dir/b` while two writers are sending events.
 fn back_up(dir: &Path) -> Source {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
     let client = lab.client(0);
@@ -120,7 +120,7 @@ fn back_up(dir: &Path) -> Source {
     Source { ledger, digests }
 }
 
-/// A missing or altered part is refused by name before anything is sent.
+/// Asserts that a backup with a missing or corrupt file is rejected, naming the file, before any data is sent.
 fn refuses_damage(lab: &Lab, dir: &Path) {
     let damaged = dir.join(format!("damaged-{}", lab.nodes.len()));
     copy(&dir.join("b"), &damaged);
@@ -138,7 +138,7 @@ fn refuses_damage(lab: &Lab, dir: &Path) {
     std::fs::remove_dir_all(&damaged).unwrap();
 }
 
-/// A restore that is killed while it sends leaves a closed cluster; all processes die too.
+/// Kills a restore midway, asserts that the cluster rejects writes, and then kills and restarts all processes.
 fn interrupt(lab: &mut Lab, backup: &str) {
     let mut child = lab.docent_spawn(&["backup", "restore", backup]).unwrap();
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
@@ -151,7 +151,7 @@ fn interrupt(lab: &mut Lab, backup: &str) {
     assert!(message.contains("being restored"), "{message}");
     lab.members().try_for_each(|member| member.kill()).unwrap();
     lab.members().try_for_each(|member| member.start()).unwrap();
-    // A closed cluster is never ready, and the tool wants a node that listens: one that was just started may not yet.
+    // A cluster that is being restored never becomes ready, so wait only until the nodes are listening for the CLI.
     eventually("an answer from every node", || (0..lab.nodes.len()).all(|i| lab.client(i).get("/v1/cluster").is_ok()));
 }
 
@@ -163,10 +163,11 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// Everything acked is there once, every digest is the backup's, every node serves it, and the cluster lives on.
+/// Asserts that the restored cluster matches the backup's digests, has every acknowledged event exactly once, serves
+/// the data from every node, and accepts new writes.
 fn judge(lab: &Lab, source: &Source) {
     assert_eq!(digests(lab).unwrap(), source.digests);
-    // The import before the backup is known by its number.
+    // An import made before the backup can still be undone by its number.
     let undone = lab.docent(&["imports", "undo", "1", "--output", "json"]).unwrap();
     assert_eq!(serde_json::from_str::<Value>(&undone).unwrap()["sources"][0]["accepted"], 2, "{undone}");
     let events = exported(lab);
@@ -181,7 +182,7 @@ fn judge(lab: &Lab, source: &Source) {
     let item = client.get("/v1/items/i3").unwrap().1;
     assert_eq!(item["title"], "The third", "{item}");
     assert_eq!(lab.client(0).get("/v1/scenarios/home").unwrap().1["filter"], "in_stock");
-    // User shards publish their counts anew; every replica lists the items by them.
+    // The user shards republish their counts after a restore, and every node must rank popular items by them.
     let mut expected: Vec<(u64, String)> = counts.into_iter().map(|(id, count)| (count, id)).collect();
     expected.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
     let expected: Vec<String> = expected.into_iter().map(|(_, id)| id).filter(|id| id != "i5").collect();
@@ -219,7 +220,7 @@ fn a_backup_under_load_is_restored_into_five_nodes_and_into_one() {
     }
 }
 
-/// A cluster with another placement key or other shards cannot take the records: refused with what to do.
+/// A cluster with a different placement key or shard count cannot store the records, so the restore fails with a hint.
 #[test]
 fn a_backup_is_refused_by_a_cluster_of_another_key_or_layout() {
     let dir = tempfile::tempdir().unwrap();
@@ -249,7 +250,8 @@ fn a_backup_is_refused_by_a_cluster_of_another_key_or_layout() {
     assert!(told.contains("2 of users and 1 of items"), "{told}");
 }
 
-/// A replica that cannot be asked is told by node and shard, and the exit code says so; the rest is compared all the same.
+/// `verify` reports an unreachable replica by node and shard and exits with an error, but still compares the other
+/// replicas.
 #[test]
 fn verify_names_a_node_that_gives_no_digest() {
     let mut lab =

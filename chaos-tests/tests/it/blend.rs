@@ -1,4 +1,4 @@
-//! Blends through the cluster: what they recommend is the formula's, and follows what users do and operators take down.
+//! Tests blends on a cluster: their scores match the documented formula, and they react to new events and take-downs.
 
 use crate::answers::{answered, dot, part_hashes};
 use crate::graph::{self, Formula, Norm, source};
@@ -14,10 +14,10 @@ pub(crate) struct Vectors {
     pub(crate) items: BTreeMap<String, Vec<f32>>,
 }
 
-/// A graph filter that thinks so little of popular items that the other channels have something to add.
+/// A graph filter that penalizes popular items so strongly that the other channels get non-zero weights.
 const FORMULA: Formula = Formula { exponents: [0.5, 0.75, 1.0, 1.25, 0.0, 0.0], idf_power: 0.0, norm: Norm::Positives };
 
-/// Unit, weight and slope of a channel of version `shown`.
+/// Returns the unit, weight and slope of a blend's channel, from the model's metrics.
 fn channel(shown: &Value, name: &str) -> Result<[f64; 3]> {
     let figure = |figure: &str| shown["metrics"][format!("blend_{name}_{figure}")].as_f64();
     let all = ["unit", "weight", "slope"].map(figure);
@@ -68,7 +68,7 @@ pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&st
         ensure!((0..20).all(|at| source(&answer, at) == "model"), "user {user}: {answer}");
         for ((item, score), at_this_rank) in answered(&answer).iter().zip(&expected) {
             let of_formula = scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
-            // Items of nearly equal scores may change places.
+            // Items with nearly equal scores may swap positions.
             for expected in [of_formula, at_this_rank] {
                 let differs = (f64::from(*score) - expected).abs() > 1e-4 * (1.0 + expected.abs());
                 ensure!(!differs, "user {user}, item {item}: {score}, the formula says {expected}");
@@ -118,7 +118,7 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
     assert_eq!((source(&similar, 0), ids(&similar).len()), ("similar", 5), "{similar}");
 
-    // What is taken down is gone for everybody with the answer to the take-down, whichever model found it, and comes back.
+    // Once a take-down is acknowledged, no node may return the item from any channel until it is restored.
     let best = ids(&answer).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");

@@ -1,4 +1,4 @@
-//! Blocks hold while the leader of a user's shard hangs, and when its majority is gone.
+//! Checks that blocks still apply while the leader of a user's shard is paused, and after the shard loses its quorum.
 
 use docent_chaos::client::ids;
 use docent_chaos::lab::{Lab, Options};
@@ -26,7 +26,8 @@ fn a_blocked_item_is_not_shown_while_the_users_shard_has_no_leader() {
     };
     let client = lab.client((leader + 1) % 3);
 
-    // The leader stops at once, so the followers may have the block in their logs without knowing that it is committed.
+    // The leader is paused immediately, so the followers may have the block in their logs without knowing that it is
+    // committed.
     assert_eq!(client.put("/v1/users/ann/blocks", &json!({ "item_ids": ["blocked"] })).unwrap().0, 200);
     lab.nodes[leader].signal(Signal::SIGSTOP).unwrap();
     let answer = client.recommend("ann", 2).unwrap();

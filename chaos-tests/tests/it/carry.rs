@@ -1,4 +1,4 @@
-//! Data carried from one cluster to another by export and import: what a changed format asks for (decision 0012).
+//! Tests migrating data to another cluster by export and import, which a format change requires (decision 0012).
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Options};
@@ -13,7 +13,7 @@ fn must(answer: anyhow::Result<(u16, Value)>) -> Value {
     body
 }
 
-/// People who refuse something, before and after their events; an item that is taken down and one that is deleted.
+/// Creates users who opt out before and after their events, an item that is taken down, and one that is deleted.
 fn fill(client: &Client) {
     let event = |i: u64| {
         json!({
@@ -39,7 +39,8 @@ fn fill(client: &Client) {
     must(client.delete("/v1/items/i6"));
 }
 
-/// The lines of an export, sorted: shards have other slots in another cluster.
+/// Exports all data and returns each file's lines. They are sorted, because their order depends on the cluster's
+/// placement.
 fn export(lab: &Lab, dir: &Path) -> [Vec<String>; 3] {
     lab.docent(&["export", "all", "--out", dir.to_str().unwrap()]).unwrap();
     FILES.map(|file| {
@@ -83,7 +84,7 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     let popular = must(client.get("/v1/popular?n=100")).to_string();
     assert!(popular.contains("\"i4\"") && !popular.contains("\"i5\"") && !popular.contains("\"i6\""), "{popular}");
 
-    // An older export lifts nothing that was refused since.
+    // Importing an older export must not revert later opt-outs and take-downs.
     must(client.put("/v1/users/u9/consent", &json!({ "collect": true, "recommend": false, "train": true })));
     must(client.post("/v1/items/i9:take-down", &json!({})));
     next.docent(&["import", "all", source.to_str().unwrap()]).unwrap();
@@ -91,7 +92,7 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     assert_eq!(must(client.get("/v1/items/i9"))["is_taken_down"], true);
 }
 
-/// A3: `export items` wrote the take-down, and `import items` ignored it.
+/// Regression test: `export items` wrote the take-down flag, but `import items` ignored it.
 #[test]
 fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
     let options = Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() };

@@ -1,6 +1,7 @@
-//! Clients that are hostile, clumsy or gone: no process ends, memory stays under its bound, and others are served.
+//! Tests hostile, slow and vanished clients: no process may exit, memory must stay bounded, and other clients must be
+//! served.
 //!
-//! The figures (latencies of others beside each crowd, peak memory of each member) are printed:
+//! To print the other clients' latencies and each member's peak memory during every attack, run:
 //! `cargo test --release --locked -p docent-chaos --test cluster clients:: -- --nocapture --test-threads 1`
 
 use docent_chaos::client::Client;
@@ -14,25 +15,26 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Files and connections that each member may open: what most systems allow by default.
+/// The file descriptor limit of each member, which is the default on most systems.
 const DESCRIPTORS: usize = 1_024;
-/// `gateway.memory_bytes_max` of the nodes, the default.
+/// The nodes' `gateway.memory_bytes_max` in MiB, which equals the default.
 const MEMORY_MIB: usize = 256;
-/// Maximum memory growth of a member: the budget, plus room for a thousand connections and other clients' requests.
+/// The maximum memory growth of a member: the budget, plus a margin for a thousand connections and other clients'
+/// requests.
 const GROWTH_MIB: usize = 2 * MEMORY_MIB + 96;
 const IDLE: usize = 5_000;
 const STALLED: usize = 200;
 const BODIES: usize = 400;
 const ANSWERS: usize = 20;
-/// Items with so much text that an answer of all of them has 30 MB.
+/// The number of items. Each has so much text that a response with all of them is 30 MB.
 const ITEMS: usize = 300;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The shortest time for which other clients are watched beside a crowd.
+/// The minimum time for which well-behaved clients are measured during an attack.
 const WATCHED: Duration = Duration::from_secs(2);
 /// Bytes per second that a slow client reads or sends.
 const SLOW_BYTES: usize = 1_000;
 
-/// A docent that starts under the limit.
+/// Writes a wrapper script that starts `docent` with the file descriptor limit, and returns its path.
 fn limited(dir: &tempfile::TempDir) -> PathBuf {
     let path = dir.path().join("docent");
     let script = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec {:?} \"$@\"\n", docent().unwrap());
@@ -53,7 +55,7 @@ fn fill(client: &Client) {
     }
 }
 
-/// Queries and events through two nodes, for some seconds and as long as `goes_on`.
+/// Sends normal queries and events through two nodes, for at least the minimum time and for as long as the flag is set.
 fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
     let begun = Instant::now();
     let send = |number: usize| {
@@ -67,14 +69,14 @@ fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
     load::open_loop_while(15.0, 100, is_wanted, send).unwrap()
 }
 
-/// Bytes of a member's memory at its highest since [`forget_peak`], in MiB.
+/// Returns a member's peak resident memory since the peak was last reset, in MiB.
 fn peak_mib(member: &Member) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid().unwrap())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() >> 10
 }
 
-/// See proc(5), `clear_refs`.
+/// Resets a member's peak memory. See `clear_refs` in proc(5).
 fn forget_peak(member: &Member) {
     std::fs::write(format!("/proc/{}/clear_refs", member.pid().unwrap()), "5").unwrap();
 }
@@ -89,13 +91,13 @@ fn connect(addr: &str) -> TcpStream {
     }
 }
 
-/// Connections that say nothing, and some that stop in the middle of a word.
+/// Opens many connections that send nothing, and some that stop in the middle of a request's first bytes.
 fn crowd(addr: &str) -> Vec<TcpStream> {
     let begun: [&[u8]; 4] = [b"GE", b"GET /v1/popular HTTP/1.1\r\nhost: 127", b"PRI * HTTP/2.0\r\n", b"docent bu"];
     let connect_one = |number: usize| {
         let mut socket = connect(addr);
         if number < STALLED {
-            // It may be closed by now to make room.
+            // The server may already have evicted this connection.
             let _closed = socket.write_all(begun[number % begun.len()]);
         }
         socket
@@ -103,7 +105,7 @@ fn crowd(addr: &str) -> Vec<TcpStream> {
     (0..IDLE + STALLED).map(connect_one).collect()
 }
 
-/// Bodies that stop shortly before their end.
+/// Starts requests whose bodies stop shortly before their declared length.
 fn unfinished(addr: &str) -> Vec<TcpStream> {
     let head = b"POST /v1/events HTTP/1.1\r\nhost: localhost\r\ncontent-length: 8000000\r\n\r\n";
     let chunk = vec![b' '; 1 << 20];
@@ -111,20 +113,20 @@ fn unfinished(addr: &str) -> Vec<TcpStream> {
         let mut socket = connect(addr);
         socket.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
         let sent = socket.write_all(head).and_then(|()| (0..7).try_for_each(|_| socket.write_all(&chunk)));
-        // Most are cut off or refused while they send.
+        // Most of these are disconnected or rejected while they are still sending.
         drop(sent);
         socket
     };
     (0..BODIES).map(send).collect()
 }
 
-/// Large answers that nobody reads.
+/// Requests large responses and does not read them.
 fn unread(addr: &str) -> Vec<TcpStream> {
     let ask = |_| {
         let mut socket = connect(addr);
         let request = format!("GET /v1/popular?n={ITEMS}&deadline_ms=20000 HTTP/1.1\r\nhost: localhost\r\n\r\n");
         socket.write_all(request.as_bytes()).unwrap();
-        // The answer has begun, or was refused.
+        // Wait until the response has started or the request was rejected.
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         let _cut = socket.read(&mut [0]);
         socket
@@ -132,7 +134,7 @@ fn unread(addr: &str) -> Vec<TcpStream> {
     (0..ANSWERS).map(ask).collect()
 }
 
-/// Large answers that are read, but so slowly that nobody lives to see their end.
+/// Requests large responses, and reads them too slowly to ever finish.
 fn hardly_read(addr: &str) -> Vec<TcpStream> {
     let mut sockets = unread(addr);
     let begun = Instant::now();
@@ -143,11 +145,11 @@ fn hardly_read(addr: &str) -> Vec<TcpStream> {
     sockets
 }
 
-/// A crowd's effect on other clients and on memory.
+/// The effect of an attack on other clients and on memory.
 struct Figures {
     what: &'static str,
     beside: Outcome,
-    /// Of each member, before and at its highest.
+    /// Each member's name, its memory before the attack, and its peak.
     memory_mib: Vec<(String, usize, usize)>,
 }
 
@@ -166,7 +168,8 @@ impl Figures {
     }
 }
 
-/// Others are served while a crowd comes and stays; every member lives, and stays under its bound.
+/// Runs an attack, and asserts that other clients are served and that every member keeps running within its memory
+/// bound.
 fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
     let clients = [lab.client(0), lab.client(1)];
     let mut memory_mib = Vec::new();
@@ -177,7 +180,7 @@ fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStr
     let comes = AtomicBool::new(true);
     let beside = std::thread::scope(|scope| {
         let there = scope.spawn(|| {
-            // Others must stop too when a node refuses the crowd, or the test would hang instead of failing.
+            // The other clients must stop even if the attack panics, or the test would hang instead of failing.
             let there = std::panic::catch_unwind(std::panic::AssertUnwindSafe(gather));
             comes.store(false, Ordering::Relaxed);
             there

@@ -1,4 +1,5 @@
-//! Members whose directories are gone or are older than they were, and moves that meet a dead target or a shard with one replica.
+//! Tests members that restart with an empty or stale data directory, and moves whose target fails or whose shard has
+//! only one replica.
 
 use crate::membership::{cluster, id_of, is_at_rest, is_dead, options, replica_ids, shards, wait_for};
 use docent_chaos::gateways::Gateways;
@@ -18,7 +19,7 @@ fn seed(lab: &Lab, name: &str) {
     Traffic::new(name, &gateways, LOAD).seed(&lab.client(0), 8).unwrap();
 }
 
-/// As `rsync -a` and snapshots of machines do.
+/// Copies a directory with its attributes, as `rsync -a` or a machine snapshot would.
 fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(status.success(), "cannot copy {}", from.display());
@@ -28,7 +29,7 @@ fn has_no_problems(state: &Value) -> bool {
     is_at_rest(state) && state["is_ready"] == true && state["problems"].as_array().unwrap().is_empty()
 }
 
-/// Every user shard takes an event: the users of a load are on all of them.
+/// Asserts that every user shard accepts writes, by sending events for enough users to cover all shards.
 fn assert_writes(lab: &Lab, name: &str) {
     seed(lab, name);
     let (status, text) = lab.client(0).get("/readyz").unwrap();
@@ -45,7 +46,7 @@ fn a_node_on_an_old_copy_of_its_directory_says_so_catches_up_and_carries_writes_
     lab.nodes[2].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
     seed(&lab, "second");
-    // Every replica has what was written: the copy is older now.
+    // Wait until every replica has the new writes, which makes the saved copy stale.
     lab.docent(&["verify"]).unwrap();
     let before = replica_ids(&wait_for(&lab, "rest", has_no_problems));
     lab.nodes[2].kill().unwrap();
@@ -76,7 +77,7 @@ fn a_coordinator_whose_disk_is_gone_comes_back_on_an_empty_one_and_counts_again(
     lab.coordinators[2].kill().unwrap();
     std::fs::remove_dir_all(&lab.coordinators[2].data).unwrap();
     lab.coordinators[2].start().unwrap();
-    // At the birth of the cluster, and now.
+    // The line is logged once at bootstrap, and once after this restart.
     let votes = |_: &Value| lab.coordinators[2].tail(10_000).matches("this coordinator has a vote").count() == 2;
     wait_for(&lab, "the coordinator's vote", votes);
     lab.coordinators[0].kill().unwrap();
@@ -93,7 +94,7 @@ fn a_node_that_dies_with_replicas_on_their_way_to_it_ends_no_repair() {
     let to = |state: &Value, node: u64| shards(state).filter(|shard| shard["move"]["to"] == node).count();
     wait_for(&lab, "a move", |state| to(state, 104) > 0);
     lab.nodes[3].signal(Signal::SIGSTOP).unwrap();
-    // What was nearly done may end without it.
+    // A nearly complete move may finish without the paused node.
     wait_for(&lab, "two moves that wait for it", |state| to(state, 104) == 2);
     lab.nodes[3].kill().unwrap();
     wait_for(&lab, "its death", |state| is_dead(state, 104));

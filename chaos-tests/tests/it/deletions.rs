@@ -1,4 +1,4 @@
-//! Deletion lasts: what was deleted or erased comes back neither with old events, nor out of the live model, nor with a restart.
+//! Checks that deleted items and erased users do not reappear through old events, the live model or a restart.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const USERS: u64 = 60;
-/// Everybody has these two, and some of 30 others.
+/// The items that the test deletes. Every user has events for both, and for some of 30 other items.
 const GONE: [&str; 2] = ["kettle", "lamp"];
 const ERASED: &str = "u1";
 
-/// Events without ids and times, as people have them in files.
+/// Returns JSON lines of events without ids or timestamps, as users often import them.
 fn file() -> String {
     let of = |user: u64| {
         let others = (0..6).map(move |n| format!("i{}", (user * 7 + n * n) % 30));
@@ -30,7 +30,7 @@ fn events_of(client: &Client, item: &str) -> u64 {
     client.get(&format!("/v1/items/{item}")).unwrap().1["events"].as_u64().unwrap_or_default()
 }
 
-/// No answer of any node has an item or a reason that was deleted, or knows the erased user.
+/// Asserts that no node returns a deleted item, either as a result or as a reason, and that none knows the erased user.
 fn nothing_is_back(lab: &Lab) {
     for client in (0..3).map(|node| lab.client(node)) {
         let mut answers = vec![client.get("/v1/popular?n=1000").unwrap().1];
@@ -83,7 +83,7 @@ fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
     lab.kill_all_and_restart().unwrap();
     nothing_is_back(&lab);
 
-    // Only somebody who puts an item again has it back: with its events at once, and still taken down if it was.
+    // Only an explicit PUT recreates an item. It immediately has its events again, and stays taken down if it was.
     let client = lab.client(1);
     for item in GONE {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "title": item })).unwrap().0, 200);
@@ -93,7 +93,7 @@ fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
     assert!(popular[0] == GONE[0] && !popular.contains(&GONE[1].to_owned()), "{popular:?}");
 }
 
-/// A2, on real shards: a client that sends its queue again undid the erasure.
+/// Regression test: a client that resent its queued events undid the erasure.
 #[test]
 fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
     let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
@@ -107,7 +107,7 @@ fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
     assert_eq!(status, 404, "the erased user is back: {user}");
 }
 
-/// A1, on real shards.
+/// Regression test: a late event must not recreate the deleted item that it refers to.
 #[test]
 fn a_deleted_item_stays_deleted_when_a_late_event_names_it() {
     let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();

@@ -1,4 +1,4 @@
-//! The runner, the tool, and a drill on a named cluster: what they promise to whoever breaks a cluster on purpose.
+//! Tests the chaos runner, the `docent-chaos` command, and drills against an existing cluster.
 
 use anyhow::{Context, Result};
 use docent_chaos::client::Client;
@@ -28,7 +28,8 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-/// The whole way: load, a dead leader, healing, audit, ten judges of which each judged something; and the same again from the file.
+/// Runs a complete scenario with load, a killed leader, healing and an audit. Every applicable checker must pass, and
+/// checking the saved history must give the same result.
 #[test]
 fn the_death_of_a_leader_costs_nothing_that_was_acked_and_every_judge_says_so() {
     let scenario = scenarios::find("leader-loss").unwrap();
@@ -125,14 +126,15 @@ fn the_files_of_the_guide_are_files_and_its_commands_are_commands() {
     assert_eq!(cluster.members.len(), 4);
     let scenario = Scenario::from_toml(&block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
     assert_eq!(scenario.steps.len(), 2);
-    // Every verb that the guide tells of can be read, and none is forgotten.
+    // The guide must mention every kind of fault.
     let guide = std::fs::read_to_string(docent_chaos::docs::root().join(DOCUMENT)).unwrap();
     for kind in docent_trial::Kind::ALL {
         assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not tell of {kind}");
     }
 }
 
-/// A lab's processes as an engineer would name them: process ids in files, and a command that starts each again.
+/// Describes a test cluster in a cluster file as an operator would, with a pid file and a start command for each
+/// member.
 fn name_cluster(lab: &Lab, dir: &Path) -> Result<String> {
     let id = lab.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
     let mut text = format!("cluster_id = {id}\ntool = {:?}\n", lab::docent()?);
@@ -159,7 +161,8 @@ fn name_cluster(lab: &Lab, dir: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// Processes that a drill has started are ended here: they are nobody's children any more.
+/// Kills the processes that a drill restarted when it is dropped. They are not children of the test, so nothing else
+/// would.
 struct Ended<'a>(&'a Path);
 
 impl Drop for Ended<'_> {
@@ -171,7 +174,7 @@ impl Drop for Ended<'_> {
             .filter(|one| one.path().extension().is_some_and(|e| e == "pid"))
         {
             let pid = std::fs::read_to_string(entry.path()).ok().and_then(|text| text.trim().parse().ok());
-            // One that is gone already is what we want.
+            // It does not matter if the process has already exited.
             let _gone = pid.map(|pid| kill(Pid::from_raw(pid), Signal::SIGKILL));
         }
     }

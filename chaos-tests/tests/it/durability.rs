@@ -1,4 +1,4 @@
-//! Acked means kept; alive means answering.
+//! Checks that acknowledged writes survive crashes and restarts, and that the remaining nodes keep serving queries.
 
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::Client;
@@ -15,7 +15,7 @@ fn event(number: u64) -> Value {
     })
 }
 
-/// Sends a batch and notes what was acked. A failed request leaves every event of it unknown.
+/// Sends a batch and records the outcomes. If the request fails, the outcome of all its events is unknown.
 fn send(client: &Client, numbers: std::ops::Range<u64>, ledger: &mut Ledger) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
@@ -36,8 +36,8 @@ fn audit(lab: &Lab, ledger: &Ledger) -> Result<()> {
     Ok(())
 }
 
-/// All six processes get SIGKILL while four writers are at work; the cluster comes back, everything is sent again, and each acked
-/// event is there exactly once.
+/// Kills all six processes with SIGKILL while four writers are sending. Each acknowledged event must be stored exactly
+/// once, both after the restart and after all events have been resent.
 #[test]
 fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
     let mut lab = Lab::start(&Options::default()).unwrap();
@@ -81,7 +81,8 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
     audit(&lab, &ledger).unwrap();
 }
 
-/// One of three nodes gets SIGKILL under load: every query through the other two succeeds, what was acked stays, the node comes back.
+/// Kills one of three nodes with SIGKILL under load. Every query through the other two must succeed, no acknowledged
+/// event may be lost, and the node must catch up after its restart.
 #[test]
 fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
     let mut lab = Lab::start(&Options::default()).unwrap();
@@ -105,7 +106,8 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
         let queries: Vec<_> = survivors.iter().map(|client| scope.spawn(move || ask(client))).collect();
         wait_for(&asked, 100);
         lab.nodes[2].kill().unwrap();
-        // Writes go on through an election: those that are not acked in time are sent again under their ids.
+        // Writes continue during the election. Those that are not acknowledged in time are resent below with the same
+        // ids.
         (40..60).for_each(|batch| send(&survivors[0], batch * 50..(batch + 1) * 50, &mut ledger));
         wait_for(&asked, asked.load(Ordering::Relaxed) + 200);
         stop.store(true, Ordering::Relaxed);
@@ -116,7 +118,7 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
     lab.nodes[2].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
     audit(&lab, &ledger).unwrap();
-    // It has caught up: it answers like the others.
+    // The restarted node has caught up, so it returns the same items as the others.
     let answers: Vec<Value> = (0..3).map(|i| lab.client(i).recommend("u5", 10).unwrap()["items"].clone()).collect();
     assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:#?}");
 }
@@ -127,7 +129,7 @@ fn wait_for(counter: &AtomicU64, value: u64) {
     }
 }
 
-/// SIGTERM ends every process in order and in time, and everything is there after the restart.
+/// Every process shuts down gracefully and in time on SIGTERM, and no data is missing after the restart.
 #[test]
 fn a_graceful_stop_ends_with_success_and_loses_nothing() {
     let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -142,7 +144,7 @@ fn a_graceful_stop_ends_with_success_and_loses_nothing() {
     audit(&lab, &ledger).unwrap();
 }
 
-/// Without a coordinator quorum, events and queries go on.
+/// Events and queries are still served without a coordinator quorum.
 #[test]
 fn events_and_queries_go_on_without_the_coordinators() {
     let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -155,12 +157,12 @@ fn events_and_queries_go_on_without_the_coordinators() {
     audit(&lab, &ledger).unwrap();
 }
 
-/// The searches that a node has made in its own indexes.
+/// Returns the number of searches that a node has run on its local indexes.
 fn own_searches(client: &Client) -> u64 {
     client.metric("docent_index_search_seconds_count").unwrap() as u64
 }
 
-/// After SIGKILL of all six processes every node finds its model again, and answers from its own indexes.
+/// After all six processes are killed with SIGKILL, every node reloads the model and serves it from its local indexes.
 #[test]
 fn a_restarted_cluster_answers_with_its_model_from_every_node() {
     let mut lab = Lab::start(&Options::default()).unwrap();
@@ -183,7 +185,7 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
     }
 }
 
-/// A replica that slept through a take-down must not show the item when it comes back, however far behind it is.
+/// A replica that was down during a take-down must not return the item after its restart, however far it lags.
 #[test]
 fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -192,7 +194,8 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let victim = docent_chaos::client::ids(&lab.client(0).recommend("u7", 1).unwrap())[0].clone();
     lab.nodes[2].kill().unwrap();
-    // The kill may break the connection that carries the write: its outcome is then unknown, and a take-down may be repeated.
+    // The kill may break the connection that carries the write, leaving its outcome unknown. A take-down is safe to
+    // retry.
     let (mut status, mut body) = (0, Value::Null);
     for _ in 0..10 {
         (status, body) = lab.client(0).post(&format!("/v1/items/{victim}:take-down"), &json!({})).unwrap();

@@ -1,4 +1,4 @@
-//! Splits, the recommendation store, fatigue and outcomes, through a cluster.
+//! Tests traffic splits, the recommendation store, fatigue and outcomes on a cluster.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::docs;
@@ -19,7 +19,7 @@ fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
     body
 }
 
-/// Reads until the result is as wanted.
+/// Polls `read` until its result satisfies the condition, and returns that result.
 #[track_caller]
 fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
     let start = Instant::now();
@@ -33,14 +33,15 @@ fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
     }
 }
 
-/// Waits until every node has the catalog of the one that is furthest.
+/// Waits until every node has caught up with the latest cluster metadata that any node has.
 fn settle(lab: &Lab) {
     let indexes = || [0, 1, 2].map(|node| must(lab.client(node).get("/v1/cluster"))["catalog_index"].as_u64().unwrap());
     let newest = indexes().into_iter().max().unwrap();
     until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
 }
 
-/// Version 1 is live and version 2 staged. Their dimensions differ, so neither can read the other's queries.
+/// Starts a cluster with version 1 live and version 2 staged. Their dimensions differ, so a query vector of one version
+/// cannot be used with the other.
 fn shop() -> Lab {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
     let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
@@ -66,7 +67,7 @@ fn split(lab: &Lab, version: u64, percent: u32) {
     settle(lab);
 }
 
-/// Asks once for every user, and returns those who got version 2.
+/// Requests recommendations for every user, and returns the users who were served by version 2.
 fn challengers(client: &Client) -> BTreeSet<String> {
     let is_challenger = |user: &String| {
         let answer = client.recommend(user, 5).unwrap();
@@ -76,7 +77,7 @@ fn challengers(client: &Client) -> BTreeSet<String> {
     (0..USERS).map(|user| format!("u{user}")).filter(is_challenger).collect()
 }
 
-/// A user's history, once it has `count` answers.
+/// Waits until a user has `count` stored recommendations, and returns them.
 #[track_caller]
 fn history(client: &Client, user: &str, count: usize) -> Value {
     let read = || client.get(&format!("/v1/users/{user}/recommendations/history")).unwrap().1;
@@ -89,7 +90,7 @@ fn react(client: &Client, user: &str, kind: &str, answer: &Value, index: usize) 
     assert_eq!(client.ingest(&[event]).unwrap(), ["accepted"]);
 }
 
-/// Lists are drawn at random, and users click by position alone: on position p in proportion to 1 / p.
+/// Lists are fully randomized, and clicks depend only on position: position p is clicked in proportion to 1 / p.
 #[test]
 fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
     let lab = shop();
@@ -213,7 +214,8 @@ fn answers_are_stored_with_their_user_until_erased_or_expired() {
     assert_eq!(history(&lab.client(2), "u0", 1), stored);
 }
 
-/// The blocks of `docs/experiments.md`: name, whether it only reads what is written in the background, and its output.
+/// The code blocks of `docs/experiments.md`: each one's name, whether it may be retried because it only reads data
+/// written in the background, and its expected output.
 const GUIDE: &[(&str, bool, &[&str])] = &[
     ("shop", false, &["version 1 is live"]),
     ("store", false, &["not stored -> keep_days 30, fatigue 10"]),

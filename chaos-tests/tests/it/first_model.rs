@@ -23,11 +23,11 @@ fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_wa
     let settings = &listed["models"][0]["settings"];
     let decided = |settings: &Value| ["unobserved_weight", "regularization"].map(|name| settings[name].as_f64());
     assert!(decided(settings).iter().all(Option::is_some), "{settings}");
-    // The job has what its version has, on every node.
+    // The job reports the same derived settings as its model version, also through another node.
     let job = jobs::job(&lab.client(2), 1).unwrap();
     assert_eq!(decided(&job["settings"]), decided(settings));
 
-    // What is set is obeyed, and the rest follows the data.
+    // Explicit settings are respected, and the others are derived from the data.
     lab.docent(&["train", "--dim", "8", "--regularization", "0.5", "--wait", "--force"]).unwrap();
     let settings = jobs::job(&lab.client(1), 2).unwrap()["settings"].clone();
     assert_eq!((&settings["algorithm"], &settings["dim"]), (&json!("hybrid"), &json!(8)), "{settings}");
@@ -67,11 +67,12 @@ fn sixteen_events_are_enough_with_and_without_anything_to_hold_out() {
     }
 }
 
-/// Everybody likes what is popular and nothing else tells users apart: a model can only lose.
+/// Likes depend only on an item's popularity and users have no individual taste, so no model can beat the popularity
+/// baseline.
 #[test]
 fn a_version_that_does_not_beat_popularity_waits_until_somebody_activates_it() {
     let lab = lab();
-    // Item i is liked by one user in i + 1, drawn by a fixed generator.
+    // Item i is liked by one in i + 1 users, chosen by a generator with a fixed seed.
     let mut state = 7u64;
     let mut draw = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -85,7 +86,7 @@ fn a_version_that_does_not_beat_popularity_waits_until_somebody_activates_it() {
         }
     }
     lab.client(0).ingest(&events).unwrap();
-    // One dimension and one pass know less than a count.
+    // A model with one dimension and one epoch is worse than counting likes.
     let poor = ["train", "--algorithm", "ials", "--dim", "1", "--epochs", "1", "--wait"];
     let refused = lab.docent(&poor).unwrap_err().to_string();
     assert!(refused.contains("not live") && refused.contains("does not beat that of the most popular"), "{refused}");

@@ -1,4 +1,5 @@
-//! The graph filter through the cluster: its answers are the formula's, and follow what users do and operators take down.
+//! Tests the graph filter on a cluster: its scores match the documented formula, and it reacts to new events and
+//! take-downs.
 
 use crate::answers::{answered, part_hashes};
 use anyhow::{Context, Result, ensure};
@@ -7,7 +8,7 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Items of all events, and of those that are positives and dislikes.
+/// One user's seen, liked and disliked items.
 #[derive(Default)]
 pub(crate) struct Histories {
     pub(crate) seen: BTreeSet<String>,
@@ -16,7 +17,8 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
-    /// The documented score of each item that a like reaches: the weights that the likes have for it, less a quarter of those that the dislikes have.
+    /// Computes the documented score of each neighbour of a liked item: the sum of its weights from liked items, minus
+    /// a quarter of its weights from disliked items. Only positive scores are returned.
     pub(crate) fn scores<'a>(&self, weights: &BTreeMap<&'a str, BTreeMap<&'a str, f64>>) -> BTreeMap<&'a str, f64> {
         let of = |items: &BTreeSet<String>| {
             let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
@@ -33,7 +35,7 @@ impl Histories {
 
 pub(crate) fn histories(lab: &Lab) -> Result<BTreeMap<String, Histories>> {
     let mut histories: BTreeMap<String, Histories> = BTreeMap::new();
-    // The newest yes and the newest no of each user to each item.
+    // The timestamps of the latest like and the latest dislike for each user and item.
     let mut said: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
     for line in lab.docent(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
@@ -43,7 +45,7 @@ pub(crate) fn histories(lab: &Lab) -> Result<BTreeMap<String, Histories>> {
         if event["type"] == "rating" {
             history.seen.insert(text("item_id"));
         }
-        // The default rules: a rating counts from 3.5 on and is a no below, everything else is a yes.
+        // In the default schema a rating below 3.5 is a dislike, and every other generated event is a like.
         let is_no = event["type"] == "rating" && event["value"].as_f64().is_some_and(|value| value < 3.5);
         let newest = said.entry((text("user_id"), text("item_id"))).or_insert([-1; 2]);
         newest[usize::from(is_no)] = newest[usize::from(is_no)].max(event["timestamp"].as_i64().unwrap_or_default());
@@ -76,7 +78,8 @@ const PLAIN: Formula = Formula { exponents: [0.5, 0.75, 0.25, 1.25, 0.5, 0.25], 
 const TF_IDF: Formula = Formula { exponents: [0.0, 0.5, 0.5, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Weights };
 const BM25: Formula = Formula { exponents: [0.0, 1.0, 1.0, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Length(0.6) };
 
-/// The flags of a formula, and lists that nothing is cut from: where a list would end, ties are in an order that only the cluster knows.
+/// Returns the CLI flags for a formula. They avoid truncating neighbour lists, because the test cannot predict how ties
+/// at the cutoff are broken.
 pub(crate) fn flags(formula: Formula) -> Vec<String> {
     let names = [
         "user-exponent",
@@ -96,7 +99,8 @@ pub(crate) fn flags(formula: Formula) -> Vec<String> {
     named.chain(norm).chain(more).flat_map(|(name, value)| [format!("--{name}"), value]).collect()
 }
 
-/// `w = (n_i^-b n_j^-c sum_{u has both} d_u^-a idf_u^g)^s` for each i and j, then `w' = w (sum_k w_ik)^-e` and `w' (sum_k w'_kj)^-f`, in f64.
+/// Computes the item-to-item weights in f64: `w = (n_i^-b n_j^-c sum_{u has both} d_u^-a idf_u^g)^s` for each i and j,
+/// then `w' = w (sum_k w_ik)^-e`, and finally `w' (sum_k w'_kj)^-f`.
 pub(crate) fn weights(
     histories: &BTreeMap<String, Histories>,
     formula: Formula,
@@ -137,7 +141,8 @@ pub(crate) fn weights(
     sums
 }
 
-/// Trains graph filters and compares what they recommend to many users, through every node, with the formula over the exported events.
+/// Trains graph filters, and compares their recommendations through every node with the formula applied to the exported
+/// events. Returns the hashes of the model parts.
 pub(crate) fn compare_with_formula(lab: &Lab) -> Result<Vec<(u64, String)>> {
     let mut hashes = Vec::new();
     for formula in [PLAIN, TF_IDF, BM25] {
@@ -174,7 +179,7 @@ fn compare(lab: &Lab, formula: Formula) -> Result<()> {
         for ((item, score), at_this_rank) in found.iter().zip(&expected) {
             let of_formula = scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
             ensure!(!history.seen.contains(item), "user {user} has seen {item}");
-            // Items of nearly equal scores may change places.
+            // Items with nearly equal scores may swap positions.
             for expected in [of_formula, at_this_rank] {
                 let differs = (f64::from(*score) - expected).abs() > 1e-5 * expected;
                 ensure!(!differs, "user {user}, item {item}: {score}, the formula says {expected}");
@@ -201,7 +206,7 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     assert!(measured > 0.1, "of 300 items of six kinds twenty by chance are 0.07: {shown}");
     assert_eq!((&shown["settings"]["split"], &shown["settings"]["dim"]), (&json!("random"), &Value::Null));
 
-    // A new user has no neighbours until the first click, which counts at once, through another node.
+    // A new user gets popular items until their first like, which takes effect immediately, also on another node.
     let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
     let clicked = ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
@@ -217,7 +222,7 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
     assert_eq!(answered(&similar), answered(&answer), "a history of one is what is similar to it");
 
-    // What is taken down is gone for everybody with the answer to the take-down, and comes back.
+    // Once a take-down is acknowledged, no node may return the item.
     let best = ids(&answer).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");

@@ -1,4 +1,5 @@
-//! The Python client of `docs/clients.md`, on stock `grpcio` and without a retry policy, while nodes stop and die.
+//! Tests the Python client of `docs/clients.md` while nodes restart and crash, using stock `grpcio` without a retry
+//! policy.
 
 use docent_chaos::docs;
 use docent_chaos::gateways::Gateways;
@@ -34,7 +35,7 @@ impl Python {
             .env("DOCENT", docs::root())
             .env("DOCENT_NODES", lab.addresses().join(","))
             .env("PYTHONPATH", std::env::join_paths([packages, lab.dir()]).unwrap())
-            // grpcio would go through a proxy that the environment names.
+            // grpcio would otherwise connect through a proxy set in the environment.
             .env_remove("http_proxy")
             .env_remove("https_proxy")
             .stdin(Stdio::piped())
@@ -70,7 +71,7 @@ impl Drop for Python {
     }
 }
 
-/// Queries that a node has answered since its start.
+/// Returns the number of queries that a node has served since it started.
 fn answered(lab: &Lab, node: usize) -> f64 {
     lab.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
 }
@@ -94,7 +95,7 @@ fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_fli
     }
     println!("rolling restart: {} queries, no error", python.ask("send 0"));
 
-    // Frozen first, so that some calls are certain to be in flight on it.
+    // Pause the node before killing it, so that some calls are certain to be in flight on it.
     lab.nodes[0].signal(Signal::SIGSTOP).unwrap();
     python.ask("send 15");
     lab.nodes[0].kill().unwrap();

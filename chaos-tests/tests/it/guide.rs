@@ -4,7 +4,8 @@ use docent_chaos::docs;
 use docent_chaos::lab::{self, Lab, Options};
 use std::process::Command;
 
-/// Each step names a block, the texts that it must print, and those that it must not. A block named `mistake` must fail.
+/// Runs the code blocks of a guide in order. Each step gives a block's name, the texts that it must print, and those
+/// that it must not. A block named `mistake` must fail.
 pub(crate) fn run(document: &str, steps: &[(&str, &[&str], &[&str])]) {
     let blocks = docs::blocks(document).unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(steps.iter().map(|(name, ..)| name)));

@@ -1,4 +1,4 @@
-//! Several write at the same moment: what was acknowledged is all there.
+//! Tests concurrent updates of the same user or item: every acknowledged change must be retained.
 
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
@@ -77,7 +77,8 @@ fn prices_and_stocks_that_are_changed_at_once_are_all_kept_and_what_get_says_put
     assert_eq!((status, body["error"]["field"].as_str()), (400, Some("user_id")), "{body}");
 }
 
-/// braze-inc/braze-docs pull 7981 and pass-culture/pass-culture-main pull 1656 on GitHub: of two changes of one thing, one is lost.
+/// Guards against the lost update described in braze-inc/braze-docs pull 7981 and pass-culture/pass-culture-main pull
+/// 1656 on GitHub, where one of two concurrent changes to a record overwrites the other.
 #[test]
 fn whoever_changes_one_thing_leaves_what_another_changed() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();

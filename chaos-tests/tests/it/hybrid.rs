@@ -1,4 +1,4 @@
-//! The hybrid through a cluster: new items, new people, order and context.
+//! Tests the hybrid algorithm on a cluster, with new items, new users, event order and request context.
 
 use crate::guide;
 use crate::steering::eventually;
@@ -32,13 +32,14 @@ fn a_shop_learns_to_recommend_by_the_guide() {
     );
 }
 
-/// People buy an item in the days after others did, and the built-in windows of 28 days cannot tell.
+/// Items are popular for only a few days. The built-in 28-day windows cannot capture that, but a declared short window
+/// can.
 #[test]
 fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     const DAY_MS: i64 = 86_400_000;
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
     let client = lab.client(0);
-    // Each day has four fashionable items out of 240, and each stays so for four days. Each user comes on six days.
+    // On each day 4 of 240 items are trending, and each trends for four days. Each user visits on six days.
     let like = |(user, visit): (u32, u32)| {
         let day = draw("day", [user, visit]) % 240;
         (user, (day + draw("item", [user, visit]) % 4) % 240, i64::from(day))
@@ -67,7 +68,7 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
         let feature = features.as_array().unwrap().iter().find(|feature| feature["name"] == name).unwrap();
         feature["value"].as_f64().unwrap().exp_m1().round() as usize
     };
-    // The last day of the data may not be over, and does not count.
+    // The last day of the data may be incomplete, so it is not counted.
     let buyers: BTreeSet<u32> =
         likes.iter().filter(|(_, item, day)| *item == 239 && (237..239).contains(day)).map(|like| like.0).collect();
     assert!(buyers.len() > 3);
@@ -76,7 +77,8 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     assert_eq!(value("window.today"), 1);
 }
 
-/// Nothing but its vector tells a new item's kind, and all vectors point nearly the same way, as an encoder's do.
+/// Only its vector identifies a new item's kind, and all vectors point in nearly the same direction, as an encoder's
+/// embeddings do.
 #[test]
 fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();

@@ -1,11 +1,12 @@
-//! A click counts at once, consent is immediate: what one node acked holds in the next answer of every other.
+//! Checks that a like, block, take-down, opt-out or erasure acknowledged by one node applies to the next response of
+//! every other node.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Five nodes: the node that is written to and the node that is asked seldom hold the same replicas.
+/// Uses five nodes, so that the node that takes a write and the node that is queried rarely host the same replicas.
 #[test]
 fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
     let lab = Lab::start(&Options { nodes: 5, coordinators: 1, ..Options::default() }).unwrap();
@@ -35,7 +36,8 @@ fn hide_all(client: &Client) {
     assert_eq!(status, 200, "{body}");
 }
 
-/// Everybody whom the model knows. An export asks for many at a time, whose searches read the rows together: each has what that user gets alone.
+/// Returns all users that the model knows. It also checks that the export, which searches for many users in one batch,
+/// gives each user the same items as a single query.
 fn users(lab: &Lab, client: &Client) -> Vec<String> {
     let exported = lab.docent(&["export", "recommendations", "-n", "3"]).unwrap();
     let lists: Vec<Vec<&str>> = exported.lines().map(|line| line.split(['\t', ' ']).collect()).collect();
@@ -64,7 +66,7 @@ fn a_block_holds(writer: &Client, readers: &[Client], user: &str) {
     }
 }
 
-/// A new item of a known category can be returned within a second, by the model and not only as popular.
+/// Asserts that a new item of a known category is soon recommended by the model, and not only as a popular item.
 fn a_new_item_is_found(clients: &[Client], user: &str) {
     let top = clients[0].recommend(user, 1).unwrap();
     let categories = top["items"][0]["item"]["categories"].clone();
@@ -73,7 +75,7 @@ fn a_new_item_is_found(clients: &[Client], user: &str) {
     assert_eq!(status, 200, "{body}");
     let start = Instant::now();
     for client in clients {
-        // A replica follows its leader's commit within a heartbeat; the promise is a second.
+        // A follower learns of a commit within one heartbeat, and the documented bound is one second.
         loop {
             let answer = client.recommend(user, 1_000).unwrap();
             let found = answer["items"].as_array().unwrap().iter().find(|item| item["id"] == "brand-new").cloned();

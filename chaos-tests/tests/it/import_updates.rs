@@ -54,7 +54,8 @@ fn an_import_changes_only_its_columns_and_can_be_undone() {
     docent("docent import users users.csv ages.jsonl");
     assert_eq!(get("users/ada").1["attributes"], json!({ "city": "Bonn", "age": "36" }));
 
-    // A shard applies updates of large items in several commands. No line is lost, and a rejected one keeps its number.
+    // A shard splits an update of large items into several commands. No line may be lost, and a rejected line must be
+    // reported with its original number.
     let description = "x".repeat(16_000);
     let large: String = (0..700).map(|number| format!("large{number},{description},2020-01-01\n")).collect();
     let expiry: String = (0..700).map(|number| format!("large{number},{}-01-01\n", 2719 - number)).collect();
@@ -65,7 +66,7 @@ fn an_import_changes_only_its_columns_and_can_be_undone() {
     let printed = docent("docent import items expiry.csv --undo; docent import items large.csv --undo");
     assert!(printed.contains("items ┆ 699 ┆") && printed.contains("700 lines: the import had created"), "{printed}");
 
-    // An export has an empty file of events here. Importing it converts nothing, and replaces whole records.
+    // This export has an empty events file. Importing an export converts no values, and replaces whole records.
     docent("docent import items raw.jsonl; docent export all --out before; docent import items stock.csv");
     docent("docent items delete new; docent import all before; docent export all --out after; diff -r before after");
     assert_eq!(get("items/raw").1["attributes"], json!({ "price": "2.50 EUR", "sale": "True", "empty": "" }));

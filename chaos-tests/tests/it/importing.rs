@@ -1,6 +1,7 @@
-//! Files as the field writes them: the commands of docs/importing.md on small files of the documented form, and what people stumbled over.
+//! Runs the commands of `docs/importing.md` on small files in the formats of public datasets, and on files that
+//! reproduce common import problems.
 //!
-//! Rows were made up. Columns and their quirks are those that publishers and others who read the data sets quote.
+//! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
 
 use docent_chaos::docs::{block, root};
 use docent_chaos::lab::{self, Lab, Options};
@@ -18,17 +19,19 @@ use std::sync::Arc;
 
 const DOCUMENT: &str = "docs/importing.md";
 
-/// A file, commands over it, what they must say, and an event that must be there: user, item, type, value, time.
+/// Input files, the commands to run on them, the expected output, and an event that must be stored afterwards, given as
+/// (user, item, type, value, timestamp).
 struct Case {
     name: &'static str,
     files: &'static [(&'static str, &'static [u8])],
-    /// Empty: the import of the data set that is called `name`.
+    /// The shell commands to run. If empty, the test imports the dataset called `name`.
     commands: &'static str,
     says: &'static [&'static str],
     event: (&'static str, &'static str, &'static str, Option<f64>, u64),
 }
 
-/// The document's data sets, as their publishers pack them. An empty command is the document's.
+/// The datasets of the guide, in the formats in which they are published. Cases without commands use `docent import
+/// dataset`.
 const FORMS: &[Case] = &[
     Case {
         name: "amazon-reviews",
@@ -177,7 +180,7 @@ const FORMS: &[Case] = &[
     },
 ];
 
-/// Problems reported by users of recommenders. `../shared/field` has the original cases for some of them.
+/// Import problems reported by users of recommenders.
 const TROUBLES: &[Case] = &[
     Case {
         name: "a corrected file adds what was corrected and no more",
@@ -278,7 +281,7 @@ const TROUBLES: &[Case] = &[
     },
 ];
 
-/// A parquet file of a table; columns of numbers hold numbers.
+/// Writes a CSV table as a Parquet file. Columns that contain only numbers are stored as doubles.
 fn parquet(path: &Path, table: &[u8]) {
     let text = std::str::from_utf8(table).unwrap();
     let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
@@ -322,7 +325,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) {
     std::fs::write(dir.join(name), bytes).unwrap();
 }
 
-/// Runs commands as in a user's shell; gives what they printed, white space made even.
+/// Runs commands as in a user's shell, and returns their output with whitespace normalized.
 pub(crate) fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
     let bin = lab::docent().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -334,7 +337,7 @@ pub(crate) fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The file is gone, and what came in another way stays.
+/// The undo works without the imported file, and retains events that came from other sources.
 #[test]
 fn an_import_is_taken_back_by_its_number() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -386,7 +389,7 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
             assert!(printed.contains(text), "{} does not say {text:?}:\n{printed}", case.name);
         }
     }
-    // Every data set that the program knows is documented.
+    // Every dataset that the CLI supports must be documented.
     let known = lab.docent(&["import", "dataset"]).unwrap();
     assert_eq!(known.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>(), documented);
     let own = tempfile::tempdir().unwrap();

@@ -1,11 +1,11 @@
-//! Bad input gets a clear error that names the field, has the documented status, and leaves nothing half-applied.
+//! Invalid input gets the documented status and a clear error that names the field, and is never partially applied.
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Options, docent};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// A request, the status it must get, and what the error must name: its field, or words of its message.
+/// A response, its expected status, and a text that must appear in the error's field or message.
 struct Case {
     what: &'static str,
     reply: anyhow::Result<(u16, Value)>,
@@ -38,7 +38,8 @@ fn event(change: impl FnOnce(&mut Value)) -> Value {
     json!({ "events": [event] })
 }
 
-/// Events that are refused one by one: the request succeeds and says which field of which event.
+/// Asserts that an event is rejected individually: the request succeeds, and the event's result names the invalid
+/// field.
 fn rejected(client: &Client, what: &str, body: &Value, field: &str) {
     let (status, body) = client.post("/v1/events", body).unwrap();
     assert_eq!(status, 200, "{what}: {body}");
@@ -126,7 +127,7 @@ fn bad_queries(client: &Client) {
     ]);
 }
 
-/// Everything that was refused left no trace.
+/// Asserts that the rejected requests stored nothing.
 fn nothing_is_left(lab: &Lab) {
     assert_eq!(lab.docent(&["export", "events"]).unwrap().trim(), "");
     assert_eq!(lab.client(0).get("/v1/users/u").unwrap().0, 404);
@@ -141,7 +142,7 @@ fn start_expecting_failure(lab: &Lab, change: impl FnOnce(String) -> String) -> 
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The settings with another data directory.
+/// Returns the settings text with the data directory replaced.
 fn data_dir(config: &str, from: &str, to: &str) -> String {
     config.replace(&format!("data_dir = {from:?}"), &format!("data_dir = {to:?}"))
 }
@@ -151,7 +152,7 @@ fn port(config: &str, key: &str) -> String {
     line.split('"').nth(1).unwrap().to_owned()
 }
 
-/// Settings and directories that must not start: each says what is wrong and what to do.
+/// Asserts that a node refuses to start with invalid settings, a used port or a locked directory, and says why.
 fn bad_starts(lab: &Lab) {
     let fresh = |config: String, name: &str| {
         let dir = lab.dir().join(name).display().to_string();
@@ -186,12 +187,13 @@ fn bad_input_gets_a_clear_error_and_leaves_nothing() {
     assert!(client.is_ready(), "{}", lab.logs(20));
 }
 
-/// The coordinator's own answer, not that it had no leader while the gateway asked again.
+/// The client must get the coordinator's own error, and not a "no leader" error caused by the gateway's retries.
 #[test]
 fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
     let mut lab = Lab::start(&Options { nodes: 2, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
     let client = lab.client(0);
-    // Without half of the shards jobs wait. Otherwise they fail for want of events, at times as fast as they come.
+    // Jobs stay queued while half of the shards are unavailable. Otherwise they would fail for lack of events,
+    // sometimes as fast as they are submitted.
     lab.nodes[1].kill().unwrap();
     let asked = (0..1_000).map(|_| client.post("/v1/jobs", &json!({ "dim": 8 })).unwrap());
     let (status, body) = asked.into_iter().find(|(status, _)| *status != 200).expect("room for 1,000 jobs");
@@ -199,7 +201,7 @@ fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
     assert!(body["error"]["retry_after_ms"].is_u64(), "{body}");
 }
 
-/// A token admits one node, and a directory belongs to one cluster.
+/// A join token admits only one node, and a data directory belongs to only one cluster.
 #[test]
 fn a_used_token_and_a_foreign_directory_are_refused() {
     let mut lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();

@@ -1,4 +1,5 @@
-//! Faults of one member's machine: each does what it says to a real node, and is gone after healing.
+//! Tests the disk, clock and CPU faults of the test cluster. Each must affect a real node as described, and end on
+//! healing.
 
 use docent_chaos::faults::end_of;
 use docent_chaos::lab::disk::{self, Shelf};
@@ -16,7 +17,7 @@ fn install(world: &mut LabWorld, fault: &str) {
     assert!(matches!(applied, Applied::Installed { .. }), "{fault}: {applied}");
 }
 
-/// Whether every kind of fault can be done here; tells those that cannot.
+/// Returns true if this machine cannot inject one of these kinds of fault, and prints the reasons.
 fn is_skipped(world: &LabWorld, kinds: &[Kind]) -> bool {
     let skipped: Vec<String> =
         kinds.iter().filter_map(|kind| world.can(*kind).err().map(|why| format!("{kind}: {why}"))).collect();
@@ -50,7 +51,7 @@ fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
     assert_eq!(disk::left_by(std::process::id()), Vec::<String>::new());
 }
 
-/// One cluster, one fault after another; after each it is well again.
+/// Injects the faults one after another into the same cluster, which must recover each time.
 #[test]
 fn a_node_with_a_wrong_clock_a_slow_disk_and_little_processor_serves_and_one_whose_sync_fails_ends() {
     let mut world = LabWorld::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -65,7 +66,7 @@ fn a_node_with_a_wrong_clock_a_slow_disk_and_little_processor_serves_and_one_who
     let events: Vec<_> = (0..50).map(|n| event(&format!("local-{n}"), n)).collect();
     let outcomes = client.ingest(&events).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
-    // The gateway reads the clock where an event has no time of its own.
+    // The gateway timestamps events that have no timestamp, which reveals its clock.
     let exported = world.lab().docent(&["export", "events"]).unwrap();
     let times = exported
         .lines()

@@ -1,5 +1,5 @@
-//! The lab's network does what it says: cuts are one-way where they are asked to be, losses are as many as asked, late packets are late,
-//! and nothing of it is left on the machine.
+//! Tests the test cluster's own network faults. Partitions, packet loss and delays must behave as requested, and must
+//! leave nothing behind on the machine.
 
 use docent_chaos::lab::net::{self, Home, Network};
 use docent_chaos::lab::rules::{Lag, Rules};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Says why a test proves nothing here.
+/// Returns true, and prints the reason, if this machine lacks the capability that a test needs.
 fn is_skipped(ability: &Result<(), String>) -> bool {
     if let Err(why) = ability {
         println!("SKIPPED: {why}");
@@ -23,7 +23,8 @@ fn is_skipped(ability: &Result<(), String>) -> bool {
     ability.is_err()
 }
 
-/// Counts what arrives until its input ends and nothing came for a while: a line a packet, its number and its microseconds on the way.
+/// A script that prints each UDP packet's number and latency in microseconds. It exits once its stdin is closed and no
+/// packet has arrived for a while.
 const LISTEN: &str = "
 import select, socket, sys, time
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -49,7 +50,7 @@ for number in range(int(sys.argv[2])):
     except PermissionError: pass # what a bounded sender is told of a packet that is dropped
     if number % 50 == 49: time.sleep(0.002)
 ";
-/// Waits on a connection, and says how it ended.
+/// A script that accepts a connection and prints how it ended.
 const ACCEPT: &str = "
 import socket
 s = socket.socket()
@@ -68,7 +69,7 @@ try: print('end' if s.recv(1) == b'' else 'data')
 except ConnectionError: print('reset')
 ";
 
-/// Starts a script inside, and waits until it is ready.
+/// Starts a Python script in a network namespace, and waits until it prints `ready`.
 fn start(home: &Home, script: &str, argument: &str) -> (std::process::Child, BufReader<std::process::ChildStdout>) {
     let mut child = Command::new("nsenter")
         .arg(format!("--net={}", home.file().display()))
@@ -231,7 +232,7 @@ fn leader(world: &mut LabWorld, group: Group) -> Option<Member> {
     world.scene().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
 }
 
-/// The words of a fault, done; whom it hit.
+/// Parses and injects a fault, and returns the affected members.
 fn install(world: &mut LabWorld, fault: &str) -> Vec<Member> {
     match world.apply(&fault.parse::<Fault>().unwrap(), 7) {
         Applied::Installed { on, .. } => on.into_iter().collect(),
@@ -250,7 +251,7 @@ fn a_leader_that_is_cut_off_acks_nothing_is_replaced_and_follows_after_healing()
     let old = until("a leader", &mut world, |world| leader(world, group));
     install(&mut world, "partition leader-of:users/0 from rest");
     let new = until("another leader", &mut world, |world| leader(world, group).filter(|now| *now != old));
-    // Its majority is elsewhere, and it is in reach of its clients: none of what they send may be acked.
+    // Clients can still reach the old leader, but it has no quorum, so it must not acknowledge any write.
     let client = world.lab().client(old.number as usize - 1);
     let event = |user: usize| json!({ "event_id": format!("cut-{user}"), "user_id": format!("u{user}"), "item_id": "i1", "type": "like" });
     let events: Vec<_> = (0..40).map(event).collect();

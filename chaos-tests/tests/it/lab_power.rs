@@ -1,4 +1,4 @@
-//! Power that goes: what was not synced is gone, the lab sees it, and Docent loses nothing that it acked.
+//! Tests power loss: the test cluster really discards unsynced data, and Docent still loses no acknowledged write.
 
 use docent_chaos::client::Client;
 use docent_chaos::gateways::Gateways;
@@ -18,7 +18,8 @@ const LOAD: Load = Load { events: 1.0, batch: 1, queries: 1.0, n: 10, users: 500
 const BATCH: u64 = 10;
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Appends numbered records to a file and acks each on its output: after a sync, or, as a broken store would, without one.
+/// A script that appends numbered records to a file and acknowledges each on stdout, either after a sync or, as a
+/// faulty store would, without one.
 const WRITER: &str = "
 import os, sys
 f = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600)
@@ -39,7 +40,7 @@ fn writer(path: &Path, how: &str) -> (Child, BufReader<ChildStdout>) {
     (child, output)
 }
 
-/// Records that a writer acked before its power went, and those that are there afterwards.
+/// Returns the number of records that a writer acknowledged before a power loss, and the number that survived it.
 fn acked_and_kept(how: &str) -> (u64, u64) {
     let dir = disk::workshop().unwrap();
     let shelf = Shelf::build(&dir.path().join("images")).unwrap();
@@ -73,7 +74,7 @@ fn a_writer_that_acks_without_a_sync_is_caught_and_one_that_syncs_is_not() {
     assert!(kept >= acked, "{} of {acked} synced records are gone", acked - kept);
 }
 
-/// `DOCENT_ROUNDS`, where it is given.
+/// Returns the number of rounds: `DOCENT_ROUNDS` if it is set, and otherwise the given default.
 fn rounds(usually: u64) -> u64 {
     let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS: a number"));
     given.unwrap_or(usually)
@@ -84,13 +85,13 @@ fn install(world: &mut LabWorld, fault: &str) {
     assert!(matches!(applied, Applied::Installed { .. }), "{fault}: {applied}");
 }
 
-/// Imports through every node until the power goes under it. Returns the batches that were sent.
+/// Sends events through every node, and cuts the power while they are in flight. Returns the number of batches sent.
 fn lose_power_at_work(world: &mut LabWorld, traffic: &Traffic<'_>, round: u64) -> u64 {
     let clients: Vec<Client> = (0..world.lab().nodes.len()).map(|place| world.lab().client(place)).collect();
     let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for client in clients.iter().chain(&clients) {
-            // A request that fails is the loss of power: its events are unknown, and this writer ends.
+            // A failed request means that the power is off. Its events have an unknown outcome, and the writer stops.
             scope.spawn(|| {
                 loop {
                     let events = batch(round, next.fetch_add(1, Ordering::Relaxed));
@@ -106,7 +107,7 @@ fn lose_power_at_work(world: &mut LabWorld, traffic: &Traffic<'_>, round: u64) -
         while acked.load(Ordering::Relaxed) < 40 {
             std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
-        // Every second time, the write that was under way is there in half.
+        // In every second round, the write in progress is torn.
         if round % 2 == 1 {
             install(world, "torn-write all");
         }
@@ -120,7 +121,7 @@ fn batch(round: u64, number: u64) -> Vec<serde_json::Value> {
     numbers.map(|n| event(&format!("power-{round}-{n}"), (n * 31 % 500) as usize, (n * 17 % 300) as usize)).collect()
 }
 
-/// Fifty rounds, as the acceptance has it: `DOCENT_ROUNDS=50`.
+/// Set `DOCENT_ROUNDS=50` for the full-length test.
 #[test]
 fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked() {
     if let Err(why) = &Abilities::here().disks {
@@ -140,7 +141,7 @@ fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked(
             .ledger()
             .audit(world.lab())
             .unwrap_or_else(|error| panic!("round {round}: {error:#}\n{}", world.lab().logs(20)));
-        // What is unknown may be sent again under its id, and counts once.
+        // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in sent.saturating_sub(8)..sent {
             traffic.ledger().send(&world.lab().client(number as usize % 3), &batch(round, number)).unwrap();
         }

@@ -5,7 +5,7 @@ use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 
-/// Together these items are larger than what one write may change.
+/// The number of large items. Together they exceed the size that a single write may change.
 const LARGE_ITEMS: usize = 80;
 
 #[test]

@@ -1,4 +1,5 @@
-//! Tests of the promises on clusters of real processes. They run side by side: see `.config/nextest.toml`.
+//! Tests Docent's guarantees on clusters of real processes. The tests run in parallel, as configured in
+//! `.config/nextest.toml`.
 
 #![allow(
     clippy::unwrap_used,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// Far above what a job of these takes.
+/// A timeout far longer than any of these jobs takes.
 const GUARD: Duration = Duration::from_secs(90);
 
 fn event(user: &str, item: &str, kind: &str, value: Option<f64>, day: u64) -> Value {
@@ -54,12 +54,12 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
             .map(|item| item["reasons"].to_string())
     };
     assert!(reasons("m1").unwrap().contains("opera"));
-    // Without a training in between: it holds in the next answer.
+    // A lower rating takes effect in the next response, without retraining.
     client.ingest(&[event("m1", "opera", "rating", Some(1.0), 30)]).unwrap();
     assert!(!reasons("m1").unwrap_or_default().contains("opera"));
     train();
     assert!(!reasons("m1").unwrap_or_default().contains("opera"));
-    // One event taken back: the rating of before counts again.
+    // After the later event is deleted, the earlier rating counts again.
     let (_, kept) = client.get("/v1/users/m1/events?n=1").unwrap();
     let (_, rest) = client.get(&format!("/v1/users/m1/events?after={}", kept["next"].as_str().unwrap())).unwrap();
     let all: Vec<&Value> =
@@ -74,7 +74,7 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     assert_eq!(lab.docent(&["users", "events", "m1"]).unwrap().trim(), "");
 }
 
-/// Puts a changed schema in the place of the one that there is; gives what the tool said.
+/// Replaces `from` with `to` in the schema and applies it. Returns the CLI's output for the dry run and the real one.
 fn reschema(lab: &Lab, dir: &Path, from: &str, to: &str) -> String {
     let shown = lab.docent(&["schema", "show"]).unwrap();
     assert!(shown.contains(from), "{shown}");
@@ -90,7 +90,8 @@ fn shows(client: &Client, user: &str, item: &str) -> bool {
     ids(&client.recommend(user, 1_000).unwrap()).contains(&item)
 }
 
-/// Waits until a node shows new items to a stranger. Its replicas of item shards may be a moment behind an ack, and an absent item looks like a hidden one.
+/// Waits until a node recommends the new items to an unknown user. Its item replicas may briefly lag behind an
+/// acknowledged write, and a missing item would be mistaken for a hidden one.
 fn await_items(client: &Client, items: &[&str]) {
     let start = std::time::Instant::now();
     while !items.iter().all(|item| shows(client, "stranger", item)) {
@@ -102,7 +103,7 @@ fn await_items(client: &Client, items: &[&str]) {
 fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it_back_gives_the_same_model() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
     let (client, dir) = (lab.client(0), tempfile::tempdir().unwrap());
-    // Half stars from 3 on: a fifth of the ratings is of 3.5.
+    // Ratings range from 3 to 5 in half stars, so a fifth of them are exactly 3.5.
     let rating = |n: u64| {
         event(
             &format!("u{}", n % 90),
@@ -188,7 +189,7 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
     }
 }
 
-/// Two tastes, and somebody who has both.
+/// There are two taste groups, and one user who likes items of both.
 #[test]
 fn what_is_like_something_disliked_is_shown_less() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -196,7 +197,7 @@ fn what_is_like_something_disliked_is_shown_less() {
     let mut events = Vec::new();
     for (taste, fans) in [("jazz", 0..30), ("metal", 30..60)] {
         for fan in fans {
-            // Each knows all but two of eight.
+            // Each fan likes six of their group's eight items.
             let known = (0..8).filter(|item| item % 4 != fan % 4);
             events.extend(known.map(|item| event(&format!("f{fan}"), &format!("{taste}{item}"), "like", None, 1)));
         }
@@ -247,14 +248,14 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     );
     assert_eq!(user("visitor/events"), user("anna/events"));
 
-    // The shop's old tab goes on, and its queue sends again what was sent: through another node.
+    // A browser tab still uses the visitor id, and resends an earlier event through another node.
     let other = lab.client(1);
     assert_eq!(
         other.ingest(&[like("2", "visitor", "desk"), like("4", "visitor", "rug")]).unwrap(),
         ["duplicate", "accepted"]
     );
     assert_eq!(user("anna")["events"], 4);
-    // Both names have one list.
+    // Both ids get the same recommendations.
     client.ingest(&[like("5", "berta", "vase"), like("6", "berta", "mirror"), like("7", "berta", "rug")]).unwrap();
     let list = |user: &str| ids(&other.recommend(user, 9).unwrap()).into_iter().map(str::to_owned).collect::<Vec<_>>();
     assert_eq!((list("visitor"), list("anna")), (vec!["vase".to_owned()], vec!["vase".to_owned()]));
@@ -265,7 +266,8 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     let opt_out = json!({ "collect": true, "recommend": true, "train": false });
     assert_eq!(client.put("/v1/users/visitor/consent", &opt_out).unwrap().0, 200);
     assert_eq!(user("anna")["consent"], opt_out);
-    // Everything of a person is erased under every name, and the old tab's queue, which knows no times, brings nothing of it back.
+    // Erasure covers all of a person's ids. Resent events must not restore anything, even though they have no
+    // timestamps.
     lab.docent(&["users", "delete", "anna"]).unwrap();
     let queue = [like("2", "visitor", "desk"), like("4", "visitor", "rug")];
     assert_eq!(other.ingest(&queue).unwrap(), ["erased", "erased"]);

@@ -1,5 +1,7 @@
-//! Nodes come and go while clients go on: nothing acked is lost, no query fails, as few replicas move as must. What waits for a state
-//! of a cluster under load, for the other tests of moves too.
+//! Tests adding, draining and replacing nodes under load. No acknowledged write may be lost, no query may fail, and
+//! only the minimum number of replicas may move.
+//!
+//! The other tests of replica moves share this module's helpers for applying load and waiting for a cluster state.
 
 use docent_chaos::gateways::Gateways;
 use docent_chaos::lab::{Lab, Options};
@@ -10,14 +12,14 @@ use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
 const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 400, items: 400 };
-/// Far above what a change takes.
+/// A timeout far longer than a membership change takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn options(coordinator_settings: &str) -> Options {
     Options { coordinator_settings: coordinator_settings.to_owned(), ..Options::default() }
 }
 
-/// The cluster as the first living node that answers knows it.
+/// Returns the cluster status from the first running node that responds.
 pub(crate) fn cluster(lab: &Lab) -> Value {
     let mut living = lab.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index);
     let answer = |index| lab.client(index).get("/v1/cluster").ok().filter(|(status, _)| *status == 200);
@@ -28,7 +30,7 @@ pub(crate) fn shards(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["shards"].as_array().unwrap().iter()
 }
 
-/// Replicas of each node, per keyspace.
+/// Counts the replicas per node and keyspace.
 fn load(cluster: &Value) -> BTreeMap<(u64, String), u64> {
     let mut load = BTreeMap::new();
     for shard in shards(cluster) {
@@ -40,7 +42,7 @@ fn load(cluster: &Value) -> BTreeMap<(u64, String), u64> {
     load
 }
 
-/// Every node has its share of each keyspace, give or take a tenth of it.
+/// Asserts that every node's replica count in each keyspace is within 10 % of the mean.
 fn assert_even(cluster: &Value, nodes: std::ops::RangeInclusive<u64>) {
     let load = load(cluster);
     for space in ["users", "items"] {
@@ -60,7 +62,7 @@ pub(crate) fn replica_ids(cluster: &Value) -> BTreeSet<u64> {
     shards(cluster).flat_map(|shard| shard["replicas"].as_array().unwrap()).map(|r| r["id"].as_u64().unwrap()).collect()
 }
 
-/// The id of the lab's node `index`: nodes are numbered as they join.
+/// Returns the node id of the test cluster's node `index`. Ids are assigned in join order.
 pub(crate) fn id_of(lab: &Lab, index: usize) -> u64 {
     let state = cluster(lab);
     let mut nodes = state["nodes"].as_array().unwrap().iter();
@@ -68,7 +70,7 @@ pub(crate) fn id_of(lab: &Lab, index: usize) -> u64 {
     node.unwrap_or_else(|| panic!("node {index} is not in {state:#}"))["id"].as_u64().unwrap()
 }
 
-/// Waits for a state of the cluster.
+/// Waits until the cluster status satisfies the condition, and returns that status.
 pub(crate) fn wait_for(lab: &Lab, what: &str, is_there: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
@@ -89,7 +91,8 @@ pub(crate) fn is_at_rest(cluster: &Value) -> bool {
     shards(cluster).all(|shard| shard["move"].is_null())
 }
 
-/// Runs `change` under load through the first `nodes` nodes; no query and no event may fail, and everything acked is there afterwards.
+/// Runs `change` under load through the first `nodes` nodes. Asserts that no query or event fails, and that every
+/// acknowledged event is stored.
 pub(crate) fn under_load(lab: &mut Lab, name: &str, nodes: usize, change: impl FnOnce(&mut Lab, &Gateways)) -> Report {
     let gateways = Gateways::new(&lab.addresses()[..nodes]);
     let traffic = Traffic::new(name, &gateways, LOAD);
@@ -108,7 +111,7 @@ pub(crate) fn under_load(lab: &mut Lab, name: &str, nodes: usize, change: impl F
     report
 }
 
-/// As [`under_load`] while nobody dies: no first try of a write may fail either.
+/// Like [`under_load`], for changes without crashes: every write must also succeed on its first attempt.
 pub(crate) fn under_calm_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab)) {
     let report = under_load(lab, name, 3, |lab, _| change(lab));
     assert!(report.refused.is_empty(), "{report:#?}\n{}", lab.logs(10));
@@ -135,7 +138,7 @@ fn a_fourth_node_joins_takes_its_share_and_is_drained_again_under_load() {
     });
     let grown = cluster(&lab);
     assert_even(&grown, 101..=104);
-    // The newcomer's nine replicas are the fewest that must move; all others are the ones that were there.
+    // The new node needs nine replicas, and no others may have moved.
     assert_eq!(replica_ids(&before).intersection(&replica_ids(&grown)).count(), 36 - 9);
     assert_eq!(lab.client(3).recommend("u5", 10).unwrap()["items"].as_array().unwrap().len(), 10);
 
@@ -180,7 +183,7 @@ fn a_wiped_node_is_replaced_by_a_new_one_and_caught_up() {
     assert_eq!(answer["coverage"]["asked"], answer["coverage"]["answered"], "{answer}");
 }
 
-/// The third node loses its disk; it is removed, and a new one comes, while clients go on through the other two.
+/// Wipes and removes the third node and adds a new one, while clients keep using the other two.
 fn under_load_without_third(lab: &mut Lab, lost: u64) {
     under_load(lab, "replace", 2, |lab, _| {
         lab.nodes[2].kill().unwrap();

@@ -164,7 +164,8 @@ fn a_refused_merge_leaves_no_trace(client: &Client) {
 const VISITORS: usize = 2_000;
 const EVENTS_EACH: usize = 2;
 
-/// Asserts that every visitor's events are there once, with the account if the two are linked, and that links agree.
+/// Asserts that every visitor's events are stored exactly once, under the account if the two were merged, and that the
+/// visitor and the account agree about the merge.
 fn assert_complete(lab: &Lab, what: &str) {
     let users: BTreeMap<String, Value> =
         exported(lab, "users").into_iter().map(|user| (user["user_id"].as_str().unwrap().to_owned(), user)).collect();
@@ -211,7 +212,7 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
         wait_until("merges are under way", || next_visitor.load(Ordering::Relaxed) > 16);
         let backup = lab.docent(&["backup", "create", backups.to_str().unwrap(), "--name", "b"]);
         let export = lab.docent(&["export", "all", "--out", export.to_str().unwrap()]);
-        // The merges that are under way lose their gateway.
+        // Killing the node interrupts the merges in progress.
         let killed = lab.nodes[0].kill();
         is_over.store(true, Ordering::Relaxed);
         backup.and(export).and(killed)
@@ -220,7 +221,7 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
 
     lab.nodes[0].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
-    // Reading a user does not finish a merge, so this waits for the shards' leaders.
+    // Reading a user does not complete a merge, so this loop really waits for the shard leaders to do it.
     let client = lab.client(0);
     for number in 0..next_visitor.into_inner().min(VISITORS) {
         wait_until("the leaders have finished the interrupted merges", || {
@@ -272,7 +273,7 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
     };
     assert_erasures_hold(&first);
 
-    // The second move carries marks that were themselves imported.
+    // The second migration exports erasure records that were themselves imported.
     let mut source = first.dir().join("export");
     first.docent(&["export", "all", "--out", source.to_str().unwrap()]).unwrap();
     assert!(!std::fs::read_to_string(source.join("erasures.jsonl")).unwrap().contains("gone"));

@@ -1,4 +1,4 @@
-//! `/metrics` of nodes and coordinators, as Prometheus users expect it.
+//! Checks that the `/metrics` pages of nodes and coordinators follow the Prometheus conventions.
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{Lab, Options};

@@ -1,5 +1,5 @@
-//! Replicas move while clients go on, while those who move them die, and while operators change their minds: nothing acked is lost, no
-//! query fails, no replica id returns.
+//! Tests replica moves under load, with crashes and with cancellations. No acknowledged write may be lost, no query may
+//! fail, and no replica id may be reused.
 
 use crate::membership::{
     cluster, id_of, is_at_rest, is_dead, options, seed_and_train, shards, under_calm_load, under_load, wait_for,
@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Output;
 use std::time::Duration;
 
-/// Every replica that was ever seen: an id stands for one replica of one shard on one node, and one that is gone stays gone.
+/// All replicas observed so far. It checks that an id always means the same shard and node, and that a removed id never
+/// reappears.
 #[derive(Debug, Default)]
 struct History {
     homes: BTreeMap<u64, (String, u64)>,
@@ -21,7 +22,7 @@ struct History {
 }
 
 impl History {
-    /// Takes in a state that is newer than all before.
+    /// Checks and records a cluster status, which must be newer than all earlier ones.
     fn note(&mut self, state: &Value) {
         let mut now = BTreeSet::new();
         for shard in shards(state) {
@@ -40,7 +41,7 @@ impl History {
     }
 }
 
-/// `DOCENT_MOVES`, where it is given.
+/// Returns the number of moves to make: `DOCENT_MOVES` if it is set, and otherwise the given default.
 fn moves(usually: usize) -> usize {
     let given = std::env::var("DOCENT_MOVES").ok().map(|text| text.parse().expect("DOCENT_MOVES: a number"));
     given.unwrap_or(usually)
@@ -54,7 +55,7 @@ fn nodes(shard: &Value) -> Vec<u64> {
     shard["nodes"].as_array().unwrap().iter().map(|node| node.as_u64().unwrap()).collect()
 }
 
-/// A node of `all` that has no replica of the shard.
+/// Returns a node from `all` that has no replica of the shard.
 fn elsewhere(shard: &Value, mut all: std::ops::RangeInclusive<u64>) -> u64 {
     let taken = nodes(shard);
     all.find(|node| !taken.contains(node)).unwrap_or_else(|| panic!("{shard} is everywhere"))
@@ -64,7 +65,7 @@ fn start_move(lab: &Lab, id: &str, from: u64, to: u64) {
     lab.docent(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()]).unwrap();
 }
 
-/// Every second move goes back where it came from. Two hundred, as the acceptance has it: `DOCENT_MOVES=200`.
+/// Every second move reverses the previous one. Set `DOCENT_MOVES=200` for the full-length test.
 #[test]
 fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
     let settings = "auto_balance = false\nmoves_at_once = 4";
@@ -106,7 +107,7 @@ enum Victim {
 
 const VICTIMS: [Victim; 4] = [Victim::Coordinator, Victim::Source, Victim::Target, Victim::Leader];
 
-/// The coordinator that said last, in the highest term, that it leads.
+/// Returns the index of the coordinator whose log reports leadership in the highest term.
 fn leading_coordinator(lab: &Lab) -> usize {
     let term = |text: String| -> Option<u64> {
         let line = text.lines().rfind(|line| line.contains("this coordinator leads"))?.to_owned();
@@ -117,7 +118,8 @@ fn leading_coordinator(lab: &Lab) -> usize {
     terms.max().expect("a coordinator leads").1
 }
 
-/// Four moves, each cut by a `kill -9`: every second victim is back at once, the others after they were given up. More: `DOCENT_MOVES`.
+/// Interrupts each of four moves with a `kill -9`. Half of the killed members restart immediately, and the others only
+/// after the cluster has reacted to their failure. Set `DOCENT_MOVES` for more moves.
 #[test]
 fn a_move_cut_by_the_death_of_any_of_its_parties_ends_by_itself_and_loses_nothing() {
     let mut lab = Lab::start(&Options { nodes: 4, ..options("auto_balance = false") }).unwrap();
@@ -131,7 +133,8 @@ fn a_move_cut_by_the_death_of_any_of_its_parties_ends_by_itself_and_loses_nothin
     lab.docent(&["verify"]).unwrap();
 }
 
-/// Whether the move was under way when its party died.
+/// Starts a move, kills a member involved in it, and checks the result. Returns true if the move was still in progress
+/// just before the kill.
 fn cut_move(lab: &mut Lab, gateways: &Gateways, history: &mut History, number: usize) -> bool {
     let (victim, is_given_up) = (VICTIMS[number % 4], (number + number / 4) % 2 == 1);
     let state = wait_for(lab, "rest", |state| is_at_rest(state) && shards(state).all(|shard| shard["leader"] != 0));
@@ -174,7 +177,7 @@ fn has_ended(state: &Value, begun: u64) -> bool {
     state["catalog_index"].as_u64().unwrap() >= begun && is_at_rest(state)
 }
 
-/// SIGKILL of a node, and its return, before or after the coordinators count it as dead.
+/// Kills a node with SIGKILL and restarts it, either immediately or after the coordinators have marked it as down.
 fn cut_node(lab: &mut Lab, gateways: &Gateways, node: u64, is_given_up: bool) {
     let index = (0..lab.nodes.len()).find(|index| id_of(lab, *index) == node).expect("a node of the lab");
     gateways.condemn(index);
@@ -200,7 +203,7 @@ fn assert_refused(lab: &Lab, arguments: &[&str], why: &str) {
     assert!(text.contains(why), "docent {arguments:?} is refused with: {text}");
 }
 
-/// The target hangs, so that the move can neither end nor take back what it began.
+/// The target is paused, so the move can neither finish nor be rolled back until it resumes.
 #[test]
 fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
     let mut lab =
@@ -212,7 +215,7 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
     let target = id_of(&lab, 3);
     let id = shards(&before).find(|shard| !nodes(shard).contains(&target)).unwrap()["id"].as_str().unwrap();
     let from = nodes(shard(&before, id))[0];
-    // The tool must not ask the node that hangs.
+    // The CLI must not connect to the paused node.
     let living = lab.addresses()[..3].join(",");
     let docent = |lab: &Lab, arguments: &[&str]| {
         let all: Vec<&str> = ["--node", &living].iter().chain(arguments).copied().collect();
@@ -242,7 +245,8 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
     lab.docent(&["verify"]).unwrap();
 }
 
-/// Both at once: one is served, the other is told why not.
+/// Runs two commands concurrently, and asserts that one succeeds and the other is rejected with the given message.
+/// Returns the index of the one that succeeded.
 fn assert_one_of_two(lab: &Lab, commands: [&[&str]; 2], why: &str) -> usize {
     let spawned = commands.map(|command| lab.docent_spawn(command).unwrap());
     let outputs = spawned.map(|child| child.wait_with_output().unwrap());
@@ -270,13 +274,14 @@ fn what_would_leave_shards_short_is_refused_and_so_is_the_second_of_two_operator
     wait_for(&lab, "the move of the first", |state| {
         is_at_rest(state) && nodes(shard(state, id)).contains(&to.parse().unwrap())
     });
-    // Three of four must stay.
+    // Three of the four nodes must remain, so only one drain can be accepted.
     let drains = [["nodes", "drain", &names[2]], ["nodes", "drain", &names[3]]];
     let served = assert_one_of_two(&lab, [&drains[0], &drains[1]], "add a node first");
     lab.docent(&["nodes", "resume", &names[2 + served]]).unwrap();
     wait_for(&lab, "rest", is_at_rest);
 
-    // Two nodes are lost: the first is given up, but with the second some shards would lose their majority for good.
+    // Two nodes fail. The first can be removed, but removing the second would permanently cost some shards their
+    // quorum.
     for index in [0, 1] {
         lab.nodes[index].kill().unwrap();
     }

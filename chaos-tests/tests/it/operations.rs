@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DOCUMENT: &str = "docs/operations.md";
-/// The blocks of the chapter about several machines, which readme.rs runs.
+/// The code blocks of the chapter about installing on several machines, which `readme.rs` runs.
 const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines"];
 /// The blocks that are run, in order, and what each must print.
 const RUN: &[(&str, &[&str])] = &[
@@ -44,7 +44,7 @@ fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
     assert_eq!(skipped, SKIPPED.iter().map(|(command, _)| *command).collect::<Vec<_>>());
 }
 
-/// Runs a block as in an operator's shell; gives what it printed, white space made even.
+/// Runs a code block as in an operator's shell, and returns its output with whitespace normalized.
 fn run(lab: &Lab, dir: &Path, name: &str) -> String {
     let bin = lab::docent().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -76,7 +76,7 @@ fn is_at_rest(state: &Value) -> bool {
         .all(|shard| shard["move"].is_null() && shard["nodes"].as_array().unwrap().len() == 3)
 }
 
-/// Maps a node id to its index in the lab. They can differ because ids are assigned in join order.
+/// Maps a node id to its index in the test cluster. They can differ because ids are assigned in join order.
 fn place_of(lab: &Lab, id: u64) -> usize {
     let state = lab.client(0).get("/v1/cluster").unwrap().1;
     let node = state["nodes"].as_array().unwrap().iter().find(|node| node["id"] == id).unwrap().clone();
@@ -86,7 +86,7 @@ fn place_of(lab: &Lab, id: u64) -> usize {
 #[test]
 fn an_operator_can_do_everything_the_guide_says() {
     let mut lab = Lab::start(&Options { nodes: 4, ..Options::default() }).unwrap();
-    // The two nodes that the commands are sent to must be those that stay.
+    // Commands are sent to the first two nodes, so those must be nodes that the guide does not remove.
     for (place, id) in [(0, 101), (1, 102)] {
         let at = place_of(&lab, id);
         lab.nodes.swap(place, at);

@@ -1,4 +1,5 @@
-//! Popular is what people like: each counts once, newer words more, and nothing is lost when items, events or nodes come and go.
+//! Tests popularity: each user counts once per item, recent likes weigh more, and the counts stay correct after
+//! deletions and restarts.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
@@ -14,7 +15,7 @@ fn popular(client: &Client, query: &str) -> Vec<String> {
     ids(&client.get(&format!("/v1/popular?{query}")).unwrap().1)
 }
 
-/// Counts are made anew every few seconds.
+/// Waits until the query returns the expected items. Popularity counts are recomputed only every few seconds.
 fn eventually(client: &Client, query: &str, expected: &[&str]) {
     let start = Instant::now();
     while popular(client, query) != expected {
@@ -49,7 +50,7 @@ fn popular_means_people_and_not_events() {
         assert_eq!((status, body["error"]["field"].as_str()), (400, Some(field)), "{body}");
     }
 
-    // An item that is put back is as popular as before, at once.
+    // An item that is deleted and recreated immediately regains its popularity.
     lab.docent(&["items", "delete", "liked"]).unwrap();
     assert_eq!(client.put("/v1/items/liked", &json!({ "title": "Back" })).unwrap().0, 200);
     assert_eq!(
@@ -57,7 +58,7 @@ fn popular_means_people_and_not_events() {
         (vec!["liked".to_owned()], json!(3))
     );
 
-    // What is taken back counts no more, and a restart of everything changes nothing.
+    // Deleted events no longer count, and restarting the whole cluster does not change the ranking.
     lab.docent(&["users", "forget", "u0", "--item", "liked"]).unwrap();
     lab.docent(&["users", "delete", "u1"]).unwrap();
     lab.docent(&["users", "delete", "crawler"]).unwrap();

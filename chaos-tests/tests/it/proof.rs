@@ -1,11 +1,11 @@
-//! `make proof` in its short form is green, and its judge says red on every kind of doctored notes.
+//! Checks that the short form of `make proof` passes, and that its checker detects every kind of tampered record.
 
 use docent_chaos::docs::root;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The scripts that a sceptic has to read to trust the proof.
+/// The scripts that a reader has to review in order to trust the result of `make proof`.
 const SCRIPTS: [&str; 2] = ["sceptic.py", "judge.py"];
 
 fn script(name: &str) -> PathBuf {
@@ -20,7 +20,7 @@ fn judge(dir: &Path) -> Output {
     Command::new("python3").arg(script("judge.py")).arg(dir).output().unwrap()
 }
 
-/// One way to doctor the notes: what the judge must find, in which file, and how its records change.
+/// One way to tamper with a run's records: the violation that the checker must report, the file, and the change to it.
 struct Doctored {
     finds: &'static str,
     file: &'static str,
@@ -82,7 +82,7 @@ const DOCTORED: &[Doctored] = &[
     },
 ];
 
-/// The notes of `from` with one file changed, in a directory of their own.
+/// Returns a temporary directory with the records of `from`, in which one file has been tampered with.
 fn doctor(from: &Path, doctored: &Doctored) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

@@ -1,4 +1,5 @@
-//! The data plane does without the coordinators, and they come back without help.
+//! Checks that events and queries keep working without a coordinator quorum, and that the coordinators recover
+//! automatically.
 
 use docent_chaos::gateways::Gateways;
 use docent_chaos::lab::{Lab, Options};
@@ -11,13 +12,15 @@ use std::time::Duration;
 
 const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 300, items: 400 };
 
-/// Duration of the coordinator outage: well beyond the three seconds after which they would declare a silent node dead.
+/// Returns the duration of the coordinator outage, which is well beyond the three seconds after which a node counts as
+/// down.
 fn outage() -> Duration {
     let seconds = std::env::var("DOCENT_OUTAGE_S").ok().map(|text| text.parse().expect("DOCENT_OUTAGE_S: seconds"));
     Duration::from_secs(seconds.unwrap_or(5))
 }
 
-/// Runs `outage` under load through every node; then a version is trained and goes live, and everything acked is there.
+/// Runs `outage` under load through every node. Then checks that a new model goes live and that no acknowledged event
+/// is lost.
 fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnOnce(&mut Lab)) {
     let gateways = Gateways::new(&lab.addresses());
     let name = format!("outage-{version}");
@@ -43,7 +46,7 @@ fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnO
     }
 }
 
-/// All three are stopped, and later two of three are killed. A minute each, as the acceptance has it: `DOCENT_OUTAGE_S=60`.
+/// First pauses all three coordinators, and then kills two of them. Set `DOCENT_OUTAGE_S=60` for the full-length test.
 #[test]
 fn a_lost_coordinator_quorum_hurts_no_event_and_no_query_and_heals_by_itself() {
     let mut lab = Lab::start(&Options::default()).unwrap();

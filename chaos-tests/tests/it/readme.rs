@@ -1,7 +1,9 @@
-//! A stranger can follow the README and its sequels: every shell command is run here, or stands on a list with the reason why not.
+//! Checks that a new user can follow the README and the pages after it. Every shell command in them is either run here
+//! or listed with the reason for skipping it.
 //!
-//! A block that is run is named by a comment before it: `<!-- test: NAME -->`. The journey's blocks run in order in one directory,
-//! against the `docent up` of the README; the operations guide's chapter about several machines runs on one loopback address a machine.
+//! A code block is named by a comment before it: `<!-- test: NAME -->`. The tutorial's blocks run in order in one
+//! directory, against the README's `docent up`. The operations guide's chapter about several machines runs with one
+//! loopback address per machine.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,10 +20,11 @@ use std::time::{Duration, Instant};
 
 /// The pages whose commands are all accounted for here, in reading order.
 const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/benchmarks.md"];
-/// The page with the chapter about several machines; operations.rs runs the rest of it.
+/// The page with the chapter about several machines. `operations.rs` runs the rest of that page.
 const OPERATIONS: &str = "docs/operations.md";
 
-/// The journey's blocks after `up`, in order, and what each must print; runs of white space count as one space.
+/// The tutorial's blocks after `up`, in order, with the texts that each must print. Consecutive whitespace counts as
+/// one space.
 const JOURNEY: &[(&str, &[&str])] = &[
     ("data", &[]),
     ("import", &["(ready)", "books.csv ┆ items ┆ 7 ┆ 0", "reads.csv ┆ events ┆ 16 ┆ 0"]),
@@ -120,7 +123,7 @@ fn block(name: &str) -> Result<String> {
     Ok(block.with_context(|| format!("no block {name} in {PAGES:?}"))?.text)
 }
 
-/// A child that does not outlive the test.
+/// A child process that is stopped on drop, so that it does not outlive the test.
 struct Running(Child);
 
 impl Running {
@@ -128,7 +131,7 @@ impl Running {
         Ok(Pid::from_raw(i32::try_from(self.0.id())?))
     }
 
-    /// Sends a signal and waits for the end, at most half a minute.
+    /// Sends a signal, and waits up to 30 seconds for the process to exit.
     fn end(&mut self, signal: Signal) -> Result<std::process::ExitStatus> {
         kill(self.pid()?, signal)?;
         let start = Instant::now();
@@ -144,8 +147,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // `docent up` takes its members along when it is asked to stop; what does not stop is killed. Members ask the kernel for
-        // their end when their parent dies.
+        // `docent up` stops its members on SIGTERM. If it has to be killed instead, the members exit too, because they
+        // have requested a parent-death signal from the kernel.
         if !matches!(self.0.try_wait(), Ok(Some(_))) && self.end(Signal::SIGTERM).is_err() {
             let _gone = self.0.kill();
             let _gone = self.0.wait();
@@ -182,7 +185,8 @@ impl Shell {
         command
     }
 
-    /// Runs a text in a program; fails unless it ends with 0. Gives what it printed, white space made even.
+    /// Runs `text` with an interpreter, and returns the output with whitespace normalized. Fails on a non-zero exit
+    /// status.
     fn run(&self, program: &[&str], text: &str) -> Result<String> {
         let output = self.command("timeout").args(["180"]).args(program).arg(text).output()?;
         let printed = printed(&output);
@@ -190,7 +194,7 @@ impl Shell {
         Ok(printed.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
-    /// Starts a command line and does not wait; its output goes to a file.
+    /// Starts a command line in the background, with its output redirected to a file.
     fn start(&self, line: &str, log: &str) -> Result<Running> {
         let log = File::create(self.dir.path().join(log))?;
         let mut words = line.split_whitespace();
@@ -231,7 +235,7 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
 #[test]
 fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
     let _only_one = lab::lock().unwrap();
-    // The README's ports where they are free; somebody's own cluster must not fail this test.
+    // Use the README's ports only if they are free, so that a developer's own cluster does not fail this test.
     let base = [7_500, 17_500, 27_500].into_iter().find(|base| is_free(*base)).expect("no free ports for `docent up`");
     let at = |text: &str| text.replace("127.0.0.1:75", &format!("127.0.0.1:{}", base / 100));
     let shell = Shell::new((base != 7_500).then(|| format!("127.0.0.1:{}", base + 1))).unwrap();
@@ -252,7 +256,8 @@ fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
     assert!(status.success(), "docent up ended with {status}");
 }
 
-/// One machine's copy of a text: its address on loopback and its own files. The first machine's own address is `10.0.0.11`.
+/// Adapts a documented settings file or command to one machine, with its own loopback address and directories. The
+/// documentation shows the first machine, `10.0.0.11`.
 fn of_machine(text: &str, machine: u16, dir: &Path) -> String {
     let own = ["listen", "internal_listen", "query_listen"];
     let line = |line: &str| match line.split_once(" = ") {
@@ -268,7 +273,7 @@ fn of_machine(text: &str, machine: u16, dir: &Path) -> String {
         .replace("/var/lib/docent", &format!("{root}/var"))
 }
 
-/// Copies a secret or a token, which must be private.
+/// Copies a secret or a token, after checking that only its owner can read it.
 fn hand_over(from: &Path, to: &Path) -> Result<()> {
     let mode = std::fs::metadata(from)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "{} has mode {mode:04o}", from.display());

@@ -1,4 +1,5 @@
-//! A shard that lost its majority for good: nothing happens by itself, an operator's order makes it go on, and it grows again.
+//! Tests `docent recover` on shards that have permanently lost their quorum. An operator restarts each shard from a
+//! surviving replica, and the cluster then restores full replication.
 
 use docent_chaos::gateways::Gateways;
 use docent_chaos::lab::{Lab, Options};
@@ -33,7 +34,7 @@ fn a_survivor_goes_on_alone_by_command_and_the_cluster_grows_back_from_it() {
     let traffic_gateways = Gateways::new(&[]);
     let traffic = Traffic::new("kept", &traffic_gateways, LOAD);
     traffic.seed(&lab.client(0), 5).unwrap();
-    // Digests are taken at one index on every replica: after them all three have what was acked.
+    // Verification compares all replicas at the same log index, so afterwards all three have every acknowledged event.
     lab.docent(&["verify"]).unwrap();
     assert!(lost(&lab).is_empty());
     let healthy = ["recover", "--shard", "users/0", "--from", "101", "--last", "1", "--accept-loss"];

@@ -1,4 +1,4 @@
-//! Whatever a backup or an export writes is read again, schedules included.
+//! Checks that everything a backup or an export writes can be read back, including schedules.
 
 use docent_chaos::client::{Client, Reply};
 use docent_chaos::lab::{Lab, Options};

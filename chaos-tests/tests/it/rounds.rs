@@ -1,4 +1,5 @@
-//! The whole cluster is killed again and again while it imports and trains: what was acked is there once, and the job is done.
+//! Repeatedly kills the whole cluster during imports and training. Every acknowledged event must be stored exactly
+//! once, and training must still complete.
 
 use docent_chaos::client::Client;
 use docent_chaos::gateways::Gateways;
@@ -10,9 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const LOAD: Load = Load { events: 1.0, batch: 1, queries: 1.0, n: 10, users: 1_000, items: 500 };
-/// Events of one request of the import.
+/// The number of events per request.
 const BATCH: u64 = 50;
-/// Far above what a phase takes.
+/// A timeout far longer than any phase takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn rounds() -> u64 {
@@ -25,7 +26,7 @@ fn job(client: &Client, id: &Value) -> Option<Value> {
     body["jobs"].as_array()?.iter().find(|job| job["id"] == *id).cloned()
 }
 
-/// Waits for a state of a job; the last thing that was seen of it where that state does not come.
+/// Waits until a job satisfies the condition, and returns it. Panics with the job's last state on timeout.
 fn wait_for(client: &Client, id: &Value, is_there: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
@@ -53,14 +54,15 @@ fn batch(round: u64, number: u64) -> Vec<Value> {
     (0..BATCH).map(event).collect()
 }
 
-/// Imports through every node until the cluster is killed under it, which is in the middle of a training once `job` is under way.
+/// Sends events through every node, and kills the whole cluster once `job` is in the middle of training.
 fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value) {
     let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for client in &clients {
             scope.spawn(|| {
-                // A request that fails is the kill: its events are unknown, and this writer ends.
+                // A failed request means that the cluster was killed. Its events have an unknown outcome, and the
+                // writer stops.
                 loop {
                     let events = batch(round, next.fetch_add(1, Ordering::Relaxed));
                     let outcomes = client.ingest(&events);
@@ -79,13 +81,13 @@ fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value)
                 std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
             }
         }));
-        // In any case: it is what ends the writers.
+        // Kill the cluster even if the wait panicked, because nothing else stops the writers.
         lab.members().try_for_each(|member| member.kill()).unwrap();
         outcome.unwrap();
     });
 }
 
-/// Twenty rounds, as the acceptance has it: `DOCENT_ROUNDS=20`.
+/// Set `DOCENT_ROUNDS=20` for the full-length test.
 #[test]
 fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model() {
     let mut lab = Lab::start(&Options::default()).unwrap();
@@ -99,7 +101,7 @@ fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model()
         lab.members().try_for_each(|member| member.start()).unwrap();
         lab.wait_ready(PATIENCE).unwrap();
         traffic.ledger().audit(&lab).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
-        // What is unknown may be repeated under its id, and counts once.
+        // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in 0..3 {
             traffic.ledger().send(&lab.client((number % 3) as usize), &batch(round, number)).unwrap();
         }

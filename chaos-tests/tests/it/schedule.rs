@@ -1,4 +1,4 @@
-//! Training that begins by itself, through coordinators that die.
+//! Tests training schedules and studies, which must keep running when coordinators crash.
 
 use docent_chaos::client::Client;
 use docent_chaos::jobs;
@@ -6,7 +6,7 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Far above what any of it takes.
+/// A timeout far longer than any step of these tests takes.
 const GUARD: Duration = Duration::from_secs(90);
 
 fn fill(lab: &Lab, seed: &str) {
@@ -20,7 +20,7 @@ fn schedule(client: &Client, name: &str) -> Option<Value> {
     listed["schedules"].as_array().unwrap().iter().find(|schedule| schedule["name"] == name).cloned()
 }
 
-/// The job of a schedule's run, as soon as it is queued.
+/// Waits until a schedule has queued the given run, and returns the id of its latest job.
 fn job_of(lab: &Lab, name: &str, run: u64) -> u64 {
     let start = Instant::now();
     loop {
@@ -44,7 +44,7 @@ fn a_schedule_trains_after_new_events_whichever_coordinator_is_left() {
     let first = job_of(&lab, "fresh", 1);
     jobs::finished(&lab.client(1), first, GUARD).unwrap();
 
-    // Whoever leads now has the schedule, its last job and the events then from the catalog.
+    // The new leader must read the schedule, its last job and the event count at that time from the cluster metadata.
     for place in 0..lab.coordinators.len() {
         lab.coordinators[place].kill().unwrap();
         lab.coordinators[place].start().unwrap();

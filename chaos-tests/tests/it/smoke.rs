@@ -1,4 +1,4 @@
-//! The lab scenarios of `make chaos-smoke`, each as a test of its own, so that they run beside the other tests.
+//! Runs the local scenarios of `make chaos-smoke` as separate tests, so that they run in parallel with the other tests.
 //!
 //! The scenario `leader-loss` is run by `drills.rs`, and simulated clusters by the tests of `docent-sim`.
 

@@ -1,4 +1,5 @@
-//! Steering through a cluster. Most lists are compared with what brute force makes of the whole unsteered ranking.
+//! Tests business rules on a cluster. Most tests compare a response with the result of applying the rules by brute
+//! force to the complete ranking.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
@@ -17,7 +18,7 @@ fn price(id: &str) -> usize {
     number(id) * 37 % 100
 }
 
-/// A user likes items of one brand, so that brand fills the top of the ranking.
+/// Returns an item's brand. Each user likes items of one brand, so that brand fills the top of their ranking.
 fn brand(id: &str) -> usize {
     number(id) % 5
 }
@@ -59,7 +60,7 @@ fn shop() -> Lab {
     lab
 }
 
-/// Returns when every node serves the new version and popularity has stopped changing.
+/// Trains a model, and waits until every node serves it and has up-to-date popularity counts.
 fn train(lab: &Lab, flags: &str) {
     let version = |node| ask(&lab.client(node), json!({}))["model"]["version"].as_u64();
     let before = version(0);
@@ -71,7 +72,7 @@ fn train(lab: &Lab, flags: &str) {
     eventually("trained and counted", || (0..3).all(|node| version(node) > before && counted(node)));
 }
 
-/// For the user `u1`, unless the request says otherwise.
+/// Requests recommendations for the user `u1`, unless the request sets `user_id`.
 fn ask(client: &Client, mut request: Value) -> Value {
     request.as_object_mut().unwrap().entry("user_id").or_insert(json!("u1"));
     client.recommend_with(request).unwrap()
@@ -215,7 +216,7 @@ fn pages_make_up_the_long_list_and_repeat_nothing_when_the_model_changes() {
     whole.sort();
     assert_eq!(changed, whole, "each item exactly once");
 
-    // Five brands make pages of five, and the list goes on all the same.
+    // With one item per brand a page has only five items, but paging must still reach every item.
     must(lab.client(0).put("/v1/scenarios/feed", &json!({ "caps": [{ "by": "brand", "max": 1 }] })));
     assert_eq!(pages(&|_| ()).len(), whole.len());
 }
@@ -256,7 +257,7 @@ fn every_item_has_an_explanation_that_agrees_with_the_list() {
     assert_eq!(client.get("/v1/explain/u1/nothing").unwrap().0, 404);
 }
 
-/// Odd and even revisions differ in every setting.
+/// Returns the scenario for a revision. Odd and even revisions differ in their filter, pin, boost, cap and size.
 fn edition(revision: u64) -> Value {
     let (filter, pin, max, n) =
         if revision % 2 == 1 { ("price < 50", "i0", 2, 8) } else { ("price >= 50", "i2", 3, 12) };
@@ -300,7 +301,7 @@ fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dea
         }
     });
 
-    // A filter's cached result must not outlive a price, and both the price and the scenario outlive the processes.
+    // A price change must invalidate cached filter results, and both the price and the scenario must survive a restart.
     let is_gone = |client: &Client| !ids(&ask(client, json!({ "scenario": "home" }))).contains(&lists[0][0]);
     must(clients[0].patch(&format!("/v1/items/{}", lists[0][0]), &json!({ "attributes": { "price": -1 } })));
     eventually("repriced", || clients.iter().all(is_gone));
@@ -313,7 +314,7 @@ fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dea
     assert_eq!(lab.client(0).get("/v1/popular?scenario=home").unwrap().0, 404);
 }
 
-/// The blocks of `docs/steering.md`, each with what it must print and what it must not.
+/// The code blocks of `docs/steering.md`, each with the texts that it must print and those that it must not.
 const FIRST_DAY: &[(&str, &[&str], &[&str])] = &[
     ("shop", &["version 1 is live"], &[]),
     ("filter", &["┆ oolong", "┆ similar", "┆ popular"], &["┆ matcha", "┆ kettle"]),

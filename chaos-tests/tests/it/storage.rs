@@ -1,4 +1,5 @@
-//! One node's disk fails: nothing acked is lost, clients go on, and the node comes back without an operator where it can.
+//! Tests disk failures on one node. No acknowledged write may be lost, clients must still be served, and the node must
+//! recover automatically where that is possible.
 
 use docent_chaos::faults::{self, FailingSyncs, SmallDisk};
 use docent_chaos::gateways::Gateways;
@@ -12,18 +13,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const LOAD: Load = Load { events: 120.0, batch: 4, queries: 15.0, n: 10, users: 300, items: 300 };
-/// Far above what anything here takes.
+/// A timeout far longer than any step of these tests takes.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The node whose disk fails, from 0.
+/// The zero-based index of the node whose disk fails.
 const VICTIM: usize = 2;
-/// Small files, so that little data makes several of each kind; every replica is looked at by no timer but the test's.
+/// Settings that keep files small, so that little data produces several of each kind. Periodic verification is off, so
+/// that replicas are verified only when the test requests it.
 const SMALL_FILES: &str = "verify_interval_s = 0\nraft.snapshot_entries = 60\nraft.purge_margin_entries = 20\njournal.segment_bytes_max = 65536\nstore.memtable_bytes = 1048576";
 
 fn options(node_settings: &str) -> Options {
     Options { coordinators: 1, node_settings: node_settings.to_owned(), ..Options::default() }
 }
 
-/// Says why a test proves nothing here.
+/// Returns true, and prints the reason, if the test cannot run on this machine.
 fn skipped(why: Option<String>) -> bool {
     if let Some(why) = &why {
         println!("SKIPPED: {why}");
@@ -39,7 +41,8 @@ fn until(what: &str, lab: &Lab, mut is_there: impl FnMut() -> bool) {
     }
 }
 
-/// Runs `change` under load through the nodes that stay well. No query fails, and every event is acked in the end.
+/// Runs `change` under load through the healthy nodes. Asserts that no query fails and that every event is eventually
+/// acknowledged.
 fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<'_>)) -> Report {
     let gateways = Gateways::new(&lab.addresses()[..VICTIM]);
     let traffic = Traffic::new(name, &gateways, LOAD);
@@ -61,7 +64,7 @@ fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<
     report
 }
 
-/// Waits until so many more events are acked.
+/// Waits until `events` more events have been acknowledged.
 fn more(traffic: &Traffic<'_>, events: usize, lab: &Lab) {
     let wanted = traffic.ledger().acked() + events;
     until("further acks", lab, || traffic.ledger().acked() >= wanted);
@@ -79,7 +82,7 @@ fn caught_up(lab: &Lab) {
     });
 }
 
-/// Every replica of every shard has the same bytes.
+/// Waits for the faulted node to catch up, and asserts that the replicas of every shard are identical.
 fn agrees(lab: &Lab) {
     caught_up(lab);
     lab.docent(&["verify"]).unwrap();
@@ -113,10 +116,10 @@ fn cluster(lab: &Lab) -> Value {
     lab.client(0).get("/v1/cluster").unwrap().1
 }
 
-/// Replica ids of the victim's node by shard; `None` while one is on its way.
+/// Returns the faulted node's replica id for each shard, or `None` while a move is in progress.
 fn replicas(lab: &Lab) -> Option<BTreeMap<String, u64>> {
     let state = cluster(lab);
-    // Ids are given in the order of joining.
+    // Node ids are assigned in join order, so find the node by its address.
     let is_victim = |node: &&Value| node["query_addr"] == lab.nodes[VICTIM].query_addr.as_str();
     let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the victim is a member")["id"];
     let mut found = BTreeMap::new();
@@ -134,7 +137,7 @@ fn victim_leads(lab: &Lab) -> usize {
     leaders::led(&leaders::replicas(&lab.client(VICTIM)).unwrap()).len()
 }
 
-/// Answers of the victim itself, to a user that it must know.
+/// Asserts that the faulted node itself still serves recommendations for an existing user.
 fn victim_reads(lab: &Lab) {
     let answer = lab.client(VICTIM).recommend("u5", 10).unwrap();
     assert_eq!(answer["items"].as_array().unwrap().len(), 10, "{answer}");
@@ -152,7 +155,8 @@ fn a_full_disk_takes_no_writes_goes_on_reading_and_comes_back_by_itself() {
     let disk = SmallDisk::over(&lab.dir().join(format!("node-{}", VICTIM + 1)), 512 * MIB).unwrap();
     lab.nodes[VICTIM].start().unwrap();
     lab.wait_ready(PATIENCE).unwrap();
-    // Slowly: it hands over before it has to refuse. Then at once, to the last byte.
+    // First the disk is nearly full, so the node can transfer its leaderships before it has to reject writes. Then the
+    // disk fills completely, without warning.
     for (name, left) in [("full", 40 * MIB), ("brimful", 0)] {
         until("leaderships of the victim", &lab, || victim_leads(&lab) > 0);
         let pid = lab.nodes[VICTIM].pid();
@@ -161,7 +165,7 @@ fn a_full_disk_takes_no_writes_goes_on_reading_and_comes_back_by_itself() {
             until("handing over", lab, || victim_leads(lab) == 0);
             more(traffic, 200, lab);
             victim_reads(lab);
-            // Written through the node with the full disk, kept by the others.
+            // The node with the full disk still works as a gateway, and the other replicas store the event.
             let event = docent_chaos::traffic::event(&format!("{name}-through-victim"), 5, 5);
             traffic.ledger().send(&lab.client(VICTIM), &[event]).unwrap();
             assert_eq!(victim_leads(lab), 0);
@@ -218,13 +222,13 @@ fn event(number: usize) -> Value {
     docent_chaos::traffic::event(&format!("all-{number}"), number, number)
 }
 
-/// A way to damage the files of a node that is down, and what must come of it.
+/// A way to damage the files of a stopped node, and the expected result.
 struct Damage {
     name: &'static str,
     of: fn(&Path),
     /// The message expected from the node.
     said: &'static str,
-    /// Whether replicas are made anew under other ids; otherwise the node heals by itself under the same.
+    /// True if replicas must be recreated with new ids. Otherwise the node repairs them under their existing ids.
     is_lost: bool,
 }
 
@@ -241,8 +245,9 @@ fn torn_tail(dir: &Path) {
     faults::cut(&last, faults::written(&last).unwrap() - 5).unwrap();
 }
 
-/// A little before the end of what was written, so that no snapshot has made it superfluous yet. A segment just begun is
-/// no place for it: nothing behind its first records says yet that they were synced, and they pass for a torn tail.
+/// Corrupts bytes shortly before the end of the journal, where no Raft snapshot covers them yet. It skips a nearly
+/// empty segment, because no later record there proves that the first ones were synced, so the damage would look like a
+/// torn tail.
 fn flipped_journal(dir: &Path) {
     let segments = faults::files(&dir.join("journal"), ".journal").unwrap();
     let mut ends = segments.iter().rev().map(|segment| (segment, faults::written(segment).unwrap()));
@@ -250,14 +255,14 @@ fn flipped_journal(dir: &Path) {
     faults::flip(segment, end - 4_096, 512).unwrap();
 }
 
-/// The next segment knows how long this one was.
+/// Truncates the second-to-last segment. This is detectable because the next segment records its length.
 fn cut_journal(dir: &Path) {
     let segments = faults::files(&dir.join("journal"), ".journal").unwrap();
     let segment = &segments[segments.len().checked_sub(2).expect("two segments at least")];
     faults::cut(segment, faults::written(segment).unwrap() / 2).unwrap();
 }
 
-/// One is gone, one has a wrong byte, one is cut short.
+/// Deletes one Raft snapshot, corrupts a byte of another, and truncates a third.
 fn bad_snapshots(dir: &Path) {
     let snapshots = faults::files(&dir.join("snapshots"), ".snap").unwrap();
     let length = |path: &Path| std::fs::metadata(path).unwrap().len();
@@ -279,7 +284,7 @@ fn bad_tables(dir: &Path) {
     }
 }
 
-/// Starts the victim until it stays; how often it ended by itself before.
+/// Starts the faulted node until it keeps running, and returns the number of times that it exited first.
 fn start_until_it_stays(lab: &mut Lab) -> usize {
     for ends in 0..3 {
         lab.nodes[VICTIM].start().unwrap();
@@ -287,7 +292,7 @@ fn start_until_it_stays(lab: &mut Lab) -> usize {
             Ok(()) => return ends,
             Err(error) => println!("{}", error.to_string().lines().last().unwrap_or_default()),
         }
-        // It is gone: this only collects the status.
+        // The process has already exited, so this only collects its status.
         let status = lab.nodes[VICTIM].terminate().unwrap();
         assert_eq!(status.code(), Some(1), "{status}\n{}", lab.nodes[VICTIM].tail(30));
     }
@@ -324,7 +329,7 @@ fn damaged_files_are_found_and_rebuilt_without_an_operator() {
     }
 }
 
-/// Replicas that the victim has given up: their logs are damaged, or end too soon.
+/// Counts the replicas that the faulted node has reported as lost because their logs are corrupt or truncated.
 fn lost_so_far(lab: &Lab) -> usize {
     let log = lab.nodes[VICTIM].tail(1_000_000);
     ["replica is lost and must be made anew", "had acknowledged and is made anew"]

@@ -1,4 +1,5 @@
-//! Training jobs live in the catalog: cancelled by command, retried after a failure, one live version for the whole cluster.
+//! Tests training jobs on a cluster: cancellation, retries after failures, warm starts, and cluster-wide activation of
+//! versions.
 
 use docent_chaos::client::Client;
 use docent_chaos::jobs;
@@ -18,7 +19,7 @@ fn fill(lab: &Lab) {
         .unwrap();
 }
 
-/// Far above what any of these jobs takes.
+/// A timeout far longer than any of these jobs takes.
 const GUARD: Duration = Duration::from_secs(90);
 
 fn is_under_way(job: &Value) -> bool {
@@ -36,7 +37,7 @@ fn a_cancelled_job_ends_and_versions_go_live_and_back_everywhere_at_once() {
     jobs::wait(&clients[2], id, "cancelled", GUARD, |job| job["state"] == "cancelled").unwrap();
     assert_eq!(clients[0].recommend("1", 3).unwrap()["model"]["version"], 0, "a cancelled job must not go live");
 
-    // Both are measured, and the second is far better: the gate lets it pass whatever a seed makes of either.
+    // Both versions are evaluated. The second is so much better that it passes the quality check with any seed.
     for (version, dim, epochs) in [(1, "1", "1"), (2, "16", "6")] {
         lab.docent(&["train", "--algorithm", "ials", "--dim", dim, "--epochs", epochs, "--force", "--wait"]).unwrap();
         assert_eq!(versions(&clients), [version; 3]);
@@ -49,13 +50,13 @@ fn a_cancelled_job_ends_and_versions_go_live_and_back_everywhere_at_once() {
     }
 }
 
-/// A version that is much worse than the live one must not become live unless somebody insists.
+/// A version that is much worse than the live one must not go live unless its activation is forced.
 #[test]
 fn a_worse_version_is_held_back_and_evaluation_says_why() {
     let lab = filled();
     let client = lab.client(0);
     lab.docent(&["train", "--algorithm", "graph", "--wait"]).unwrap();
-    // Better than popular items, and far from the live one.
+    // This model beats the popularity baseline, but is much worse than the live version.
     let refused =
         lab.docent(&["train", "--algorithm", "ials", "--dim", "2", "--epochs", "2", "--wait"]).unwrap_err().to_string();
     assert!(refused.contains("version 2 is staged and not live: its ndcg@20"), "{refused}");
@@ -83,7 +84,8 @@ fn a_worse_version_is_held_back_and_evaluation_says_why() {
     assert!(unmeasured.to_string().contains("version 4 was not measured"), "{unmeasured}");
 }
 
-/// F1: a figure of later data is lower, because there are more items to tell apart, and a pilot stayed live for good.
+/// Regression test: metrics are lower on a larger catalog, because there are more items to rank. Comparing them with
+/// the live version's old metrics kept an early model live permanently.
 #[test]
 fn a_catalogue_that_grew_tenfold_gets_its_new_model() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -93,7 +95,7 @@ fn a_catalogue_that_grew_tenfold_gets_its_new_model() {
         lab.docent(&[&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "6", "--wait"], more].concat())
             .unwrap()
     };
-    // Of sixty items twenty popular ones are hard to beat.
+    // With only 60 items, the 20 most popular are hard to beat, so force the activation.
     let first = grow("60", "12000", &["--force"]);
     assert!(first.contains("version 1 is live"), "{first}");
     let second = grow("900", "60000", &[]);
@@ -106,7 +108,7 @@ fn a_catalogue_that_grew_tenfold_gets_its_new_model() {
     assert!(figure(2) < figure(1) * 0.9, "the figures of their own days say otherwise: {} {}", figure(1), figure(2));
 }
 
-/// F4: "0.0000 (0.0000 to 0.0000)" was said of versions that nobody had measured.
+/// Regression test: versions that could not be evaluated were reported with the metric "0.0000 (0.0000 to 0.0000)".
 #[test]
 fn a_version_that_nobody_can_measure_says_so_and_why_it_goes_live() {
     let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
@@ -131,7 +133,7 @@ fn versions(clients: &[Client]) -> Vec<u64> {
 fn a_job_goes_on_from_the_live_version_with_what_came_since() {
     let lab = filled();
     let client = lab.client(1);
-    // Trains the next version, makes it live and gives its job.
+    // Trains and activates the next version, and returns its job.
     let run = |version: u64, flags: &[&str]| {
         let always = ["train", "--wait", "--force", "--epochs", "8", "--warm-epochs", "2", "--regularization", "0.01"];
         lab.docent(&[&always, flags].concat()).unwrap();
@@ -147,13 +149,13 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
     let first = run(1, &["--dim", "16"]);
     assert_eq!((&first["settings"]["warm_from"], passes(&first, "train")), (&Value::Null, Some(8)), "{first}");
 
-    // Users and items that the first version has not seen.
+    // Add users and items that the first version has not seen.
     lab.docent(&["import", "generated", "--users", "1200", "--items", "550", "--events", "36000", "--seed", "5"])
         .unwrap();
     let second = run(2, &["--dim", "16"]);
     assert_eq!(second["settings"]["warm_from"], 1, "{second}");
     assert_eq!((passes(&second, "train to evaluate"), passes(&second, "train")), (Some(8), Some(2)), "{second}");
-    // Nothing came since, and nothing is measured: from the same version the same passes make the same parts.
+    // With the same data and the same starting version, skipping the evaluation must produce the same model parts.
     let again = run(3, &["--dim", "16", "--warm-from", "1", "--holdout", "0"]);
     assert_eq!(passes(&again, "train to evaluate"), None);
     let hashes = |version: u64| jobs::part_hashes(&client, version).unwrap();
@@ -176,7 +178,7 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
 
 #[test]
 fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_bytes() {
-    // One node: a shard whose leader changes between two jobs is rightly read again in full by its new host.
+    // Use one node, because a shard whose leader changes between two jobs is read in full by its new worker.
     let mut lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
     fill(&lab);
     let train = |lab: &Lab| {
@@ -214,7 +216,7 @@ fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_byte
     assert_eq!(third, second);
 }
 
-/// Jobs of many barriers.
+/// Settings of jobs that pass many barriers, so that they can be interrupted halfway.
 const LONG: [&str; 3] = [
     r#"{ "dim": 32, "epochs": 40, "holdout": 0.0 }"#,
     r#"{ "algorithm": "softmax", "dim": 16, "epochs": 8, "batch": 4096, "negatives": 128, "holdout": 0.0 }"#,
@@ -223,7 +225,7 @@ const LONG: [&str; 3] = [
 
 #[test]
 fn a_job_whose_driver_is_killed_goes_on_with_another_to_the_same_bytes() {
-    // One checkpoint at each barrier: what was done when the driver died is kept, however fast the machine is.
+    // Checkpoint at every barrier, so that progress survives the driver's crash however fast the machine is.
     let node_settings = "[train]\ncheckpoint_interval_ms = 0\n".to_owned();
     let mut lab = Lab::start(&Options { coordinators: 1, node_settings, ..Options::default() }).unwrap();
     fill(&lab);
@@ -279,7 +281,7 @@ fn a_job_whose_requests_all_come_twice_ends_with_the_same_bytes() {
             let job = jobs::start(&client, &serde_json::from_str(settings).unwrap()).unwrap();
             let ended = jobs::finished(&client, job, GUARD).unwrap();
             assert_eq!(ended["attempt"], 1, "{ended}");
-            // Each host is asked at least to open, to load, to link, to train, to publish.
+            // Each worker gets at least the requests to open, load, shuffle, train and publish.
             assert!(before.zip(repeated()).is_none_or(|(before, after)| after > before + 15), "{settings}");
             jobs::part_hashes(&client, ended["version"].as_u64().unwrap()).unwrap()
         });
@@ -288,7 +290,7 @@ fn a_job_whose_requests_all_come_twice_ends_with_the_same_bytes() {
     assert_eq!(parts(false), parts(true));
 }
 
-/// An item with almost no likes takes no room in a model and is served like a new item.
+/// An item with very few likes is excluded from the model, and is served like a new item.
 #[test]
 fn items_that_are_not_admitted_are_in_no_model_and_known_all_the_same() {
     let lab = filled();

@@ -1,10 +1,12 @@
-//! Decayed transitions through the cluster: lists follow the order in which people took things.
+//! Tests the `transitions` algorithm on a cluster: recommendations follow the order in which users interacted with
+//! items.
 
 use docent_chaos::client::ids;
 use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 
-/// A user's likes, a minute apart. They are sent newest first: times count, not the log.
+/// Returns a user's likes, one minute apart. They are listed newest first, to check that timestamps determine their
+/// order and not the order of arrival.
 fn took(user: &str, items: &[&str]) -> Vec<Value> {
     let event = |(step, item): (usize, &&str)| json!({ "event_id": item, "user_id": user, "item_id": item, "type": "like", "timestamp": 1_700_000_000_000 + 60_000 * step });
     items.iter().enumerate().rev().map(event).collect()

@@ -1,5 +1,6 @@
-//! Problems that users of other recommenders reported publicly, each reproduced with a little data of our own. See
-//! `importing` for imports, `haste` for changes made at once, and `meaning` and `popular` for the customer's own list.
+//! Problems that users of other recommenders reported publicly, each reproduced with a small dataset of our own. Each
+//! comment cites a report and describes the problem or use case. Problems with imports, concurrent updates, feedback
+//! and popularity are covered by the test modules for those topics.
 
 use docent_chaos::client::{Client, ids};
 use docent_chaos::lab::{Lab, Options};
@@ -30,17 +31,19 @@ fn has(list: &[String], item: &str) -> bool {
 fn opinions_and_glances_are_told_apart() {
     let lab = lab();
     let client = lab.client(0);
-    // github.com/davidcelis/recommendable/issues/91: what a neighbour dislikes is recommended like what the neighbour likes.
+    // github.com/davidcelis/recommendable/issues/91: items that a similar user dislikes are recommended as if that user
+    // liked them.
     say(&client, &[("n1", "like", "rust"), ("n1", "like", "raft"), ("n1", "like", "sql"), ("n1", "dislike", "cobol")]);
     say(&client, &[("n2", "like", "rust"), ("n2", "like", "raft"), ("n3", "like", "rust"), ("n3", "like", "sql")]);
     lab.docent(&["train", "--algorithm", "ials", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
     let shown = list(&client, "n2");
     let place = |item: &str| shown.iter().position(|found| found == item);
     assert!(place("sql").is_some() && place("cobol").is_none_or(|cobol| Some(cobol) > place("sql")), "{shown:?}");
-    // github.com/davidcelis/recommendable/issues/73: one's own disliked items come back because others like them.
+    // github.com/davidcelis/recommendable/issues/73: a user's disliked items are recommended because others like them.
     say(&client, &[("n2", "dislike", "sql")]);
     assert!(!has(&list(&client, "n2"), "sql"));
-    // github.com/giuseppe99barchetta/SuggestArr/pull/488: "seen it" is neither a like nor a dislike, and hides all the same.
+    // github.com/giuseppe99barchetta/SuggestArr/pull/488: "seen it" is neither a like nor a dislike, but must hide the
+    // item.
     let schema = client.get("/v1/schema").unwrap().1;
     let mut types = schema["types"].clone();
     types["seen_it"] = json!({ "meaning": "neutral", "hides": "always" });
@@ -60,18 +63,19 @@ fn what_was_said_can_be_unsaid_and_moves_with_the_person() {
     let lab = lab();
     let client = lab.client(0);
     say(&client, &[("o1", "like", "tea"), ("o2", "like", "tea"), ("o1", "like", "cake")]);
-    // github.com/gorse-io/gorse/issues/1345: marks as read, set to page through a list, are removed after half an hour.
+    // github.com/gorse-io/gorse/issues/1345: read marks that were set to page through a list are removed after half an
+    // hour.
     say(&client, &[("pager", "purchase", "tea")]);
     assert!(!has(&list(&client, "pager"), "tea"));
     assert_eq!(client.delete("/v1/users/pager/events/pager%20purchase%20tea").unwrap().0, 200);
     assert!(has(&list(&client, "pager"), "tea"));
-    // github.com/mangaki/mangaki/issues/59: a guest signs in who has rated the same things differently.
+    // github.com/mangaki/mangaki/issues/59: a guest signs in to an account that has rated the same items differently.
     let rated = |user: &str, value: f64, day: u64| json!({ "user_id": user, "item_id": "opera", "type": "rating", "value": value, "timestamp": 1_767_225_600_000 + day * 86_400_000 });
     client.ingest(&[rated("account", 5.0, 1), rated("guest", 1.0, 9), rated("o1", 5.0, 1)]).unwrap();
     assert_eq!(client.post("/v1/users/account/merge", &json!({ "from": "guest" })).unwrap().0, 200);
     let events = client.get("/v1/users/account/events").unwrap().1;
     assert_eq!(events["events"].as_array().unwrap().len(), 2, "{events}");
-    // github.com/mangaki/mangaki/issues/59 again: a rating is corrected, and keeps its time.
+    // github.com/mangaki/mangaki/issues/59 again: a rating is corrected, and keeps its timestamp.
     for (value, outcome) in [(1.0, "accepted"), (5.0, "accepted"), (5.0, "duplicate")] {
         let mut event = rated("fixer", value, 1);
         event["event_id"] = json!("opera");
@@ -97,17 +101,19 @@ fn items_come_and_go_when_their_owners_say() {
     let lab = lab();
     let client = lab.client(0);
     say(&client, &[("o1", "like", "flat"), ("o2", "like", "flat"), ("o1", "like", "house"), ("o1", "like", "photo")]);
-    // github.com/gorse-io/gorse/issues/764: a hidden item and one that is past its time are recommended all the same.
+    // github.com/gorse-io/gorse/issues/764: hidden and expired items are still recommended.
     assert_eq!(client.post("/v1/items/house:take-down", &json!({})).unwrap().0, 200);
     assert_eq!(client.patch("/v1/items/flat", &json!({ "expires_at": "2020-01-01T00:00:00Z" })).unwrap().0, 200);
-    // github.com/gorse-io/gorse/issues/65: a work that moderation refuses is gone, whatever events are still on their way.
+    // github.com/gorse-io/gorse/issues/65: an item rejected by moderation must stay deleted when late events arrive for
+    // it.
     assert_eq!(client.delete("/v1/items/photo").unwrap().0, 200);
     say(&client, &[("o3", "like", "photo")]);
     for node in 0..3 {
         let shown = list(&lab.client(node), "somebody");
         assert!(!["flat", "house", "photo"].iter().any(|item| has(&shown, item)), "{shown:?}");
     }
-    // github.com/gorse-io/gorse/issues/592: what somebody has read stays among the popular items of their list.
+    // github.com/gorse-io/gorse/issues/592: items that a user has read still appear among their popular
+    // recommendations.
     say(&client, &[("o4", "like", "news"), ("o5", "like", "news"), ("reader", "read", "news")]);
     assert!(!has(&list(&client, "reader"), "news") && has(&list(&client, "somebody"), "news"));
 }
@@ -116,7 +122,7 @@ fn items_come_and_go_when_their_owners_say() {
 fn the_first_model_is_somebody_s_own() {
     let lab = lab();
     let client = lab.client(0);
-    // github.com/tensorflow/recommenders/issues/322: 76 interests, five a person, and everybody gets the same list.
+    // github.com/tensorflow/recommenders/issues/322: with 76 interests and five per user, all users get the same list.
     let mut events = Vec::new();
     for person in 0..240 {
         let circle = person % 4;
@@ -124,7 +130,7 @@ fn the_first_model_is_somebody_s_own() {
             (0..5).map(|n| event(&format!("p{person}"), "like", &format!("c{circle}-{}", (person / 4 + n * 3) % 19))),
         );
     }
-    // github.com/benfred/implicit/issues/134: who has rated everything low gets an empty list.
+    // github.com/benfred/implicit/issues/134: a user who has given only low ratings gets an empty list.
     events.push(json!({ "user_id": "critic", "item_id": "c0-1", "type": "rating", "value": 1.0 }));
     client.ingest(&events).unwrap();
     lab.docent(&["train", "--wait"]).unwrap();
@@ -135,7 +141,7 @@ fn the_first_model_is_somebody_s_own() {
     }
     let shown = ids(&client.recommend("critic", 5).unwrap());
     assert!(shown.len() == 5 && !has(&shown, "c0-1"), "{shown:?}");
-    // github.com/gorse-io/gorse/issues/1223: the list is the newest items, whatever somebody likes.
+    // github.com/gorse-io/gorse/issues/1223: the newest items are recommended regardless of what the user likes.
     for number in 0..5 {
         assert_eq!(client.put(&format!("/v1/items/new{number}"), &json!({ "title": "New" })).unwrap().0, 200);
     }

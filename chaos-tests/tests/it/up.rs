@@ -1,4 +1,4 @@
-//! `docent up`: a local cluster that leaves nothing behind.
+//! Tests that `docent up` starts a local cluster and leaves no processes behind.
 
 use docent_chaos::client::Client;
 use docent_chaos::lab::{docent, lock};
@@ -15,7 +15,7 @@ fn start(dir: &std::path::Path, base: u16) -> Child {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Members of the cluster in `dir`, by the settings file that they were started with.
+/// Returns the process ids of the cluster in `dir`, identified by the settings file on their command line.
 fn members(dir: &std::path::Path) -> Vec<i32> {
     let dir = dir.display().to_string();
     let of = |entry: std::fs::DirEntry| {
@@ -48,7 +48,7 @@ fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
     up.wait().unwrap();
     wait_until("gone", || members(&data).is_empty());
 
-    // The same directory starts again; other numbers are refused.
+    // The same directory can be started again, but a second `docent up` with a different node count is rejected.
     let mut up = start(&data, base);
     wait_until("ready again", || client.is_ready());
     let mut other = Command::new(docent().unwrap());
@@ -71,7 +71,7 @@ fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
                 }
             });
         }
-        // A node answers before `up` has seen that all do; a death until then is a failed start.
+        // A node responds before `up` has seen all members ready. A kill before that would count as a failed start.
         wait_until("told that all are ready", || is_watching.load(Ordering::Relaxed));
         nix::sys::signal::kill(node, nix::sys::signal::Signal::SIGKILL).unwrap();
         wait_until("told of the dead member", || told.load(Ordering::Relaxed));

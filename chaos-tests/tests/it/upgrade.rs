@@ -1,5 +1,6 @@
-//! A rolling restart, and a rolling upgrade from another docent of the same format: each member in turn ends on SIGTERM and comes back, under
-//! load. No query and no event fails, and nothing acked is lost.
+//! Tests a rolling restart, and a rolling upgrade from another Docent binary with the same data format. Each member in
+//! turn is stopped with SIGTERM and restarted under load. No query or event may fail, and no acknowledged write may be
+//! lost.
 
 use docent_chaos::client::Client;
 use docent_chaos::gateways::Gateways;
@@ -13,14 +14,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const LOAD: Load = Load { events: 45.0, batch: 3, queries: 15.0, n: 10, users: 400, items: 400 };
-/// Queries a second of clients that know of no restart.
+/// Queries per second from clients that are not notified of restarts.
 const UNWARNED: f64 = 30.0;
-/// Events acked between two restarts, so that the load goes on through all of them.
+/// The number of events to acknowledge between two restarts, which ensures that there is load during all of them.
 const BETWEEN: usize = 45;
-/// Far above what a restart takes.
+/// A timeout far longer than a restart takes.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Clients that nobody tells of a restart: where a node refuses the connection or says that it drains, they ask the next one.
+/// Clients that are not notified of restarts. They try the next node if one refuses the connection or responds with
+/// 503.
 struct Unwarned {
     nodes: Vec<Client>,
     is_over: AtomicBool,
@@ -57,7 +59,7 @@ impl Unwarned {
     }
 }
 
-/// Runs `change` under load. Nobody's query and nobody's event fails, and everything acked is there.
+/// Runs `change` under load. Asserts that no query or event fails, and that every acknowledged event is stored.
 fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<'_>, &Gateways)) {
     let (gateways, unwarned) = (Gateways::new(&lab.addresses()), Unwarned::of(lab));
     let traffic = Traffic::new(name, &gateways, LOAD);
@@ -93,7 +95,7 @@ fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<
     traffic.ledger().audit_of(lab, name).unwrap();
 }
 
-/// Waits until so many more events are acked.
+/// Waits until a further fixed number of events has been acknowledged.
 fn more(traffic: &Traffic<'_>) {
     let (wanted, start) = (traffic.ledger().acked() + BETWEEN, Instant::now());
     while traffic.ledger().acked() < wanted {
@@ -106,8 +108,9 @@ fn applied(lab: &Lab, index: usize) -> Replicas {
     leaders::replicas(&lab.client(index)).unwrap()
 }
 
-/// SIGTERM, the end in order, a start from `binary`, and the wait that an operator's tool would do. A node that says that it is ready has
-/// everything that was applied elsewhere when it started, and answers from the live model.
+/// Stops a node with SIGTERM, restarts it from `binary` if given, and waits until it is ready, as a deployment tool
+/// would. Asserts that the ready node has applied everything that the others had applied when it started, and serves
+/// the live model.
 fn restart_node(lab: &mut Lab, gateways: &Gateways, index: usize, binary: Option<&Path>) {
     gateways.condemn(index);
     let start = Instant::now();
@@ -134,7 +137,7 @@ fn restart_node(lab: &mut Lab, gateways: &Gateways, index: usize, binary: Option
     gateways.revive(index, &lab.nodes[index].query_addr);
 }
 
-/// Every node and then every coordinator, one after the other.
+/// Restarts every node and then every coordinator, one at a time.
 fn restart_all(lab: &mut Lab, traffic: &Traffic<'_>, gateways: &Gateways, binary: Option<&Path>) {
     for index in 0..lab.nodes.len() {
         more(traffic);
@@ -178,7 +181,7 @@ fn a_rolling_restart_under_load_fails_no_query_and_no_event() {
     lab.docent(&["verify"]).unwrap();
 }
 
-/// `make test-upgrade PREV=...` builds the other docent and says where it is.
+/// `make test-upgrade PREV=...` builds the previous binary and passes its path in `DOCENT_PREVIOUS`.
 #[test]
 fn a_rolling_upgrade_under_load_fails_no_query_and_no_event() {
     let Some(previous) = std::env::var_os("DOCENT_PREVIOUS").map(PathBuf::from) else {

@@ -1,5 +1,5 @@
-//! The dials, onboarding and profiles through a cluster. Items have no categories here, so only model rows can tell them
-//! apart; the guide's shop covers the fallback.
+//! Tests re-ranking options, onboarding and request profiles on a cluster. The items have no categories, so only their
+//! model vectors distinguish them. The test of the guide covers the fallback to categories.
 
 use crate::steering::{eventually, must};
 use docent_chaos::client::{Client, ids};
@@ -7,7 +7,7 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Users of each of four tastes. A taste has 20 items, of which a user likes 12.
+/// The number of users in each of four taste groups. Each group has 20 items, of which a user likes 12.
 const USERS: [usize; 4] = [100, 80, 60, 40];
 
 fn taste(id: &str) -> usize {
@@ -18,8 +18,8 @@ fn tastes(answer: &Value) -> BTreeSet<usize> {
     ids(answer).iter().map(|id| taste(id)).collect()
 }
 
-/// Five items for a user of the last taste, unless the request says otherwise. That taste is the least popular, so only
-/// the history can lead serendipity away from it.
+/// Requests recommendations for a user of the last taste group, five by default. That group is the least popular, so
+/// serendipity can lead away from it only by using the user's history.
 fn ask(client: &Client, mut request: Value) -> Value {
     request["user_id"] = json!("u3-0");
     request.as_object_mut().unwrap().entry("n").or_insert(json!(5));
@@ -58,7 +58,7 @@ fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
     onboarding(client);
     let shown: Value = serde_json::from_str(&lab.docent(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     for name in ["intra_list_distance", "unexpectedness"] {
-        // Eight items of a user's own taste are left, so a longer list has more of the others.
+        // Only eight unseen items match a user's own taste, so a longer list contains more items of other tastes.
         let [short, long] = [10, 20].map(|k| shown["metrics"][format!("{name}@{k}")].as_f64().unwrap());
         assert!(0.0 < short && short < long && long < 1.0, "{name}: {short}, {long}");
     }
@@ -122,7 +122,7 @@ fn onboarding(client: &Client) {
     let questions = get("/v1/onboarding?n=4");
     assert_eq!(tastes(&questions).len(), 4, "{questions}");
     assert_eq!(tastes(&get("/v1/onboarding?n=4&filter=taste%3E1")), [2, 3].into());
-    // A click is an answer, though it does not hide its item.
+    // A click counts as a response to an onboarding item, although it does not hide the item elsewhere.
     let asked = ids(&questions);
     let answer = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
     client.ingest(&[(0, "click"), (1, "dislike")].map(answer)).unwrap();

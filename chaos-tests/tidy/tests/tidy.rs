@@ -1,4 +1,4 @@
-//! Checks the layout of the repository: dependencies between crates, who may name which crate, and head comments.
+//! Checks the repository's structure: dependencies between crates, the use of third-party crates, and head comments.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The allowed dependencies between our crates.
+/// The workspace crates on which each workspace crate may depend.
 const EDGES: &[(&str, &[&str])] = &[
     ("docent-types", &[]),
     ("docent-api", &["types"]),
@@ -75,7 +75,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-fuzz", &["types", "api", "proto", "steering", "gateway", "coordinator", "docent"]),
 ];
 
-/// Third-party crates that only these of ours may name.
+/// Third-party crates, each with the only workspace crates that may depend on it directly.
 const OWNERS: &[(&str, &[&str])] = &[
     ("openraft", &["docent-raft"]),
     ("openraft-rt-tokio", &["docent-raft"]),
@@ -97,7 +97,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("tonic", &["docent-proto", "docent-rpc", "docent-gateway", "docent", "docent-chaos"]),
 ];
 
-/// Crates that must stay pure, and what must not be below them at any depth.
+/// Crates that must stay pure: they may not depend on any crate in the next list, even transitively.
 const PURE: &[&str] = &[
     "docent-types",
     "docent-api",
@@ -113,7 +113,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy lies in the workspace").to_owned()
 }
 
-/// Of this platform alone: a machine that only ever built Docent has no other crates.
+/// Returns cargo's metadata for the host platform only, because crates for other platforms may not be available
+/// offline.
 fn metadata() -> Metadata {
     let version = Command::new("rustc").arg("-vV").output().unwrap().stdout;
     let version = String::from_utf8(version).unwrap();
@@ -157,7 +158,7 @@ fn a_crate_with_one_owner_is_named_by_that_owner_alone() {
     let mut broken = Vec::new();
     for package in metadata.workspace_packages() {
         let mut named = normal_dependencies(package);
-        // faiss-sys is a build dependency: it delivers sources.
+        // faiss-sys is a build dependency that only provides source files, so it has to be added separately.
         named.extend(package.dependencies.iter().map(|each| each.name.clone()).filter(|name| name == "faiss-sys"));
         for (third_party, owners) in OWNERS {
             if named.contains(*third_party) && !owners.contains(&package.name.as_str()) {
@@ -265,7 +266,7 @@ fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
     assert!(broken.is_empty(), "unsafe code outside its rooms: {broken:#?}");
 }
 
-/// Families are known to `node/families`, to their algorithms in `node/model`, and to one list.
+/// Only `node/families`, `node/model` and the list in the node's startup code may mention a specific algorithm.
 #[test]
 fn training_serving_and_the_gateway_name_no_family_of_models() {
     let rooms = [
@@ -305,8 +306,8 @@ fn no_file_in_the_repository_is_large() {
     assert!(large.is_empty(), "no data sets, binaries or fetched code: {large:?}");
 }
 
-/// The feature with the planted bugs is reached by its own name alone: no default leads to it, no dependency asks for it, and what builds
-/// and tests the product never names it.
+/// The feature that compiles the planted bugs must be requested explicitly. No default feature, dependency, ordinary
+/// make target or CI script may enable it.
 #[test]
 fn planted_bugs_are_in_no_ordinary_build() {
     let metadata = metadata();

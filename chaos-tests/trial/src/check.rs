@@ -1,6 +1,7 @@
-//! The judges: pure functions from a history to a verdict.
+//! The checkers: pure functions from a history to a verdict.
 //!
-//! A checker never guesses: what a history cannot tell is [`Verdict::Unknown`], which is not a pass.
+//! A checker never guesses. If the history has too little information, it returns [`CheckVerdict::Unknown`], which is
+//! not a pass.
 
 mod answers;
 mod consent;
@@ -29,42 +30,43 @@ use std::fmt;
 named! {
     /// A check of one class of guarantees against a history.
     "checker" Checker {
-        /// No acked event is lost, none is there twice, none was never sent.
+        /// No acknowledged event is lost, no event is stored twice, and every stored event was sent.
         Events = "events",
-        /// Consent, blocks, profiles, seen sets, counters and the catalog are linearizable, each by its key.
+        /// Consent, blocks, profiles, seen sets, counters and cluster metadata are linearizable per key.
         Linear = "linear",
-        /// Versions and positions never go back for one client; it reads its own writes.
+        /// Versions and log positions never decrease for one client, and a client reads its own writes.
         Sessions = "sessions",
         /// Replicas have the same state at the same index.
         Replicas = "replicas",
-        /// Every answer says its version and its coverage, both true; availability and latency.
+        /// Every response reports its true version and coverage, and meets the availability and latency limits.
         Answers = "answers",
-        /// After an acked opt-out, block or take-down no answer shows otherwise.
+        /// No response contradicts an acknowledged opt-out, block or take-down.
         Consent = "consent",
         /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
         Merges = "merges",
         /// A backup or export under load has every acked event once, and no half-done merge or erasure.
         Backups = "backups",
-        /// One leader a term, matching logs, complete leaders, committed never shrinks.
+        /// Each term has at most one leader, logs match, leaders have all committed entries, and the commit index never
+        /// decreases.
         Raft = "raft",
-        /// After healing everything comes back in time.
+        /// The cluster recovers in time after all faults are healed.
         Liveness = "liveness",
-        /// The run saw what it was for.
+        /// The run exercised the faults and situations that its scenario requires.
         Coverage = "coverage",
-        /// No log has a line that nothing explains.
+        /// Every warning, error and panic in the logs is explained by a fault or by the scenario.
         Logs = "logs",
     }
 }
 
-/// One thing that is wrong, with as little as shows it.
+/// A broken guarantee, with minimal evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Violation {
     /// A short name of its kind: `lost`, `duplicated`, `phantom`, ...
     pub kind: String,
-    /// In words, with ids and times.
+    /// A human-readable description, with ids and times.
     pub what: String,
-    /// Operations that show it, by id.
+    /// The ids of the operations that demonstrate the violation.
     #[serde(default)]
     pub operations: Vec<u64>,
     /// The time of the violation, if it has a single one.
@@ -76,37 +78,37 @@ pub struct Violation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verdict", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Verdict {
-    /// Nothing is wrong.
+    /// At least one case was checked, and no violation was found.
     Pass {
         /// Number of cases checked; never 0.
         judged: u64,
     },
-    /// Something is wrong.
+    /// At least one violation was found.
     Fail {
         /// Total number of violations.
         count: u64,
-        /// The first few, those that show most first.
+        /// The first violations found, up to [`MAX_REPORTED_VIOLATIONS`].
         evidence: Vec<Violation>,
     },
-    /// It cannot be told. Not a pass.
+    /// The checker could not decide. This is not a pass.
     Unknown { why: String },
-    /// The history has nothing that this judges.
+    /// The history contains nothing for this checker to check.
     NotApplicable {
         /// The missing precondition.
         why: String,
     },
 }
 
-/// A checker tells of so many violations; the rest is counted.
+/// The maximum number of violations that a checker reports in detail. Further ones are only counted.
 pub const EVIDENCE_MAX: usize = 10;
 
 impl Verdict {
-    /// Whether nothing is wrong.
+    /// Returns true for [`CheckVerdict::Pass`].
     pub fn is_pass(&self) -> bool {
         matches!(self, Verdict::Pass { .. })
     }
 
-    /// Whether something is wrong.
+    /// Returns true for [`CheckVerdict::Fail`].
     pub fn is_fail(&self) -> bool {
         matches!(self, Verdict::Fail { .. })
     }
@@ -130,18 +132,20 @@ impl fmt::Display for Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Judgement {
-    /// In the order of [`Checker::ALL`].
+    /// The verdict of each checker that ran, in the order of [`CheckerKind::ALL`].
     pub verdicts: Vec<(Checker, Verdict)>,
 }
 
 impl Judgement {
-    /// A checker's verdict, if it ran.
+    /// Returns a checker's verdict, or `None` if it did not run.
     pub fn of(&self, checker: Checker) -> Option<&Verdict> {
         self.verdicts.iter().find(|(one, _)| *one == checker).map(|(_, verdict)| verdict)
     }
 
-    /// Whether everybody who was asked found nothing wrong. Something that cannot be told is no pass; something that is not there to be
-    /// judged is no failure: what a run must have seen is the business of [`Checker::Coverage`].
+    /// Returns true if at least one checker passed and all others passed or were not applicable.
+    ///
+    /// An inapplicable checker does not fail the run, because [`CheckerKind::Coverage`] enforces what a run must
+    /// exercise.
     pub fn is_pass(&self) -> bool {
         let is_well = |verdict: &Verdict| matches!(verdict, Verdict::Pass { .. } | Verdict::NotApplicable { .. });
         self.verdicts.iter().any(|(_, verdict)| verdict.is_pass())
@@ -149,7 +153,7 @@ impl Judgement {
     }
 }
 
-/// Asks one judge.
+/// Runs one checker on a history.
 pub fn judge(checker: Checker, history: &History, expect: &Expect) -> Verdict {
     match checker {
         Checker::Events => events::check(history),
@@ -167,13 +171,13 @@ pub fn judge(checker: Checker, history: &History, expect: &Expect) -> Verdict {
     }
 }
 
-/// Asks everybody whom the scenario names.
+/// Runs each checker that the scenario lists, once.
 pub fn judge_all(history: &History, expect: &Expect) -> Judgement {
     let asked = Checker::ALL.iter().filter(|checker| expect.checkers.contains(checker));
     Judgement { verdicts: asked.map(|checker| (*checker, judge(*checker, history, expect))).collect() }
 }
 
-/// Violations on their way to a verdict: all are counted, the first few kept of each kind.
+/// Collects violations for a verdict. It counts all of them and retains the first few of each kind.
 #[derive(Clone, Debug, Default)]
 struct Findings {
     judged: u64,
@@ -181,7 +185,7 @@ struct Findings {
     evidence: Vec<Violation>,
 }
 
-/// Violations of one kind that are told; so that one kind cannot hide another.
+/// Limits the reported violations of each kind, so that a frequent kind cannot hide a rare one.
 const EVIDENCE_OF_KIND_MAX: usize = 3;
 
 impl Findings {
@@ -193,7 +197,8 @@ impl Findings {
         }
     }
 
-    /// Fails where anything is wrong, passes where something was judged, else says what was missing.
+    /// Returns `Fail` if there is a violation, `Pass` if anything was checked, and otherwise `NotApplicable` with the
+    /// given reason.
     fn verdict(self, lacking: &str) -> Verdict {
         match (self.count, self.judged) {
             (0, 0) => Verdict::NotApplicable { why: lacking.to_owned() },
@@ -203,7 +208,7 @@ impl Findings {
     }
 }
 
-/// Seconds with milliseconds, for people.
+/// Formats microseconds as seconds with three decimals.
 fn at(us: u64) -> String {
     format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000)
 }

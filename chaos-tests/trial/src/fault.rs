@@ -1,7 +1,8 @@
-//! Everything that a trial may do to a cluster: the one vocabulary of both worlds and of the drills.
+//! The faults and operator actions that a run can apply to a cluster. All backends share these definitions.
 //!
-//! A fault is one line of text, `partition node-1 from rest`, and is read back from it; see [`Kind`] for every verb. What a fault does stays
-//! until another undoes it ([`Fault::undone`], [`Fault::Heal`]) or its member ends.
+//! A fault is written and parsed as one line of text, such as `partition node-1 from rest`; [`FaultKind`] lists the
+//! verbs. Its effect lasts until another fault undoes it ([`Fault::inverse`], [`Fault::Heal`]) or the affected member
+//! exits.
 
 mod line;
 
@@ -13,92 +14,96 @@ use std::collections::BTreeSet;
 named! {
     /// The type of a fault, without target or parameters. It is the verb of the text form.
     "fault" Kind {
-        /// Ends a process at once: SIGKILL. It stays dead until it is restarted.
+        /// Kills a process with SIGKILL. It stays down until it is restarted.
         Kill = "kill",
-        /// Stops a process where it stands: SIGSTOP.
+        /// Suspends a process with SIGSTOP.
         Pause = "pause",
-        /// Lets a paused process go on: SIGCONT.
+        /// Resumes a paused process with SIGCONT.
         Continue = "continue",
-        /// Starts a dead process; a living one is asked to end in order (SIGTERM) and started again.
+        /// Starts a process. If it is running, it is first shut down gracefully with SIGTERM.
         Restart = "restart",
-        /// Ends a process at once, removes all of its data, and starts it: a node as a new member, a coordinator under its old id.
+        /// Kills a process, deletes its data and starts it again. A node joins as a new member, while a coordinator
+        /// keeps its id.
         Wipe = "wipe",
-        /// Ends a process at once and for good: no healing brings it or its disk back, and no operator removes it.
+        /// Kills a process permanently. Healing restores neither it nor its disk, and no operator removes it from the
+        /// cluster.
         KillForGood = "kill-for-good",
-        /// Ends a process at once; what it had not synced is gone from its disk.
+        /// Kills a process and discards its unsynced writes.
         PowerLoss = "power-loss",
-        /// Nothing passes between two sides, in either direction.
+        /// Drops all traffic between two sides, in both directions.
         Partition = "partition",
-        /// Nothing passes from one side to the other; back it does.
+        /// Drops traffic from one side to the other, but not in the opposite direction.
         OneWay = "one-way",
-        /// Two sides hear only what is between them, not each other.
+        /// Partitions two sides from each other, while both can still reach a third group of members.
         Bridge = "bridge",
-        /// Packets from and to a member are lost.
+        /// Drops a percentage of the packets to and from a member.
         Loss = "loss",
-        /// Packets from and to a member come later.
+        /// Delays packets to and from a member.
         Delay = "delay",
-        /// Packets come later by a random part of this.
+        /// Delays packets by a random time, up to a maximum.
         Jitter = "jitter",
-        /// Packets overtake each other.
+        /// Reorders a percentage of packets.
         Reorder = "reorder",
-        /// Packets come twice.
+        /// Duplicates a percentage of packets.
         Duplicate = "duplicate",
-        /// Every open connection of a member is reset, once.
+        /// Resets all open connections of a member, once.
         Reset = "reset",
-        /// Connections between it and other members break and new ones are refused, as if processes had ended. It lives, and clients reach it.
+        /// Breaks a member's connections to other members and refuses new ones, as if the processes had exited. The
+        /// member keeps running, and clients can still reach it.
         Refuse = "refuse",
         /// Limits a member's outgoing bandwidth.
         Bandwidth = "bandwidth",
-        /// No byte can be written any more: ENOSPC.
+        /// Makes writes fail with ENOSPC.
         DiskFull = "disk-full",
-        /// No file can be changed: EROFS.
+        /// Makes changes to files fail with EROFS.
         DiskReadOnly = "disk-read-only",
-        /// Syncs fail: EIO.
+        /// Makes syncs fail with EIO.
         SyncError = "sync-error",
-        /// Syncs take longer.
+        /// Adds latency to each sync.
         SlowSync = "slow-sync",
         /// Keeps only part of the last unsynced write at the member's next unclean exit.
         TornWrite = "torn-write",
         /// Discards all unsynced writes at the member's next exit.
         LostWrites = "lost-writes",
-        /// Bits on its disk change, once.
+        /// Flips bits on a member's disk, once.
         BitRot = "bit-rot",
-        /// Takes a copy of a member's directory. When the fault ends, the member goes on from that copy.
+        /// Copies a member's data directory. When the fault ends, the member restarts from that copy.
         CopyDisk = "copy-disk",
-        /// Ends a process at once, puts the copy in the place of its directory, and starts it: a VM snapshot brought back.
+        /// Kills a process and restarts it from the copy of its data directory, like restoring a VM snapshot.
         RestoreDisk = "restore-disk",
-        /// The wall clock jumps, once.
+        /// Moves the wall clock forwards or backwards, once.
         ClockJump = "clock-jump",
-        /// The clock runs faster or slower.
+        /// Makes the clock run faster or slower.
         ClockDrift = "clock-drift",
-        /// The share of one processor that a member may use.
+        /// Limits a member to a percentage of one CPU.
         Cpu = "cpu",
-        /// The memory that a member may use.
+        /// Limits a member's memory.
         Memory = "memory",
-        /// A new node joins.
+        /// Adds a new node to the cluster.
         Join = "join",
-        /// A node gives everything away.
+        /// Moves all replicas off a node.
         Drain = "drain",
-        /// A draining node is taken back.
+        /// Returns a draining node to service.
         Resume = "resume",
-        /// A drained or dead node is removed from the cluster for good.
+        /// Permanently removes a drained or dead node from the cluster.
         Remove = "remove",
-        /// A node is removed and a new one joins in its place.
+        /// Removes a node and adds a new one in its place.
         Replace = "replace",
-        /// Nodes and their disks are gone for good. Shards that are left without a majority go on from the survivor that has most of their
-        /// log, by an operator's order, and the nodes are removed. What else had been acked is lost, and said: `recovered`.
+        /// Destroys nodes and their disks, then recovers as an operator would: each shard without a majority continues
+        /// from the survivor with the longest log, and the nodes are removed. Acknowledged writes beyond that log are
+        /// lost, which the `recovered` observation records.
         LoseForGood = "lose-for-good",
-        /// A replica moves from one node to another.
+        /// Moves a replica from one node to another.
         MoveShard = "move-shard",
-        /// A group gets another leader.
+        /// Transfers the leadership of a group.
         TransferLeader = "transfer-leader",
-        /// A training job begins.
+        /// Starts a training job.
         Train = "train",
-        /// A staged version goes live.
+        /// Activates a staged model version.
         Activate = "activate",
-        /// The version before goes live again.
+        /// Reactivates the previous model version.
         RollBack = "roll-back",
-        /// A member is stopped in order and started with another version of the program.
+        /// Shuts a member down gracefully and starts it with another version of the binary.
         RestartWith = "restart-with",
         /// Undoes faults of a layer.
         Heal = "heal",
@@ -108,24 +113,25 @@ named! {
 named! {
     /// The subsystem that a fault breaks and [`Fault::Heal`] repairs.
     "layer" Layer {
-        /// Dead and paused processes run again.
+        /// Process faults. Healing restarts killed processes and resumes paused ones.
         Process = "process",
-        /// Nothing is cut, lost, late, repeated or bounded any more.
+        /// Network faults. Healing ends partitions, packet loss, delays, duplication and bandwidth limits.
         Network = "network",
-        /// Disks have room, can be written and synced, and forget nothing. What is lost or rotten stays so.
+        /// Disk faults. Healing makes writes and syncs work again, but does not restore lost or corrupted data.
         Disk = "disk",
-        /// Clocks run right again, from the true time.
+        /// Clock faults. Healing restores the true time and rate.
         Clock = "clock",
-        /// Processor and memory are unbounded again.
+        /// CPU and memory limits. Healing removes them.
         Resource = "resource",
         /// Operator actions. Healing returns draining nodes to service.
         Operator = "operator",
-        /// All of it.
+        /// All layers together.
         Everything = "everything",
     }
 }
 
 impl Kind {
+    /// Returns the subsystem that this kind of fault affects.
     pub fn layer(self) -> Layer {
         match self {
             Kind::Kill | Kind::Pause | Kind::Continue | Kind::Restart | Kind::Wipe | Kind::PowerLoss => Layer::Process,
@@ -149,7 +155,7 @@ impl Kind {
         }
     }
 
-    /// Whether a member that it hits may be of no use to its cluster while it lasts: what counts against a minority.
+    /// Returns true if the fault may make its targets unavailable, so that they cannot be counted towards a quorum.
     pub fn takes_down(self) -> bool {
         matches!(
             self,
@@ -188,7 +194,7 @@ pub enum Fault {
     PowerLoss(Target),
     Partition {
         side: Target,
-        /// The other side; [`Target::Rest`] for everybody else.
+        /// The other side; [`FaultTarget::Rest`] selects all remaining members.
         from: Target,
     },
     OneWay {
@@ -209,12 +215,12 @@ pub enum Fault {
     },
     Delay {
         on: Target,
-        /// Milliseconds, one way.
+        /// The added one-way delay, in milliseconds.
         ms: u32,
     },
     Jitter {
         on: Target,
-        /// Milliseconds at most.
+        /// The maximum added delay, in milliseconds.
         ms: u32,
     },
     Reorder {
@@ -229,7 +235,7 @@ pub enum Fault {
     Refuse(Target),
     Bandwidth {
         on: Target,
-        /// Thousand bits a second.
+        /// The limit, in kilobits per second.
         kbit: u32,
     },
     DiskFull(Target),
@@ -237,7 +243,7 @@ pub enum Fault {
     SyncError(Target),
     SlowSync {
         on: Target,
-        /// Milliseconds more for each sync.
+        /// The latency added to each sync, in milliseconds.
         ms: u32,
     },
     TornWrite(Target),
@@ -251,17 +257,17 @@ pub enum Fault {
     RestoreDisk(Target),
     ClockJump {
         on: Target,
-        /// Milliseconds, forward or back.
+        /// The jump in milliseconds. A negative value moves the clock backwards.
         ms: i64,
     },
     ClockDrift {
         on: Target,
-        /// Millionths faster, or slower.
+        /// The drift in parts per million. A negative value slows the clock down.
         ppm: i32,
     },
     Cpu {
         on: Target,
-        /// Of one processor.
+        /// The limit, as a percentage of one CPU.
         percent: u8,
     },
     Memory {
@@ -269,7 +275,7 @@ pub enum Fault {
         mib: u32,
     },
     Join {
-        /// In which zone; `None` for the world's choice.
+        /// The new node's zone; `None` lets the backend choose.
         zone: Option<String>,
     },
     Drain(Target),
@@ -294,7 +300,7 @@ pub enum Fault {
     RollBack,
     RestartWith {
         on: Target,
-        /// The world's name for the binary: `previous`, `current`, or a path without spaces.
+        /// The backend's name for the binary: `previous`, `current`, or a path without spaces.
         version: String,
     },
     Heal {
@@ -353,7 +359,7 @@ impl Fault {
         }
     }
 
-    /// The primary target; `None` if the fault aims at no particular member.
+    /// Returns the primary target, or `None` if the fault targets no particular member.
     pub fn target(&self) -> Option<&Target> {
         match self {
             Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => Some(on),
@@ -375,7 +381,7 @@ impl Fault {
         }
     }
 
-    /// The same fault at another first target; itself where it has none.
+    /// Returns a copy with a different primary target. A fault without a target is returned unchanged.
     pub fn with_target(&self, target: Target) -> Fault {
         let mut fault = self.clone();
         match &mut fault {
@@ -401,9 +407,10 @@ impl Fault {
         fault
     }
 
-    /// The fault that undoes this one on the members it hit. `None` if it ends by itself or cannot be undone.
+    /// Returns the fault that undoes this one on the affected members, or `None` if it is momentary or irreversible.
     ///
-    /// The end of a network, disk, clock or resource fault heals that whole layer of these members, other faults of it included.
+    /// Undoing a network, disk, clock or resource fault heals that entire layer on those members, which also ends their
+    /// other faults of that layer.
     pub fn undone(&self, hit: &BTreeSet<Member>) -> Option<Fault> {
         let on: Target = hit.iter().copied().collect();
         match self.kind() {

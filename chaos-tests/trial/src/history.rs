@@ -1,7 +1,7 @@
-//! The history of a run: all calls, answers, faults and observations, in recording order.
+//! The history of a run: all calls, responses, faults and observations, in recording order.
 //!
-//! Times are microseconds from the beginning of the run, of one clock for all clients. The JSON form, a line a record, is described in
-//! `docs/histories.md`, so that a checker outside of this house can judge.
+//! Times are microseconds since the start of the run, on one clock that all clients share. `docs/histories.md`
+//! describes the JSON Lines format, so that external checkers can read it.
 
 mod identity;
 mod lines;
@@ -27,46 +27,46 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
-    /// The format version; see [`FORMAT`].
+    /// The format version; see [`HISTORY_FORMAT_VERSION`].
     pub format: u32,
     pub world: WorldKind,
     /// The scenario's name.
     pub scenario: String,
-    /// Of the schedule and the load.
+    /// The seed of the fault schedule and the workload.
     pub seed: u64,
     /// The schedule's text; empty where none was planned.
     #[serde(default)]
     pub schedule: String,
-    /// Nodes at the start.
+    /// The initial number of nodes.
     pub nodes: u32,
-    /// Coordinators at the start.
+    /// The initial number of coordinators.
     pub coordinators: u32,
-    /// Replicas of a shard.
+    /// The number of replicas per shard.
     pub replication: u32,
     pub user_shards: u32,
-    /// Item shards: what a query asks.
+    /// The number of item shards, which a query fans out to.
     pub item_shards: u32,
-    /// The longest time that a member waits before it wants an election.
+    /// The longest time that a member waits before it starts an election.
     pub election_timeout_max_ms: u64,
 }
 
-/// One thing that happened.
+/// One record of a history, stored as one line of JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "record", rename_all = "snake_case")]
 pub enum Record {
-    /// The run; first, and once.
+    /// The run's parameters. It appears exactly once, as the first record.
     Header(Header),
-    /// A client called.
+    /// A client call and its outcome.
     Operation(Operation),
-    /// Something was done to the cluster.
+    /// A fault was injected or undone.
     Fault(FaultMark),
     /// A phase began.
     Phase(PhaseMark),
-    /// Something was seen.
+    /// The backend made an observation.
     Observed(Sighting),
 }
 
-/// A fault, or the end of one.
+/// Records that a fault was injected or undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultMark {
     /// The time injection began.
@@ -77,14 +77,14 @@ pub struct FaultMark {
     #[serde(default)]
     pub step: Option<usize>,
     pub fault: Fault,
-    /// Whether it ends what an earlier mark of the same step began.
+    /// True if this undoes the fault that an earlier record of the same step injected.
     #[serde(default)]
     pub is_end: bool,
     #[serde(flatten)]
     pub applied: Applied,
 }
 
-/// A phase began.
+/// Records the start of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PhaseMark {
@@ -92,7 +92,7 @@ pub struct PhaseMark {
     pub phase: Phase,
 }
 
-/// Something seen at a time.
+/// An observation and the time at which it was made.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sighting {
     pub at_us: u64,
@@ -100,7 +100,7 @@ pub struct Sighting {
     pub what: Observed,
 }
 
-/// Everything of a run.
+/// All records of a run, grouped by type.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
     pub header: Header,
@@ -113,12 +113,12 @@ pub struct History {
 }
 
 impl History {
-    /// With nothing in it.
+    /// Creates an empty history.
     pub fn new(header: Header) -> History {
         History { header, operations: Vec::new(), faults: Vec::new(), phases: Vec::new(), observed: Vec::new() }
     }
 
-    /// Adds a record; another header replaces the first.
+    /// Adds a record. A header record replaces the current header.
     pub fn push(&mut self, record: Record) {
         match record {
             Record::Header(header) => self.header = header,
@@ -134,18 +134,18 @@ impl History {
         self.observed.push(Sighting { at_us, what });
     }
 
-    /// The start time of a phase, if it was reached.
+    /// Returns the start time of a phase, or `None` if the run did not reach it.
     pub fn began_us(&self, phase: Phase) -> Option<u64> {
         self.phases.iter().find(|mark| mark.phase == phase).map(|mark| mark.at_us)
     }
 
-    /// The phase at a time; [`Phase::Baseline`] before the first mark.
+    /// Returns the phase at the given time. Times before the first phase record count as [`RunPhase::Baseline`].
     pub fn phase_at(&self, at_us: u64) -> Phase {
         let begun = self.phases.iter().filter(|mark| mark.at_us <= at_us);
         begun.max_by_key(|mark| mark.at_us).map_or(Phase::Baseline, |mark| mark.phase)
     }
 
-    /// The recorded snapshots of the cluster's roles, for reports.
+    /// Returns each recorded state of the members' roles, with its time in microseconds.
     pub fn scenes(&self) -> impl Iterator<Item = (u64, &Scene)> {
         self.observed.iter().filter_map(|sighting| match &sighting.what {
             Observed::Scene { scene } => Some((sighting.at_us, scene)),

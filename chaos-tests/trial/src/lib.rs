@@ -1,20 +1,21 @@
-//! The building blocks of a cluster trial: faults, schedules, histories, and the checkers that judge them.
+//! The building blocks of a chaos run: faults, schedules, histories, and the checkers that verify histories.
 //!
-//! Pure: no clock, no I/O, no threads, no hash order. Two worlds (the simulation and the lab of real processes) and the drills of an
-//! operator carry out what is described here, write down what they saw as a [`history::History`], and have it judged by [`check`].
+//! This crate is pure: it uses no clock, I/O or threads, and does not depend on hash order. A backend (the simulation,
+//! a local cluster of real processes, or an operator's drill) injects the faults, records a [`history::History`], and
+//! passes it to [`check`].
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`name`] | members, raft groups, positions: what things are called |
-//! | [`target`] | whom a fault hits, by name or by the role played when it happens |
-//! | [`fault`] | everything that may be done to a cluster, and its text form |
-//! | [`schedule`] | faults in time: generated from a seed, printed, replayed, shrunk |
-//! | [`world`] | what carries a schedule out, phases, and what came of a fault |
-//! | [`scenario`] | a trial as a file that an operator can write |
-//! | [`workload`] | what clients do meanwhile, from a seed |
-//! | [`matrix`] | every scenario that we owe, and whether it exists |
-//! | [`history`] | what was called, answered, done and observed, and its JSON lines |
-//! | [`check`] | the judges |
+//! | [`names`] | names of members, Raft groups and log positions |
+//! | [`target`] | selection of a fault's targets, by name or by current role |
+//! | [`fault`] | all faults and operator actions, and their text format |
+//! | [`schedule`] | timed faults, which can be generated from a seed, printed, replayed and shrunk |
+//! | [`backend`] | the trait for injecting faults, and the phases of a run |
+//! | [`scenario`] | the TOML file that defines a run |
+//! | [`workload`] | client calls, generated from a seed |
+//! | [`matrix`] | the required scenarios and their implementation status |
+//! | [`history`] | the recorded calls, responses, faults and observations, and their JSON Lines format |
+//! | [`check`] | the checkers |
 
 pub mod check;
 pub mod fault;

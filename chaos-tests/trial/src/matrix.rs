@@ -1,16 +1,16 @@
-//! Every scenario that we owe: the matrix of chaos.md, a row a scenario. What is not built counts as missing, never as passed.
+//! The matrix of required scenarios. A scenario that is not implemented is reported as missing, never as passed.
 
 use crate::text::named;
 use crate::world::WorldKind;
 
-/// A scenario of the matrix.
+/// A required scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Its name, as in [`crate::Scenario::name`].
+    /// The name, which matches [`crate::ChaosScenario::name`].
     pub name: &'static str,
     /// A description of the scenario.
     pub what: &'static str,
-    /// The worlds in which it is owed.
+    /// The backends on which the scenario is required.
     pub worlds: &'static [WorldKind],
     /// The feature that Docent lacks for it, if any.
     pub lacks: Option<&'static str>,
@@ -28,7 +28,7 @@ const fn lacking(name: &'static str, what: &'static str, worlds: &'static [World
     Row { name, what, worlds, lacks: Some(lacks) }
 }
 
-/// All of them, in the order of chaos.md.
+/// All required scenarios.
 pub const MATRIX: &[Row] = &[
     row("leader-loss", "the node that leads most shards is killed", ALL),
     row("follower-loss", "a node that leads few shards is killed", ALL),
@@ -94,18 +94,18 @@ pub const MATRIX: &[Row] = &[
 ];
 
 named! {
-    /// The implementation status of a row in a world.
+    /// The implementation status of a scenario on a backend.
     "state of a scenario" State {
-        /// It can be run.
+        /// The scenario can be run.
         Built = "built",
-        /// Docent can do it, but nobody wrote the trial.
+        /// Docent supports the scenario, but it has not been written.
         Unwritten = "missing: not written",
-        /// Docent cannot do it yet.
+        /// The scenario needs a feature that Docent does not have yet.
         Lacking = "missing: feature",
     }
 }
 
-/// A row in one world.
+/// The status of one scenario on one backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     pub row: &'static Row,
@@ -114,7 +114,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// The reason the scenario is missing; empty if it is built.
+    /// Returns the reason that the scenario is missing, or an empty string if it is implemented.
     pub fn why(&self) -> String {
         match self.state {
             State::Built => String::new(),
@@ -124,9 +124,9 @@ impl Standing {
     }
 }
 
-/// The whole matrix, a row and world each, where the runner has these.
+/// Returns the status of each required scenario on each of its backends, given the pairs that the runner implements.
 ///
-/// What a runner has beyond what is owed is not told here; a row that lacks a feature is lacking whatever a runner says.
+/// Scenarios outside the matrix are ignored. A row with a missing feature is reported as such even if it is in `built`.
 pub fn standings(built: &[(&str, WorldKind)]) -> Vec<Standing> {
     let each = MATRIX.iter().flat_map(|row| row.worlds.iter().map(move |world| (row, *world)));
     let standing = each.map(|(row, world)| {
@@ -140,7 +140,7 @@ pub fn standings(built: &[(&str, WorldKind)]) -> Vec<Standing> {
     standing.collect()
 }
 
-/// The row of a name.
+/// Returns the row with the given name, if there is one.
 pub fn find(name: &str) -> Option<&'static Row> {
     MATRIX.iter().find(|row| row.name == name)
 }

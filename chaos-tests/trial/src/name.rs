@@ -5,16 +5,18 @@ use std::fmt;
 use std::str::FromStr;
 
 named! {
+    /// The kind of process that a member runs.
     "role" Role {
-        /// Holds shards and answers clients.
+        /// Hosts shards and serves clients.
         Node = "node",
-        /// Holds the catalog.
+        /// Stores the cluster metadata.
         Coordinator = "coordinator",
     }
 }
 
-/// One process of a cluster: `node-2`, `coordinator-1`. Numbers begin at 1 and are the world's; a wiped member keeps its number here, though
-/// the cluster gives it a new id.
+/// The name of one process in a cluster, such as `node-2` or `coordinator-1`.
+///
+/// The backend assigns the numbers. A wiped member keeps its number, even if the cluster gives it a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
     /// Node or coordinator.
@@ -49,14 +51,14 @@ impl FromStr for Member {
     }
 }
 
-/// A raft group: a shard, or the catalog.
+/// The name of a Raft group: a shard, or the coordinators' metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     /// A user shard, written `users/3`.
     Users(u16),
     /// An item shard, written `items/0`.
     Items(u16),
-    /// `catalog`, of the coordinators.
+    /// The coordinators' metadata group, written `catalog`.
     Catalog,
 }
 
@@ -83,13 +85,13 @@ impl FromStr for Group {
     }
 }
 
-/// A place in the log of a group: `users/3@42`, and with its term, where that is known, `users/3@42t7`.
+/// A position in a group's log, written `users/3@42`, or `users/3@42t7` if the term is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub group: Group,
     /// The log index.
     pub index: u64,
-    /// The entry's term. Clients are not told.
+    /// The entry's term, if known. Responses to clients do not include it.
     pub term: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! A trial as a file (TOML) that an operator can write: what it needs, what is done, under which load, and what must come of it.
+//! The TOML file that defines a chaos run: the required cluster, the faults, the workload and the expected results.
 //!
 //! ```toml
 //! name = "leader-loss"
@@ -23,15 +23,15 @@ use crate::world::{Phase, WorldKind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The definition of a trial: cluster, workload, faults and expectations.
+/// The definition of a chaos run: cluster, workload, faults and expectations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// Lower-case words joined by `-`; one of [`crate::matrix::MATRIX`], or an operator's own.
     pub name: String,
-    /// The promise that it attacks, in one sentence.
+    /// The guarantee that the scenario tests, in one sentence.
     pub shows: String,
-    /// The worlds in which it can run.
+    /// The backends on which it can run.
     #[serde(default = "every_world")]
     pub worlds: Vec<WorldKind>,
     /// A fixed schedule, timed from the start of the chaos phase. Set either this or `space`.
@@ -43,7 +43,7 @@ pub struct Scenario {
     pub phases: Lengths,
     #[serde(default)]
     pub workload: Workload,
-    /// From what the steps are drawn, by the seed of the run.
+    /// The space from which a random schedule is generated, using the run's seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<Space>,
     #[serde(default)]
@@ -54,22 +54,22 @@ fn every_world() -> Vec<WorldKind> {
     WorldKind::ALL.to_vec()
 }
 
-/// The cluster that a scenario needs. A drill has the cluster that there is, and skips a scenario for which it is too small.
+/// The cluster that a scenario requires. A drill uses an existing cluster, and skips the scenario if that is too small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Needs {
-    /// Nodes at the start.
+    /// The initial number of nodes.
     pub nodes: u32,
     pub coordinators: u32,
-    /// Replicas of a shard.
+    /// The number of replicas per shard.
     pub replication: u32,
     pub user_shards: u16,
     pub item_shards: u16,
-    /// Zones, given to nodes in turn; empty for one zone.
+    /// Zones, assigned to nodes round-robin; empty for a single zone.
     pub zones: Vec<String>,
-    /// A model is trained and live before the baseline.
+    /// If true, a model is trained and activated before the baseline phase.
     pub has_model: bool,
-    /// Milliseconds after which a dead node is given up and its replicas are made anew.
+    /// How long a node may be down before its replicas are recreated elsewhere.
     pub repair_after_ms: u64,
 }
 
@@ -94,7 +94,7 @@ impl Default for Needs {
 pub struct Lengths {
     pub baseline_ms: u64,
     pub chaos_ms: u64,
-    /// [`Phase::Converge`], at most: it ends when everything came back and was seen for a moment.
+    /// The maximum duration of [`RunPhase::Converge`]. The phase ends shortly after the cluster has recovered.
     pub converge_ms: u64,
 }
 
@@ -108,22 +108,22 @@ impl Default for Lengths {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
-    /// Queries that may fail through living nodes.
+    /// The number of queries that may fail on healthy gateways.
     pub queries_fail_max: u64,
     /// Maximum p99 latency of answered queries while no fault is active; `None` disables the check.
     pub p99_ms_max: Option<u64>,
-    /// So many times longer than in the baseline may queries take in the chaos phase, by the 90th percentile; `None` judges no time.
+    /// The maximum ratio of p90 query latency in the chaos phase to that in the baseline; `None` disables the check.
     pub slower_max: Option<f64>,
-    /// Time that fresh writes may need after healing, beyond the leaders' elections.
+    /// The time allowed for new writes to succeed after healing, in addition to the time allowed for elections.
     pub writes_after_heal_ms: u64,
-    /// Moves of replicas must be over at the end.
+    /// If true, all replica moves must have finished by the end of the run.
     pub moves_end: bool,
     pub checkers: Vec<Checker>,
     /// Minimum counts of observed events. A run below them is vacuous and fails.
     pub sights: BTreeMap<Sight, u64>,
     /// Minimum counts of injected faults. A run below them is vacuous and fails.
     pub faults: BTreeMap<Kind, u64>,
-    /// Lines of logs that this scenario explains, beside those that its faults explain by themselves: parts of lines.
+    /// Substrings of log lines that are expected in this scenario, in addition to those that its faults explain.
     pub logs: Vec<String>,
 }
 
@@ -147,10 +147,10 @@ impl Default for Expect {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScenarioError {
-    /// It is not TOML, or has a key or a value that it cannot have.
+    /// The file is not valid TOML, or has an unknown key or an unparsable value.
     #[error("the scenario cannot be read: {0}")]
     Form(String),
-    /// A value makes no sense.
+    /// A value is out of range or conflicts with another.
     #[error("`{field}` of the scenario {why}")]
     Field {
         /// The path of the key.
@@ -160,14 +160,14 @@ pub enum ScenarioError {
     },
 }
 
-/// Longer than this no phase may be: a day.
+/// The maximum duration of a phase: one day.
 const PHASE_MS_MAX: u64 = 86_400_000;
 
 impl Scenario {
-    /// Reads and checks one.
+    /// Parses and validates a scenario.
     ///
     /// # Errors
-    /// The first key that is wrong, with its place or its path.
+    /// Returns the first error, with its position in the file or the path of its key.
     pub fn from_toml(text: &str) -> Result<Scenario, ScenarioError> {
         let scenario: Scenario =
             toml::from_str(text).map_err(|error| ScenarioError::Form(error.to_string().trim_end().to_owned()))?;
@@ -178,15 +178,15 @@ impl Scenario {
     /// Serialises the scenario in its file format.
     ///
     /// # Errors
-    /// A number that TOML cannot hold (above 2^63).
+    /// Fails if a number is too large for TOML (above 2^63).
     pub fn to_toml(&self) -> Result<String, ScenarioError> {
         toml::to_string(self).map_err(|error| ScenarioError::Form(error.to_string()))
     }
 
-    /// Whether it makes sense.
+    /// Checks that all values are in range and consistent with each other.
     ///
     /// # Errors
-    /// The first field that does not.
+    /// Returns an error that names the first invalid field.
     pub fn check(&self) -> Result<(), ScenarioError> {
         let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         let is_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_word);
@@ -230,15 +230,15 @@ impl Scenario {
         })
     }
 
-    /// Nothing is done: a scenario of load alone.
+    /// Returns true if the scenario only runs the workload and injects no faults.
     fn is_calm(&self) -> bool {
         self.steps.is_empty() && self.space.is_none()
     }
 
-    /// The schedule for `seed`: generated from `space`, or else the fixed steps.
+    /// Returns the schedule for `seed`, which is generated from `space` if that is set and uses `steps` otherwise.
     ///
     /// # Errors
-    /// Those of [`Space::generate`].
+    /// Fails if `space` is invalid; see [`FaultSpace::generate`].
     pub fn schedule(&self, seed: u64) -> Result<Schedule, ScenarioError> {
         match &self.space {
             Some(space) => {
@@ -248,7 +248,7 @@ impl Scenario {
         }
     }
 
-    /// A phase's planned duration; 0 for phases that end by themselves.
+    /// Returns a phase's planned duration, or 0 for a phase that lasts until its work is done.
     pub fn length_ms(&self, phase: Phase) -> u64 {
         match phase {
             Phase::Baseline => self.phases.baseline_ms,

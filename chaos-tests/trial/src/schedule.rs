@@ -1,4 +1,4 @@
-//! Faults in time: what is done to a cluster, printable, replayable, shrinkable.
+//! Fault schedules: timed faults that can be printed, replayed and shrunk. The text format has one step per line:
 //!
 //! ```text
 //! seed 42
@@ -25,11 +25,11 @@ named! {
     "phase of a move" MovePhase {
         /// The new replica was allocated; it may be empty.
         Begun = "begun",
-        /// It is a learner of the group and catches up.
+        /// The new replica is a learner and is catching up.
         Learner = "learner",
         /// The membership is joint.
         Joint = "joint",
-        /// The old replica is out and not destroyed yet.
+        /// The old replica has left the group but has not been deleted yet.
         Leaving = "leaving",
     }
 }
@@ -37,11 +37,11 @@ named! {
 /// A condition that a step waits for once it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trigger {
-    /// `training 90%`: a job has done so much of its epochs.
+    /// `training 90%`: a training job has completed this percentage of its epochs.
     Training { percent: u8 },
-    /// `move joint`: a replica is on its way and so far.
+    /// `move joint`: a replica move has reached this phase.
     Move(MovePhase),
-    /// `model staged`: a version waits for its activation.
+    /// `model staged`: a model version is waiting to be activated.
     Staged,
 }
 
@@ -77,35 +77,35 @@ impl FromStr for Trigger {
     }
 }
 
-/// A fault at its time.
+/// A fault with its start time, an optional duration and an optional trigger.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Step {
-    /// Milliseconds from the beginning of [`crate::Phase::Chaos`].
+    /// The start time, in milliseconds from the start of [`crate::RunPhase::Chaos`].
     pub at_ms: u64,
-    /// After so many milliseconds it is undone; `None` until the phase ends.
+    /// The time after which the fault is undone. With `None` it lasts until the phase ends.
     pub for_ms: Option<u64>,
-    /// From its time on it waits for this; where that does not come before the phase ends, it is skipped.
+    /// A condition to wait for after the start time. The step is skipped if it is not met before the phase ends.
     pub when: Option<Trigger>,
     pub fault: Fault,
 }
 
 impl Step {
-    /// A fault that stays.
+    /// Creates a step whose fault lasts until the phase ends.
     pub fn at(at_ms: u64, fault: Fault) -> Step {
         Step { at_ms, for_ms: None, when: None, fault }
     }
 
-    /// A fault that is undone after `for_ms`.
+    /// Creates a step whose fault is undone after the given duration.
     pub fn during(at_ms: u64, for_ms: u64, fault: Fault) -> Step {
         Step { at_ms, for_ms: Some(for_ms), when: None, fault }
     }
 
-    /// The same, once this is the case.
+    /// Makes the step wait for `trigger` before its fault is injected.
     pub fn once(self, trigger: Trigger) -> Step {
         Step { when: Some(trigger), ..self }
     }
 
-    /// The end time, ignoring any wait for a trigger; `None` if the step has no duration.
+    /// Returns the end time, ignoring any wait for a trigger, or `None` if the step has no duration.
     pub fn until_ms(&self) -> Option<u64> {
         self.for_ms.map(|length| self.at_ms.saturating_add(length))
     }
@@ -141,29 +141,29 @@ as_text!(Trigger, Step);
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
-    /// Decides everything that is drawn while it is carried out.
+    /// Determines all random choices that are made while the schedule runs.
     pub seed: u64,
-    /// In the order of their times.
+    /// The steps, sorted by start time.
     pub steps: Vec<Step>,
 }
 
 impl Schedule {
-    /// Steps in the order of their times; those of one time as they are given.
+    /// Creates a schedule, sorting the steps by start time. Steps with equal times keep their order.
     pub fn new(seed: u64, mut steps: Vec<Step>) -> Schedule {
         steps.sort_by_key(|step| step.at_ms);
         Schedule { seed, steps }
     }
 
-    /// The seed for what the step at this place draws: the same in every replay, also where steps before it were dropped.
+    /// Returns the seed for a step's random choices. It is the same in every replay, even if other steps were removed.
     pub fn seed_of(&self, step: &Step) -> u64 {
-        // FNV-1a over the text of the step: its place changes when a schedule shrinks, its text does not.
+        // Hash the step's text with FNV-1a. Its index would change when shrinking removes earlier steps.
         let text = format!("{step}");
         text.bytes().fold(self.seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         })
     }
 
-    /// The time by which all steps have ended, ignoring waits for triggers.
+    /// Returns the time by which all steps have ended, ignoring waits for triggers.
     pub fn length_ms(&self) -> u64 {
         self.steps.iter().map(|step| step.until_ms().unwrap_or(step.at_ms)).max().unwrap_or(0)
     }
@@ -178,7 +178,7 @@ impl fmt::Display for Schedule {
 
 impl FromStr for Schedule {
     type Err = ParseError;
-    /// A step a line; empty lines and what follows `#` say nothing.
+    /// Parses a `seed` line followed by one step per line. Empty lines and comments after `#` are ignored.
     fn from_str(text: &str) -> Result<Schedule, ParseError> {
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
         let mut lines = lines.filter(|line| !line.is_empty());

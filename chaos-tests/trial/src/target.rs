@@ -9,58 +9,58 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// Selects the members that a fault hits.
+/// Selects the members that a fault affects. Each variant's description begins with its text form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// `node-2`, `coordinator-1`.
+    /// `node-2`, `coordinator-1`: a member by name.
     Member(Member),
-    /// `leader-of-most-shards`: the running node that leads most groups; the lowest number of several.
+    /// `leader-of-most-shards`: the running node that leads the most groups. Ties go to the lowest number.
     MostLeaders,
-    /// `leader-of:users/3`.
+    /// `leader-of:users/3`: the leader of a group.
     LeaderOf(Group),
-    /// `follower-of:users/3`: the lowest running replica that does not lead it.
+    /// `follower-of:users/3`: the lowest-numbered running follower of a group.
     FollowerOf(Group),
     /// `follower`: the running node that leads fewest groups.
     Follower,
-    /// `coordinator-leader`.
+    /// `coordinator-leader`: the leader of the coordinators.
     CoordinatorLeader,
-    /// `coordinator-follower`: the lowest running coordinator that does not lead.
+    /// `coordinator-follower`: the lowest-numbered running coordinator that is not the leader.
     CoordinatorFollower,
-    /// `coordinator-majority`: the leader and as many others as a majority takes.
+    /// `coordinator-majority`: the leader and enough other coordinators to form a majority.
     CoordinatorMajority,
-    /// `majority-of:users/3`: its leader and as many other replicas as a majority takes.
+    /// `majority-of:users/3`: a group's leader and enough other replicas to form a majority.
     MajorityOf(Group),
-    /// `move-source`: where the replica that is on its way leaves.
+    /// `move-source`: the source node of the replica move in progress.
     MoveSource,
-    /// `move-target`: where it goes to.
+    /// `move-target`: the destination node of the replica move in progress.
     MoveTarget,
-    /// `training-driver`: who leads the training job that runs.
+    /// `training-driver`: the driver of the running training job.
     TrainingDriver,
-    /// `random(2)`: so many running nodes, drawn with the schedule's seed.
+    /// `random(2)`: the given number of running nodes, sampled with the schedule's seed.
     Random(u32),
     /// `all`: every member.
     All,
-    /// `all-nodes`.
+    /// `all-nodes`: every node.
     AllNodes,
-    /// `all-coordinators`.
+    /// `all-coordinators`: every coordinator.
     AllCoordinators,
     /// `zone:a`: every member of a zone.
     Zone(String),
-    /// `rest`: everybody whom the other sides of the fault do not name.
+    /// `rest`: all members that the fault's other targets do not select.
     Rest,
-    /// `node-1+node-3`: all of these.
+    /// `node-1+node-3`: the union of several targets.
     Many(Vec<Target>),
 }
 
-/// A member as it is at the moment when a fault is to happen.
+/// A member's state and Raft roles at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Actor {
     pub member: Member,
-    /// Its failure domain; empty where there are none.
+    /// The member's failure domain; empty if the cluster has no zones.
     #[serde(default)]
     pub zone: String,
-    /// Its process runs: neither dead nor paused.
+    /// True if the process is running and not paused.
     pub is_up: bool,
     /// The groups that it leads.
     #[serde(default)]
@@ -71,19 +71,19 @@ pub struct Actor {
 }
 
 impl Actor {
-    /// One that has no zone, leads nothing and holds nothing.
+    /// Creates a member that has no zone and no replicas.
     pub fn idle(member: Member, is_up: bool) -> Actor {
         Actor { member, zone: String::new(), is_up, leads: BTreeSet::new(), holds: BTreeSet::new() }
     }
 }
 
-/// The cluster as it is at the moment when a fault is to happen: what roles are resolved against.
+/// The roles of all members at one point in time, against which fault targets are resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scene {
-    /// Every member that the world knows, dead ones too.
+    /// Every member known to the backend, including those that are down.
     pub actors: Vec<Actor>,
-    /// Source and target of a replica on its way.
+    /// The source and destination of the replica move in progress, if any.
     #[serde(default)]
     pub moving: Option<(Option<Member>, Option<Member>)>,
     /// The driver of the running training job.
@@ -102,7 +102,7 @@ impl Scene {
         self.actors.iter().find(|actor| actor.is_up && actor.leads.contains(&group)).map(|actor| actor.member)
     }
 
-    /// The leader first, then other replicas, as many as a majority takes.
+    /// Selects a majority of a group's replicas, preferring the leader and then running members.
     fn majority(&self, group: Group, role: Role) -> BTreeSet<Member> {
         let is_of =
             |actor: &&Actor| actor.member.role == role && (group == Group::Catalog || actor.holds.contains(&group));
@@ -117,9 +117,11 @@ impl Scene {
 }
 
 impl Target {
-    /// The members that match in `scene`. Empty if none has the role; [`Target::Rest`] alone matches all.
+    /// Returns the members that this target selects, which is empty if none has the role. On its own,
+    /// [`FaultTarget::Rest`] selects all members.
     ///
-    /// `seed` decides what `random(n)` draws: give the schedule's seed and the step's place, so that a replay draws the same.
+    /// `seed` determines what `random(n)` selects. Pass [`crate::FaultSchedule::seed_for_step`], so that a replay
+    /// selects the same members.
     pub fn resolve(&self, scene: &Scene, seed: u64) -> BTreeSet<Member> {
         let one = |member: Option<Member>| member.into_iter().collect();
         match self {
@@ -155,7 +157,7 @@ impl Target {
         }
     }
 
-    /// Whether it names members for good, so that it means the same in every run.
+    /// Returns true if the target selects the same members in every run, regardless of their roles.
     pub fn is_fixed(&self) -> bool {
         match self {
             Target::Member(_) | Target::All | Target::AllNodes | Target::AllCoordinators | Target::Zone(_) => true,
@@ -165,7 +167,7 @@ impl Target {
     }
 }
 
-/// `count` of `from`, drawn with `seed`.
+/// Samples up to `count` members without replacement, deterministically for `seed`.
 fn draw(mut from: Vec<Member>, count: u32, seed: u64) -> BTreeSet<Member> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut drawn = BTreeSet::new();
@@ -182,7 +184,7 @@ impl From<Member> for Target {
 }
 
 impl FromIterator<Member> for Target {
-    /// All of these members.
+    /// Builds a target that selects exactly these members.
     fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Target {
         let mut targets: Vec<Target> = members.into_iter().map(Target::Member).collect();
         if targets.len() == 1 { targets.remove(0) } else { Target::Many(targets) }
@@ -211,7 +213,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// Targets that are one word.
+/// The targets that are written as a single keyword.
 const PLAIN: &[(&str, Target)] = &[
     ("leader-of-most-shards", Target::MostLeaders),
     ("follower", Target::Follower),
@@ -228,7 +230,7 @@ const PLAIN: &[(&str, Target)] = &[
     ("nobody", Target::Many(Vec::new())),
 ];
 
-/// Names of zones: what stands in one word without meaning something else.
+/// Returns true for 1 to 64 ASCII letters, digits, `-` and `_`. Other characters could clash with the target syntax.
 pub(crate) fn is_zone(zone: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     (1..=64).contains(&zone.len()) && zone.bytes().all(is_plain)

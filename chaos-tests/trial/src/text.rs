@@ -1,9 +1,10 @@
-//! Reading one line of words: what a fault, a step and a trigger are written in.
+//! Helpers for parsing the one-line text formats of faults, steps and triggers.
 
 use crate::name::Group;
 use crate::target::Target;
 use std::str::FromStr;
 
+/// An error in parsing a name, fault, step or schedule from text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be read from `{text}`: {why}")]
 pub struct ParseError {
@@ -16,7 +17,7 @@ pub struct ParseError {
 }
 
 impl ParseError {
-    /// An error about `text`.
+    /// Creates an error for the input `text`, of which it retains the first 120 characters.
     pub fn new(what: &'static str, text: &str, why: impl Into<String>) -> ParseError {
         ParseError { what, text: text.chars().take(120).collect(), why: why.into() }
     }
@@ -46,7 +47,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// Takes `literal` if it is next.
+    /// Consumes the next word if it equals `literal`, and returns whether it did.
     pub(crate) fn take(&mut self, literal: &str) -> bool {
         self.words.next_if(|word| *word == literal).is_some()
     }
@@ -68,7 +69,7 @@ impl<'a> Words<'a> {
         self.parsed("a shard, such as users/3,")
     }
 
-    /// A number with its unit, such as `50ms`.
+    /// Parses a number followed by its unit, such as `50ms`.
     pub(crate) fn number<T: FromStr>(&mut self, unit: &str) -> Result<T, ParseError> {
         let word = self.word(&format!("a number in {unit}"))?;
         match word.strip_suffix(unit).and_then(|digits| digits.parse().ok()) {
@@ -77,7 +78,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// A percentage from 0 to 100.
+    /// Parses a percentage from 0 to 100.
     pub(crate) fn percent(&mut self) -> Result<u8, ParseError> {
         match self.number("%")? {
             percent @ 0..=100 => Ok(percent),
@@ -85,7 +86,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// A length of time in `ms` or `s`; milliseconds.
+    /// Parses a duration in `ms` or `s`, and returns it in milliseconds.
     pub(crate) fn duration_ms(&mut self) -> Result<u64, ParseError> {
         let word = self.word("a length of time")?;
         let number = |digits: &str, factor: u64| digits.parse::<u64>().ok()?.checked_mul(factor);
@@ -99,7 +100,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The rest of the line must be empty.
+    /// Fails if any word remains on the line.
     pub(crate) fn end(mut self) -> Result<(), ParseError> {
         match self.words.next() {
             None => Ok(()),
@@ -107,17 +108,17 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The remainder of the line, verbatim.
+    /// Returns the remainder of the line, verbatim.
     pub(crate) fn rest(mut self) -> &'a str {
         match self.words.next() {
-            // `word` is a slice of `line`, so its place in it is the difference of their addresses.
+            // `word` is a slice of `line`, so its offset is the difference of their addresses.
             Some(word) => &self.line[word.as_ptr() as usize - self.line.as_ptr() as usize..],
             None => "",
         }
     }
 }
 
-/// Serialises a type as its text form, and reads it back through `FromStr`.
+/// Implements serde's traits for a type through its `Display` and `FromStr` implementations.
 macro_rules! as_text {
     ($($name:ty),+) => {$(
         impl serde::Serialize for $name {
@@ -134,7 +135,8 @@ macro_rules! as_text {
 }
 pub(crate) use as_text;
 
-/// A fieldless enum whose variants have one name each: `ALL`, `name()`, `Display`, `FromStr`, serde as text.
+/// Declares a fieldless enum whose variants each have a name, and derives `ALL`, `name()`, `Display`, `FromStr` and
+/// serialization as text.
 macro_rules! named {
     ($(#[$doc:meta])* $what:literal $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal),+ $(,)? }) => {
         $(#[$doc])*
@@ -142,10 +144,10 @@ macro_rules! named {
         pub enum $name { $($(#[$variant_doc])* $variant),+ }
 
         impl $name {
-            /// All of them, in order.
+            /// All variants, in declaration order.
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
-            /// Its name in text and JSON.
+            /// Returns the variant's name in text and JSON.
             pub fn name(self) -> &'static str {
                 match self { $($name::$variant => $text),+ }
             }

@@ -1,4 +1,4 @@
-//! The client workload of a run: rates, shares, and the calls generated from a seed.
+//! The client workload of a run: request rates, the mix of calls, and their generation from a seed.
 
 use crate::history::{Call, Consent};
 use rand_chacha::ChaCha8Rng;
@@ -6,51 +6,53 @@ use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Rates and shares. Users are `u0`, `u1`, ...; items `i0`, `i1`, ...
+/// The rates and mix of client calls. User ids are `u0`, `u1`, ... and item ids are `i0`, `i1`, ...
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workload {
-    /// Writes a second, of all kinds together.
+    /// The total number of writes per second.
     pub writes_per_s: f64,
-    /// Queries and reads a second, of all kinds together.
+    /// The total number of queries and other reads per second.
     pub reads_per_s: f64,
     pub users: u32,
     pub items: u32,
-    /// Items of an answer.
+    /// The number of items that a query requests.
     pub n: u32,
-    /// Writes that set a user's consent, of 100; half of them opt out.
+    /// The percentage of writes that set a user's consent. Half of them opt out.
     pub consent_percent: u8,
-    /// Writes that replace a block list, of 100.
+    /// The percentage of writes that replace a block list.
     pub blocks_percent: u8,
-    /// Writes that take an item down or show it again, of 100.
+    /// The percentage of writes that take an item down or restore it.
     pub take_down_percent: u8,
-    /// Writes that replace a profile, of 100.
+    /// The percentage of writes that replace a profile.
     pub profile_percent: u8,
-    /// Writes that erase a user, of 100.
+    /// The percentage of writes that erase a user.
     pub erase_percent: u8,
-    /// Writes that delete an item or put it again, of 100.
+    /// The percentage of writes that delete an item or put it again.
     pub delete_percent: u8,
-    /// Writes that change the schema, of 100. It is the cluster's, and not for a cluster that others use.
+    /// The percentage of writes that change the schema. The schema is cluster-wide, so leave this at 0 on a shared
+    /// cluster.
     #[serde(skip_serializing_if = "is_zero")]
     pub schema_percent: u8,
-    /// Events that are taken back once they are acked, of 100.
+    /// The percentage of events that are deleted after they are acknowledged.
     pub take_back_percent: u8,
-    /// Reads of consent, block lists, users, items and the catalog, of 100 reads; the rest are queries.
+    /// The percentage of reads that fetch consent, block lists, users, items or cluster metadata. The rest are queries.
     pub state_percent: u8,
-    /// Events that are sent again under their id although they were acked, of 100.
+    /// The percentage of acknowledged events that are resent under the same id.
     pub repeat_percent: u8,
-    /// Times of a higher rate, open loop.
+    /// Periods of increased open-loop load.
     pub surges: Vec<Surge>,
-    /// An account with a history such as no person has; `None` for none.
+    /// An optional account with an abnormally long history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub crawler: Option<Crawler>,
-    /// Items that nobody knew before the chaos phase, each with five events at its beginning.
+    /// The number of new items that appear at the start of the chaos phase, with five events each.
     #[serde(skip_serializing_if = "is_none")]
     pub newcomers: u32,
-    /// Clients that ask for megabytes in the chaos phase and read a kilobyte a second.
+    /// The number of clients that request megabytes during the chaos phase and read one kilobyte per second.
     #[serde(skip_serializing_if = "is_none")]
     pub slow_readers: u32,
-    /// Clients that ask for long lists in the chaos phase, hundreds at a time, and read them as fast as they come.
+    /// The number of clients that request hundreds of long lists at a time during the chaos phase, and read them at
+    /// full speed.
     #[serde(skip_serializing_if = "is_none")]
     pub greedy_readers: u32,
 }
@@ -65,27 +67,27 @@ fn is_zero(percent: &u8) -> bool {
     *percent == 0
 }
 
-/// The user of [`Crawler`].
+/// The user id of the account that [`CrawlerSpec`] describes.
 pub const CRAWLER: &str = "crawler";
 
-/// A crawler, a monitor, or everybody who has no account: one user who has seen nearly everything.
+/// One user who has seen nearly every item, such as a crawler, a monitor, or an id shared by all anonymous visitors.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Crawler {
-    /// Items that it saw before the baseline, each once.
+    /// The number of items that the user has seen, once each, before the baseline phase.
     pub items: u32,
-    /// Queries for it a second, from the beginning of the chaos phase on.
+    /// Queries per second for this user, from the start of the chaos phase.
     pub reads_per_s: f64,
 }
 
-/// A time of a higher rate.
+/// A period of increased load.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Surge {
-    /// From the beginning of the chaos phase.
+    /// The start time, relative to the start of the chaos phase.
     pub at_ms: u64,
     pub for_ms: u64,
-    /// So many times the rates.
+    /// The factor by which the request rates are multiplied.
     pub factor: f64,
 }
 
@@ -116,14 +118,14 @@ impl Default for Workload {
     }
 }
 
-/// More a second than any machine of ours can send.
+/// An upper bound on rates, above what any test machine can send.
 const RATE_MAX: f64 = 1_000_000.0;
 
 impl Workload {
-    /// Whether it makes sense: else the key and what is wrong with it.
+    /// Checks that all rates, counts and percentages are in range.
     ///
     /// # Errors
-    /// The first key that does not.
+    /// Returns the first invalid key and a description of the problem.
     pub fn check(&self) -> Result<(), (&'static str, &'static str)> {
         let is_rate = |rate: f64| rate.is_finite() && (0.0..=RATE_MAX).contains(&rate);
         let sum: u32 = self.shares().into_iter().map(u32::from).sum();
@@ -150,7 +152,7 @@ impl Workload {
         rules.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, field, why)| Err((field, why)))
     }
 
-    /// Of 100 writes, those that are no event: consent, blocks, take-downs, profiles, erasures, deletions, changes of the schema.
+    /// Returns the percentages of the writes that are not events, in the order that `generate_write` matches on.
     fn shares(&self) -> [u8; 7] {
         [
             self.consent_percent,
@@ -163,15 +165,16 @@ impl Workload {
         ]
     }
 
-    /// The rate multiplier at a given time in the chaos phase.
+    /// Returns the rate multiplier at a given time in the chaos phase. Of overlapping surges, the largest applies.
     pub fn factor_at(&self, at_ms: u64) -> f64 {
         let now =
             self.surges.iter().filter(|surge| (surge.at_ms..surge.at_ms.saturating_add(surge.for_ms)).contains(&at_ms));
         now.map(|surge| surge.factor).fold(1.0, f64::max)
     }
 
-    /// The write of a number: always the same for a seed. Event ids are `{name}-{number}`; give a name of its own to every source of
-    /// numbers in a run.
+    /// Generates the write with the given sequence number, deterministically for a seed.
+    ///
+    /// Event ids are `{name}-{number}`, so each sequence in a run needs its own `name`, or ids would collide.
     pub fn write(&self, seed: u64, name: &str, number: u64) -> Call {
         let mut draw = Draw::of(seed, number, 1);
         let user = format!("u{}", draw.below(self.users));
@@ -197,7 +200,7 @@ impl Workload {
         }
     }
 
-    /// The read or query of a number: always the same for a seed.
+    /// Generates the read or query with the given sequence number, deterministically for a seed.
     pub fn read(&self, seed: u64, number: u64) -> Call {
         let mut draw = Draw::of(seed, number, 2);
         let user = format!("u{}", draw.below(self.users));
@@ -219,18 +222,18 @@ impl Workload {
         }
     }
 
-    /// Whether the acked event of a number is sent once more.
+    /// Returns true if the event with this sequence number is to be resent after it is acknowledged.
     pub fn repeats(&self, seed: u64, number: u64) -> bool {
         Draw::of(seed, number, 3).share(&[self.repeat_percent]).is_some()
     }
 
-    /// Whether the acked event of a number is taken back.
+    /// Returns true if the event with this sequence number is to be deleted after it is acknowledged.
     pub fn takes_back(&self, seed: u64, number: u64) -> bool {
         Draw::of(seed, number, 4).share(&[self.take_back_percent]).is_some()
     }
 }
 
-/// Draws of one call, independent of all others.
+/// The random stream for one call, which is independent of the streams of all other calls.
 struct Draw(ChaCha8Rng);
 
 impl Draw {
@@ -244,7 +247,7 @@ impl Draw {
         (self.0.next_u64() % u64::from(end.max(1))) as u32
     }
 
-    /// In which of these shares of 100 the draw falls, if in one.
+    /// Picks an index with the given probabilities in percent. Returns `None` with the remaining probability.
     fn share(&mut self, shares: &[u8]) -> Option<usize> {
         let mut drawn = self.below(100);
         for (place, share) in shares.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The environment that executes a schedule: the simulation, the lab, or a cluster that an engineer named.
+//! The backend that executes a schedule: the simulation, a local cluster, or an operator's existing cluster.
 
 use crate::fault::{Fault, Kind};
 use crate::name::Member;
@@ -9,68 +9,68 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 named! {
-    /// The environment in which a trial runs.
+    /// The environment in which a chaos run takes place.
     "world" WorldKind {
-        /// A whole cluster in one process, time and chance included: the same seed gives the same run.
+        /// A whole cluster in one process, with simulated time and randomness. The same seed gives the same run.
         Sim = "sim",
         /// Real processes on one machine.
         Lab = "lab",
-        /// A cluster that an engineer named.
+        /// An existing cluster that an operator specifies.
         Drill = "drill",
     }
 }
 
 named! {
-    /// The parts of a run, in order.
+    /// The phases of a run, in order.
     "phase" Phase {
-        /// Load alone: what is right without faults.
+        /// The workload runs without faults, as a reference.
         Baseline = "baseline",
-        /// The schedule, under load.
+        /// The schedule's faults are injected while the workload runs.
         Chaos = "chaos",
-        /// Everything is undone.
+        /// All faults are undone.
         Heal = "heal",
-        /// Load goes on; what must come back does.
+        /// The workload continues while the cluster recovers.
         Converge = "converge",
-        /// No load; everything is read and exported.
+        /// The workload has stopped, and the final state is read and exported.
         Audit = "audit",
     }
 }
 
-/// The outcome of injecting a fault. A world that cannot report one of these three must abort the run, which is then
-/// void.
+/// The outcome of injecting a fault. A backend that cannot report one of these three must abort the run, which is then
+/// invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "applied", rename_all = "snake_case")]
 pub enum Applied {
-    /// It is so now.
+    /// The fault took effect.
     Installed {
-        /// In words, for a report: `killed node-2 (pid 4711)`.
+        /// A description for reports, such as `killed node-2 (pid 4711)`.
         what: String,
-        /// The affected members, as needed by [`Fault::undone`].
+        /// The affected members, as needed by [`Fault::inverse`].
         on: BTreeSet<Member>,
     },
-    /// Nothing was done, on purpose: nobody plays the role, or this world cannot do it.
+    /// Nothing was done, for example because no member has the targeted role or the backend lacks this fault.
     Skipped { why: String },
-    /// It may be so or not; checkers take it for either.
+    /// The fault may or may not have taken effect. Checkers allow for both.
     Indeterminate { why: String },
 }
 
 impl Applied {
-    /// It is so now, for these members.
+    /// Creates the result of a fault that took effect on the given members.
     pub fn installed(what: impl Into<String>, on: impl IntoIterator<Item = Member>) -> Applied {
         Applied::Installed { what: what.into(), on: on.into_iter().collect() }
     }
 
-    /// Nothing was done.
+    /// Creates the result of a fault that was skipped.
     pub fn skipped(why: impl Into<String>) -> Applied {
         Applied::Skipped { why: why.into() }
     }
 
-    /// It may be so or not.
+    /// Creates the result of a fault whose effect is unknown.
     pub fn indeterminate(why: impl Into<String>) -> Applied {
         Applied::Indeterminate { why: why.into() }
     }
 
-    /// Whether it is so for certain.
+    /// Returns true if the fault definitely took effect.
     pub fn is_installed(&self) -> bool {
         matches!(self, Applied::Installed { .. })
     }
@@ -86,28 +86,29 @@ impl std::fmt::Display for Applied {
     }
 }
 
-/// A cluster to which faults can be done.
+/// A cluster into which faults can be injected.
 ///
-/// Everything that a world does is told in what it returns; an error inside is [`Applied::Indeterminate`] where the fault may have happened,
-/// and [`Applied::Skipped`] where it surely did not.
+/// A backend reports all its actions through its return values. It maps an internal error to
+/// [`InjectionResult::Indeterminate`] if the fault may have taken effect, and to [`InjectionResult::Skipped`] if it
+/// definitely did not.
 pub trait World {
     fn kind(&self) -> WorldKind;
 
-    /// Whether it can do such a fault at all, and why not.
+    /// Checks whether this backend can inject faults of the given kind.
     ///
     /// # Errors
-    /// The reason, for a person: `needs root`, `tc is missing`.
+    /// Returns a human-readable reason if it cannot, such as `needs root` or `tc is missing`.
     fn can(&self, kind: Kind) -> Result<(), String>;
 
-    /// The cluster as it is now, for [`crate::Target::resolve`].
+    /// Returns the members' current roles, for [`crate::FaultTarget::resolve`].
     fn scene(&mut self) -> Scene;
 
-    /// Whether what a step waits for is the case now; `Err` where this world cannot tell.
+    /// Returns true if the trigger's condition currently holds.
     ///
     /// # Errors
-    /// The reason, for a person.
+    /// Returns a human-readable reason if this backend cannot evaluate the trigger.
     fn holds(&mut self, trigger: &Trigger) -> Result<bool, String>;
 
-    /// Does it. `seed` is for `random(n)` and everything else that is drawn.
+    /// Injects a fault. `seed` determines all random choices, such as the members that `random(n)` selects.
     fn apply(&mut self, fault: &Fault, seed: u64) -> Applied;
 }

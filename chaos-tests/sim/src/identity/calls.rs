@@ -5,9 +5,10 @@ use crate::reading;
 use docent_trial::history::{Answer, IdentityCall, IdentityOutcome, Missing, Outcome, UserState};
 use serde_json::{Value, json};
 
-/// The item of every event. It is not one of the main workload's, whose checkers count the events of each item.
+/// The item id used in every event. The main workload must not use it, because its checkers count events per item.
 const EVENT_ITEM: &str = "welcome";
-/// Items of an answer: most of the catalog, so that an ignored block shows.
+/// The number of items to request. It covers most of the catalog, so a blocked item would appear if the block were
+/// ignored.
 const ANSWER_ITEMS: u32 = 12;
 
 pub(super) struct HttpRequest {

@@ -1,4 +1,4 @@
-//! Generates what one person does: a history under each id, merges with calls that race them, and calls afterwards.
+//! Generates one person's calls: events under each id, merges with calls that race against them, and later reads.
 
 use crate::chance::Chance;
 use crate::workload;
@@ -6,10 +6,10 @@ use docent_trial::history::{ConsentFlag, IdentityCall, SnapshotSource};
 
 /// The calls of a race start within this many milliseconds, which is about as long as a merge takes.
 const RACE_MS: u64 = 30;
-/// A gateway has written an answer to the recommendation store after this many milliseconds.
+/// The time after which a gateway has written a response to the recommendation store, in milliseconds.
 const ANSWER_STORED_MS: u64 = 250;
 
-/// Merges as pairs of a visitor's and an account's index among the person's ids.
+/// The sets of merges to choose from. Each merge is a pair of indexes into the person's ids: (visitor, account).
 const MERGE_PATTERNS: &[&[(usize, usize)]] = &[
     &[(0, 1)],
     &[(0, 1)],
@@ -39,7 +39,7 @@ pub(super) struct Step {
     pub(super) action: Action,
 }
 
-/// The steps of a stage run concurrently. A stage starts when the one before it has ended.
+/// One person's ids and calls. The steps of a stage run concurrently, and the stages run in order.
 pub(super) struct PersonScript {
     pub(super) ids: Vec<String>,
     pub(super) stages: Vec<Vec<Step>>,
@@ -73,7 +73,7 @@ impl PersonScript {
 }
 
 impl ScriptBuilder<'_> {
-    /// One id in five stays unknown to the cluster.
+    /// Sends a first event for most ids. One id in five gets none, and stays unknown to the cluster.
     fn first_events(&mut self) -> Vec<Step> {
         let mut steps = Vec::new();
         for index in 0..self.ids.len() {
@@ -84,7 +84,7 @@ impl ScriptBuilder<'_> {
         steps
     }
 
-    /// Stores an answer for the first visitor, and sometimes restricts or erases an id.
+    /// Stores a recommendation for the first visitor, and sometimes adds a block, an opt-out or an erasure.
     fn before_merges(&mut self) -> Vec<Step> {
         let mut steps = vec![
             self.step(0, IdentityCall::Recommend {}),
@@ -105,7 +105,7 @@ impl ScriptBuilder<'_> {
 
     fn race(&mut self, merges: &[(usize, usize)]) -> Vec<Step> {
         let mut steps: Vec<Step> = merges.iter().map(|merge| self.merge(*merge)).collect();
-        // Merges start early and close together, so that they meet each other and the other calls meet all their steps.
+        // Merges start early and close together, so that they overlap and the other calls can hit any of their steps.
         for step in &mut steps {
             step.delay_ms /= 3;
         }
@@ -185,7 +185,8 @@ impl ScriptBuilder<'_> {
         self.step(index, IdentityCall::Block { item })
     }
 
-    /// Prefers `train`, because the other two flags excuse missing events and stored answers.
+    /// Opts out of one flag, most often `train`, because the other two make the checkers accept missing events and
+    /// stored recommendations.
     fn opt_out(&mut self, index: usize) -> Step {
         let flags = [ConsentFlag::Train, ConsentFlag::Train, ConsentFlag::Recommend, ConsentFlag::Collect];
         let flag = *self.chance.pick(&flags);

@@ -42,7 +42,7 @@ impl From<Error> for SnapshotError {
 
 type SnapshotResult = std::result::Result<Contents, SnapshotError>;
 
-/// An errand that takes a backup or an export, and leaves `slot` empty if that takes longer than `timeout`.
+/// Returns a host task that takes a backup or an export. It leaves `slot` empty if that takes longer than `timeout`.
 pub(super) fn errand(source: SnapshotSource, timeout: Duration, slot: Slot<SnapshotResult>) -> Errand {
     Box::new(move |gateway| {
         async move {
@@ -97,7 +97,7 @@ fn restore(machine: UserShard, pages: Vec<StatePage>) -> Result<MemView> {
     let backup = BackupId::default();
     let mut view = MemView::default();
     let mut last_outcome = UserOutcome::Done;
-    // An empty first part begins the restore, also of a shard without records.
+    // An empty first page starts the restore, even for a shard without records.
     let pages = std::iter::once(StatePage::Records(Vec::new())).chain(pages);
     for (seq, page) in (0..).zip(pages) {
         let command = match page {
@@ -126,7 +126,7 @@ fn restore(machine: UserShard, pages: Vec<StatePage>) -> Result<MemView> {
 
 impl Contents {
     fn add_shard(&mut self, machine: UserShard, view: &MemView) -> Result<()> {
-        // The keys of events count too, so that events without a user's record are not overlooked.
+        // Event keys are scanned too, so that events without a user record are not overlooked.
         let mut user_ids = BTreeSet::new();
         view.scan(b"", None, &mut |record_key, _| {
             if let Some(parts) = key::parts(record_key)

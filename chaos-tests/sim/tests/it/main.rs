@@ -1,4 +1,5 @@
-//! The simulation is deterministic, and Docent keeps its promises in it: a few seeds here, hundreds in `make chaos`.
+//! Checks that the simulation is deterministic and that Docent's guarantees hold in it. These tests run a few seeds,
+//! and `make chaos` runs hundreds.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

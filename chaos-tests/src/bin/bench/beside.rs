@@ -1,7 +1,7 @@
-//! `--against BINARY`: what a query costs this build and another one, side by side.
+//! `--against BINARY`: compares the cost of a query between this build and another one.
 //!
-//! Two clusters have the same events and models with the same settings. By turns each is asked for recommendations: by two clients that ask again as soon as
-//! they are answered, which tells the CPU time of a query, then at a fixed rate, which tells how long one waits.
+//! Two clusters get the same events and train models with the same settings. They are then measured alternately. Two
+//! closed-loop clients measure the CPU time per query, and a fixed-rate load measures latency.
 
 use crate::catalogue::World;
 use crate::{Args, query};
@@ -25,14 +25,14 @@ const MODELS: [(&str, &str); 4] = [
     ("graph", "--algorithm graph --holdout 0"),
     ("blend", "--algorithm blend --blend-with ials --dim 64 --epochs 2"),
 ];
-/// Clients that ask without a pause.
+/// The number of closed-loop clients, each of which sends its next query as soon as it has a response.
 const CLIENTS: usize = 2;
 /// Duration of each kind of load on one cluster before switching to the other.
 const TURN: Duration = Duration::from_secs(5);
 
 type Figure = fn(&Turn) -> f64;
 
-/// One cluster's measurements in one turn.
+/// The measurements of one cluster in one round.
 struct Turn {
     cpu_ms: f64,
     p99_ms: f64,
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &Args, other: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Imports the same into both clusters; gives users who have a history.
+/// Imports the same data into every cluster and returns the users who have a history.
 pub(crate) fn data(args: &Args, dir: &Path, labs: &[(&Lab, std::path::PathBuf)]) -> Result<Vec<String>> {
     let Some(items) = args.items else {
         let split = Split::find(dir, args.generated)?;
@@ -99,7 +99,7 @@ pub(crate) fn data(args: &Args, dir: &Path, labs: &[(&Lab, std::path::PathBuf)])
     Ok(events.lines().filter_map(user).collect::<std::collections::BTreeSet<_>>().into_iter().collect())
 }
 
-/// Runs a build's own tool against its cluster: another one may not speak its API.
+/// Runs a build's own CLI against its cluster, because the CLI of another build may be incompatible with its API.
 fn tool(lab: &Lab, program: &Path, arguments: &[&str]) -> Result<()> {
     let output = Command::new(program).args(arguments).env("DOCENT_NODES", lab.addresses().join(",")).output()?;
     ensure!(
@@ -121,7 +121,7 @@ fn turn(args: &Args, lab: &Lab, users: &[String]) -> Result<Turn> {
     Ok(Turn { cpu_ms, p99_ms: open.percentile_ms(0.99) })
 }
 
-/// CPU-milliseconds of all members for a query, while clients ask without a pause.
+/// Returns the CPU milliseconds per query, summed over all members, under closed-loop load.
 pub(crate) fn cpu_ms(lab: &Lab, span: Duration, ask: impl Fn(usize) -> Result<()> + Sync) -> Result<f64> {
     let (before, end) = (Cost::now(lab)?, Instant::now() + span);
     let next = std::sync::atomic::AtomicUsize::new(0);

@@ -1,9 +1,10 @@
-//! `--catalogue`: what an event costs a cluster with few items and one with many.
+//! `--catalogue`: compares the cost of ingesting an event across catalog sizes.
 //!
-//! Both import the generator's events: as many, of as many users, on items drawn by the same law of popularity. All items are there and the
-//! cluster is at rest before the first event comes. What counts is the CPU time of the members, with what the import leaves to do.
+//! Each cluster imports the same number of generated events from the same number of users, with the same popularity
+//! distribution. All items are imported and the cluster is idle before the first event arrives. The result is the
+//! members' CPU time, including the background work that follows the import.
 //!
-//! One difference belongs to the comparison: the more items there are, the more events bring one that had none.
+//! One difference is inherent in the comparison: in a larger catalog, more events are the first event for their item.
 
 use crate::{Args, SETTLE, imported};
 use anyhow::{Context, Result, ensure};
@@ -14,19 +15,19 @@ use docent_chaos::spread::Spread;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// 20 events each.
+/// The number of users, which gives 20 events per user.
 const USERS: &str = "30000";
 const EVENTS: &str = "600000";
-/// Maximum CPU time per event, relative to that with the first catalogue size.
+/// The maximum CPU time per event, relative to that of the first catalog size.
 const RATIO_MAX: f64 = 1.2;
 
-/// A generated data set.
+/// A generated dataset with a given number of items.
 pub(crate) struct World {
     items: u64,
     pub(crate) dir: PathBuf,
 }
 
-/// Imports into fresh clusters, those of different sizes by turns.
+/// Imports each dataset into a new cluster, interleaving the catalog sizes across rounds.
 pub(crate) fn run(args: &Args, dir: &Path) -> Result<()> {
     let worlds = args.catalogue.iter().map(|items| World::generate(dir, *items)).collect::<Result<Vec<_>>>()?;
     println!("{EVENTS} events of {USERS} users; three coordinators, three nodes, RF 3; CPU-us of all six per event");
@@ -60,7 +61,7 @@ impl World {
         Ok(World { items, dir })
     }
 
-    /// CPU-microseconds of all members per event.
+    /// Imports the dataset into a new cluster and returns the CPU microseconds per event, summed over all members.
     fn import(&self) -> Result<f64> {
         let lab = Lab::start(&Options::default())?;
         lab.docent(&["import", "items", self.dir.join("items.jsonl").to_str().context("path is not UTF-8")?])?;

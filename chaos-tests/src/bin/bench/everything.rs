@@ -1,6 +1,7 @@
-//! `--everything`: the cost of a query to the hybrid with metadata, context and all dials, beside plain iALS.
+//! `--everything`: compares plain iALS with the hybrid model using metadata, context and all re-ranking options.
 //!
-//! Two clusters hold the same data and are asked in turns. Times and metadata are synthetic and say nothing about taste.
+//! Two clusters hold the same data and are queried alternately. Timestamps and metadata are synthetic and unrelated to
+//! user preferences, so only the cost of a query is measured.
 
 use crate::{Args, beside};
 use anyhow::{Result, ensure};
@@ -17,14 +18,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// CPU time of a query, relative to plain iALS.
+/// The maximum CPU time of a query, relative to plain iALS.
 const RATIO_MAX: f64 = 4.0;
 const TURN: Duration = Duration::from_secs(2);
 /// Few enough users for all of them to be in the nodes' caches.
 const RETURNING: usize = 500;
 const YEAR_S: u32 = 365 * 86_400;
 
-/// Makes the request with a number, without its user.
+/// Builds the request body for a given request number, without the user id.
 type Request = fn(usize) -> Value;
 
 const PLAIN: Request = |_| json!({});
@@ -93,16 +94,17 @@ fn cpu(args: &Args, ials: &Cluster, hybrid: &Cluster, users: usize) -> Result<f6
     Ok(highest)
 }
 
-/// Asks the nodes in turn for the users in turn. Fails on an answer that is short, degraded or not personal.
+/// Returns a function that sends one query, rotating through the nodes and the users. It fails if the response is
+/// short, degraded or not personalized.
 fn client(cluster: &Cluster, users: usize) -> impl Fn(Request) -> Result<()> + Sync {
-    /// Shared by all clients, so that a new one does not begin with users who are cached.
+    /// The request counter. It is shared so that a new client does not start with users who are already cached.
     static ASKED: AtomicUsize = AtomicUsize::new(0);
     let nodes = [0, 1, 2].map(|node| cluster.lab.client(node));
     move |request| {
         let number = ASKED.fetch_add(1, Ordering::Relaxed);
         let mut request = request(number);
         request["user_id"] = json!((number * 7_919 % users).to_string());
-        // A slow answer belongs in the percentiles, not among the failures.
+        // Use a long deadline so that a slow response appears in the percentiles instead of failing.
         request["deadline_ms"] = json!(5_000);
         let answer = nodes[number % nodes.len()].recommend_with(request)?;
         ensure!(cluster.checked(&answer)?.len() == 10 && answer["backfilled"] != 10, "short or not personal: {answer}");
@@ -110,7 +112,8 @@ fn client(cluster: &Cluster, users: usize) -> impl Fn(Request) -> Result<()> + S
     }
 }
 
-/// Numbers the users in random order, because gowalla's first ones have the longest histories.
+/// Adds synthetic timestamps, context and metadata to a dataset. Users are numbered in random order, because gowalla's
+/// first users have the longest histories.
 fn synthesize(lists: &lists::Lists) -> (Vec<Event>, Metadata) {
     let mut lists: Vec<_> = lists.iter().collect();
     lists.sort_by_cached_key(|(user, _)| draw("order", user));
@@ -122,7 +125,7 @@ fn synthesize(lists: &lists::Lists) -> (Vec<Event>, Metadata) {
         }
     }
     let item = |item: u32| {
-        // Two draws make low numbers frequent, as some words are.
+        // Combining two random numbers favors low word ids, which imitates skewed word frequencies.
         let word = |at: u32| format!("word{}", draw("word", (item, at)) % (1 + draw("rarity", (item, at)) % 10_000));
         let title = [0, 1, 2, 3, 4].map(word).join(" ");
         let categories = [format!("kind{}", draw("kind", item) % 200), format!("group{}", draw("group", item) % 12)];
@@ -146,7 +149,7 @@ fn event(user: u32, item: u32) -> Event {
     Event { user, item, time_ms: (1_700_000_000 + i64::from(time % YEAR_S)) * 1_000, context }
 }
 
-/// A point in one square degree.
+/// Returns a location within a fixed area of one square degree.
 fn place(random: u32) -> String {
     format!("40.{:03},-73.{:03}", random % 1_000, random / 1_000 % 1_000)
 }

@@ -1,7 +1,12 @@
-//! `make bench`: import, idle and query figures of a three-node cluster, with the commands that made them. Fails where a figure misses
-//! its bound in the acceptance: 100 us of CPU an event, 15 % of a core when idle, no failed query. With `--catalogue` what an event costs
-//! with few items and with many, with `--against` what a query costs beside another build, with
-//! `--steering` what filters, boosts and caps add to it, with `--everything` what the hybrid, context and dials add.
+//! `make bench`: measures the import, idle and query cost of a three-node cluster, and prints the commands it ran.
+//!
+//! The run fails if it misses an acceptance threshold: 100 us of CPU per event, 15 % of a core when idle, and no failed
+//! queries. These flags select other benchmarks instead:
+//!
+//! - `--catalogue` compares the cost of an event across catalog sizes.
+//! - `--against` compares the cost of a query with another build.
+//! - `--steering` measures the overhead of filters, boosts and caps.
+//! - `--everything` measures the overhead of the hybrid model, context and re-ranking.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod beside;
@@ -21,50 +26,50 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// CPU-microseconds an event, all processes and the client together.
+/// The limit on CPU microseconds per event, summed over all members and the client.
 const EVENT_US_MAX: f64 = 100.0;
-/// Percent of one core, all six processes together.
+/// The limit on idle CPU usage as a percentage of one core, summed over all six processes.
 const IDLE_PERCENT_MAX: f64 = 15.0;
-/// After an import: compaction, snapshots and the last counts are the import's cost too.
+/// How long to keep measuring after an import, because compaction, snapshots and the final counts are part of its cost.
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// Measures a cluster of three coordinators and three nodes on this machine.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Imports, each into a fresh cluster
+    /// Number of rounds; each import uses a new cluster
     #[arg(long, default_value_t = 3)]
     repeats: usize,
     /// Duration of the idle measurement
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
-    /// Queries a second
+    /// Queries per second
     #[arg(long, default_value_t = 100.0)]
     rate: f64,
     /// Duration of the query load on each node
     #[arg(long, default_value_t = 30)]
     query_seconds: u64,
-    /// Generated data even where gowalla is here; the acceptance's figures are not about it
+    /// Use generated data even if gowalla is available; the acceptance thresholds do not apply to it
     #[arg(long)]
     generated: bool,
-    /// Instead of all that: what an event costs with so many items, and how many times that with each further number, such as 41000,1000000
+    /// Only compare the cost of an event across these catalog sizes, relative to the first, such as 41000,1000000
     #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
     catalogue: Vec<u64>,
-    /// Instead of all that: what a query costs this build and that of another docent program, by turns
+    /// Only compare the cost of a query between this build and another docent binary
     #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalogue")]
     against: Option<PathBuf>,
-    /// Instead of all that: the CPU time of filtered, boosted and capped queries beside plain ones, by turns
+    /// Only compare the CPU time of queries with filters, boosts and caps with that of plain queries
     #[arg(long, group = "queries", conflicts_with = "catalogue")]
     steering: bool,
-    /// Instead of all that: the CPU time and latency of the hybrid with context and all dials, beside plain ials
+    /// Only compare the hybrid model, using context and all re-ranking options, with plain ials
     #[arg(long, conflicts_with_all = ["catalogue", "queries"])]
     everything: bool,
-    /// With --everything: further flags for training the hybrid
+    /// With --everything: additional flags for training the hybrid model
     #[arg(long, requires = "everything", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: Option<String>,
-    /// With --against or --steering: generated data with so many items
+    /// With --against or --steering: use generated data with this many items
     #[arg(long, requires = "queries")]
     items: Option<u64>,
-    /// With --against: only these of ials 64, ials 256, graph and blend
+    /// With --against: the models to compare, out of "ials 64", "ials 256", "graph" and "blend" [default: all]
     #[arg(long, requires = "against", value_delimiter = ',')]
     models: Vec<String>,
 }
@@ -98,7 +103,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Imports into fresh clusters; gives the last one.
+/// Measures an import into a new cluster in each round, and returns the last cluster.
 fn imports(args: &Args, split: &Split, wrong: &mut Vec<String>) -> Result<Lab> {
     println!("\nimport: docent import adjacency {}", split.train.display());
     let (mut rates, mut costs, mut last) = (Vec::new(), Vec::new(), None);
@@ -121,7 +126,7 @@ fn imports(args: &Args, split: &Split, wrong: &mut Vec<String>) -> Result<Lab> {
     last.context("no import was made")
 }
 
-/// Events a second, and CPU-microseconds an event with what the import leaves to do.
+/// Measures one import. Returns events per second, and CPU microseconds per event including the background work.
 fn import(lab: &Lab, split: &Split, repeat: usize) -> Result<(f64, f64)> {
     let (before, start) = (Cost::now(lab)?, Instant::now());
     let events = imported(lab, "adjacency", &split.train)?;
@@ -141,11 +146,11 @@ fn import(lab: &Lab, split: &Split, repeat: usize) -> Result<(f64, f64)> {
     Ok((events / took, per_event(&settled)))
 }
 
-/// Imports the events of a file; gives how many are there now.
+/// Imports the events in a file and returns how many of them are stored.
 fn imported(lab: &Lab, form: &str, file: &Path) -> Result<f64> {
     let file = file.to_str().context("path is not UTF-8")?;
     let said: Value = serde_json::from_str(&lab.docent(&["--output", "json", "import", form, file])?)?;
-    // A batch whose answer was lost is sent again: its events are there, told as duplicates.
+    // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
     let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
     Ok((told("accepted")? + told("duplicate")?) as f64)
 }
@@ -197,7 +202,7 @@ fn queries(args: &Args, lab: &Lab, split: &Split, wrong: &mut Vec<String>) -> Re
     Ok(())
 }
 
-/// A query is answered when it brings n items from the model and every shard was asked.
+/// Sends one query. Fails unless it returns 10 items, is personalized, and every queried shard responded.
 fn query(client: &Client, user: &str) -> Result<()> {
     let answer = client.recommend_with(json!({ "user_id": user, "n": 10 }))?;
     let items = answer["items"].as_array().map_or(0, Vec::len);

@@ -1,4 +1,4 @@
-//! `--steering`: the CPU time of steered queries beside that of plain ones, on one cluster, by turns.
+//! `--steering`: compares the CPU time of queries with and without business rules, interleaved on one cluster.
 
 use crate::{Args, SETTLE, beside};
 use anyhow::{Context, Result, ensure};
@@ -11,13 +11,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// CPU time of the first case, relative to a plain query.
+/// The maximum CPU time of the first case, relative to a plain query.
 const RATIO_MAX: f64 = 1.2;
 const TURN: Duration = Duration::from_secs(2);
-/// Users who are asked for; all are in the nodes' caches, so that reading them does not hide the filter's cost.
+/// The number of users queried. All fit in the nodes' caches, so that loading them does not mask the filter's cost.
 const USERS: usize = 2_000;
 
-/// Makes the steering of the query with a number.
+/// Builds the business rules for a given request number.
 type Steering = fn(usize) -> Value;
 
 const PLAIN: Steering = |_| json!({});
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &Args, dir: &Path) -> Result<()> {
         let number = asked.fetch_add(1, Ordering::Relaxed);
         let mut request = steering(number);
         request["user_id"] = json!(users[number % USERS * 7_919 % users.len()]);
-        // Somebody may have seen one of the ten.
+        // The user may already have seen one of the ten rare items, which would shorten the list.
         request["include_seen"] = json!(request["filter"] == "rare");
         let answer = clients[number % clients.len()].recommend_with(request.clone())?;
         let items = answer["items"].as_array().context("no items")?;
@@ -73,7 +73,7 @@ pub(crate) fn run(args: &Args, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives every item one of 10,000 prices, a brand and a stock, independent of each other and of its popularity.
+/// Gives every item one of 10,000 prices, a brand and a stock flag, independently of each other and of popularity.
 fn describe_items(lab: &Lab) -> Result<()> {
     let exported = lab.docent(&["export", "items"])?;
     let lines: Vec<(usize, &str)> = exported.lines().enumerate().collect();

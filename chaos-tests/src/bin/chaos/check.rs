@@ -1,4 +1,4 @@
-//! `docent-chaos check`: a history from anywhere, judged.
+//! `docent-chaos check`: runs the checkers on a recorded history from any source.
 
 use crate::{Ending, Output, refuse, tell};
 use anyhow::{Context, Result};
@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The history, JSON lines
+    /// History file to check, in JSON Lines format
     #[arg(long, value_name = "FILE")]
     history: PathBuf,
-    /// Scenario whose expectations apply, by name or file [default: the one that the history names, else every checker
-    /// with its defaults]
+    /// Scenario whose expectations apply, as a name or a file [default: the scenario named in the history, or else
+    /// every checker with its defaults]
     #[arg(long, value_name = "NAME|FILE")]
     scenario: Option<String>,
-    /// Writes the report here: a page, or JSON where the name ends in .json
+    /// Write a report to this file: HTML, or JSON if the name ends in .json
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
@@ -36,13 +36,13 @@ pub(crate) fn check(args: &Args, output: Output) -> Result<Ending> {
     Ok(if trial.is_passed { Ending::Passed } else { Ending::Failed })
 }
 
-/// A history of a file.
+/// Reads a history from a file.
 pub(crate) fn read(path: &Path) -> Result<History> {
     let file = File::open(path).with_context(|| format!("cannot read the history {}", path.display()))?;
     History::read(BufReader::new(file)).with_context(|| path.display().to_string())
 }
 
-/// The scenario that a history names; one that asks every judge where nobody knows it.
+/// Returns the scenario named in a history's header. If it is unknown, returns one that runs every checker.
 pub(crate) fn named_by(history: &History) -> Result<Scenario> {
     if let Ok(scenario) = scenarios::find(&history.header.scenario) {
         return Ok(scenario);

@@ -1,4 +1,4 @@
-//! `docent-chaos list`: the matrix, row by row, with what is missing counted as missing.
+//! `docent-chaos list`: prints the scenario matrix, including the rows that are not implemented.
 
 use crate::{Ending, Output};
 use anyhow::Result;
@@ -7,7 +7,7 @@ use docent_trial::WorldKind;
 use docent_trial::matrix::{Standing, State, standings};
 use serde_json::json;
 
-/// The status of every matrix row in every world. Simulation rows count as built only if `docent-sim` exists.
+/// Returns the status of every matrix row on every backend. Simulation rows count as built only if `docent-sim` exists.
 pub(crate) fn all() -> Result<Vec<Standing>> {
     let mut built = scenarios::built()?;
     if crate::sim::program().is_err() {

@@ -1,4 +1,5 @@
-//! `docent-chaos`: failover drills on your own cluster, scenarios in a lab of real processes, judgements of recorded histories.
+//! `docent-chaos`: runs failover drills on your own cluster, runs chaos scenarios on a local cluster of real processes,
+//! and checks recorded histories.
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
 mod check;
@@ -14,16 +15,16 @@ use std::process::ExitCode;
 const EXIT_CODES: &str = "Exit codes: 0 everything passed; 1 a judge found something wrong, could not tell, or the run showed nothing; \
 2 wrong usage, a wrong file, or refused; 3 it could not be carried out; 4 this machine does not allow it.";
 
-/// The exit code of what this machine does not allow.
+/// The exit code for a run that this machine does not support.
 const NOT_HERE: u8 = 4;
 
-/// Breaks clusters on purpose, and says what held.
+/// Injects faults into a Docent cluster and reports which guarantees held.
 #[derive(Debug, Parser)]
 #[command(name = "docent-chaos", version, after_help = EXIT_CODES)]
 struct Args {
     #[command(subcommand)]
     command: Command,
-    /// Text for people or one JSON document on stdout
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
@@ -38,15 +39,15 @@ enum Output {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Every scenario that there should be, and whether it is there
+    /// List every planned scenario and whether it is implemented
     List,
-    /// Run a scenario: in a lab of its own, or on a cluster that you name
+    /// Run a scenario on a new local cluster, in the simulation, or on your own cluster
     Run(run::Args),
-    /// Judge a recorded history, wherever it is from
+    /// Run the checkers on a recorded history
     Check(check::Args),
-    /// Run what a history records once more: the same seed, the same faults at the same times
+    /// Repeat a recorded run with the same seed and the same faults at the same times
     Replay(run::ReplayArgs),
-    /// Many simulated clusters and every lab scenario once
+    /// Run many simulation seeds, then every local scenario once
     Suite(suite::Args),
 }
 
@@ -57,7 +58,7 @@ enum Ending {
     Failed,
 }
 
-/// Wrong usage or a wrong file, or what is refused: nothing was done.
+/// The error for invalid arguments, an invalid file or a rejected request. Nothing was changed.
 #[derive(Debug)]
 struct Refused(anyhow::Error);
 

@@ -1,4 +1,4 @@
-//! `docent-chaos run` and `replay`: one scenario, in a lab or on a named cluster.
+//! `docent-chaos run` and `docent-chaos replay`: run one scenario on a local, simulated or existing cluster.
 
 use crate::check::{named_by, read};
 use crate::{Ending, NotHere, Output, refuse, sim, tell};
@@ -24,20 +24,20 @@ pub(crate) struct Args {
     scenario: String,
     #[command(flatten)]
     place: Place,
-    /// Decides everything that is drawn: load, targets, and the faults of a scenario that draws them
+    /// Seed for all random choices: the workload, the fault targets and any randomly generated faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Writes the history here, JSON lines, while it grows
+    /// Write the history to this file during the run, in JSON Lines format
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplayArgs {
-    /// The history, JSON lines
+    /// History file to replay, in JSON Lines format
     #[arg(long, value_name = "FILE")]
     history: PathBuf,
-    /// Writes the new history here
+    /// Write the new history to this file
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -54,11 +54,11 @@ struct Once<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Where {
-    /// A cluster that is started for this, on this machine
+    /// A new cluster that is started on this machine for the run
     Lab,
-    /// A simulated cluster: its shape, its clients and all chance follow from the seed
+    /// A simulated cluster whose topology, clients and random choices are determined by the seed
     Sim,
-    /// The cluster of --cluster
+    /// The existing cluster given by --cluster
     Cluster,
 }
 
@@ -67,19 +67,19 @@ struct Place {
     /// Environment to run in [default: lab, or cluster if --cluster is given]
     #[arg(long, value_enum)]
     world: Option<Where>,
-    /// The cluster to break: a file that names its members and how each is reached (docs/drills.md)
+    /// File that lists the members of the target cluster and how to reach them (see docs/drills.md)
     #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
-    /// I know that this breaks the cluster of --cluster on purpose
+    /// Confirm that faults may be injected into the cluster given by --cluster
     #[arg(long)]
     yes_break_this_cluster: bool,
-    /// Say what would be done, and do nothing
+    /// Print what would be done without doing it
     #[arg(long)]
     dry_run: bool,
-    /// Writes the report here: a page, or JSON where the name ends in .json
+    /// Write a report to this file: HTML, or JSON if the name ends in .json
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Leaves the users and items of a drill in the cluster
+    /// Leave the drill's users and items in the cluster afterwards
     #[arg(long)]
     keep: bool,
 }
@@ -127,7 +127,7 @@ impl Once<'_> {
         Ok(if trial.is_passed { Ending::Passed } else { Ending::Failed })
     }
 
-    /// `None` where it was only told.
+    /// Runs the scenario on a new local cluster. Returns `None` for a dry run.
     fn in_lab(&self) -> Result<Option<Trial>> {
         let Once { scenario, seed, place, history } = *self;
         is_for(scenario, WorldKind::Lab)?;
@@ -224,7 +224,7 @@ fn announce(scenario: &Scenario, schedule: &Schedule) {
     schedule.steps.iter().for_each(|step| eprintln!("  {step}"));
 }
 
-/// Lists the required faults that the world cannot inject, with reasons. Optional faults are ignored.
+/// Lists the required faults that the backend cannot inject, with reasons. Optional faults are ignored.
 fn lacks(world: &impl World, scenario: &Scenario, schedule: &Schedule) -> Vec<String> {
     let planned: BTreeSet<Kind> = schedule.steps.iter().map(|step| step.fault.kind()).collect();
     let needed =
@@ -245,7 +245,8 @@ fn aim(drill: &mut Drill, schedule: &Schedule) {
     }
 }
 
-/// Ctrl-C ends the run in order: everything is healed. The second one ends this program at once.
+/// Installs signal handlers and returns the cancellation flag. The first Ctrl-C stops the run cleanly and heals all
+/// faults. The second exits immediately.
 fn listen() -> Result<Arc<AtomicBool>> {
     let is_cancelled = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {

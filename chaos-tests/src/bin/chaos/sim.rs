@@ -1,4 +1,4 @@
-//! The simulation's own program, `docent-sim`: batches of seeds, and one scenario's schedule.
+//! Invokes the simulator, `docent-sim`, to run a batch of seeds or a single scenario.
 
 use crate::check::read;
 use anyhow::{Context, Result, bail};
@@ -28,7 +28,7 @@ pub(crate) struct Batch {
     pub(crate) simulated_s: f64,
 }
 
-/// The command that runs seeds 1 to `seeds`, and those that failed once.
+/// Builds the command that runs seeds 1 to `seeds`, plus the previously failing seeds listed in `regressions`.
 pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>) -> Result<Command> {
     let mut command = Command::new(program()?);
     command.args(["batch", "--seeds", &format!("1..{seeds}"), "--jobs", &jobs.to_string(), "--json"]);
@@ -38,7 +38,8 @@ pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>)
     Ok(command)
 }
 
-/// Carries a scenario out in the simulation. Its clients do the simulation's own mixture of calls, at about the scenario's rate.
+/// Runs a scenario in the simulation. The clients use the simulation's own mix of calls, at roughly the scenario's
+/// rate.
 pub(crate) fn one(scenario: &Scenario, seed: u64, history: Option<&Path>) -> Result<Trial> {
     let dir = tempfile::tempdir()?;
     let (file, own) = (dir.path().join("scenario.json"), dir.path().join("history.jsonl"));
@@ -50,7 +51,8 @@ pub(crate) fn one(scenario: &Scenario, seed: u64, history: Option<&Path>) -> Res
     let said = String::from_utf8_lossy(&output.stderr);
     let recorded =
         read(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, said.trim()))?;
-    // When a gateway is well again after its death the simulation does not tell: which queries may fail then is the lab's to judge.
+    // The simulation does not record when a crashed gateway has recovered, so failed queries are checked only on local
+    // clusters.
     let expect = Expect { queries_fail_max: u64::MAX, ..scenario.expect.clone() };
     Ok(run::judged(&Scenario { expect, ..scenario.clone() }, recorded))
 }

@@ -1,4 +1,5 @@
-//! `docent-chaos suite`: what `make chaos` and `make chaos-smoke` run: many simulated clusters, and every lab scenario once.
+//! `docent-chaos suite`: runs many simulation seeds and then each local scenario once. `make chaos` and `make
+//! chaos-smoke` use it.
 
 use crate::list;
 use crate::sim::{self, Batch};
@@ -16,16 +17,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Lab scenarios of the smoke: one of each layer that a change breaks most.
+/// The local scenarios of the smoke profile, one for each of the layers that changes break most often.
 const SMOKE: &[&str] = &["leader-loss", "partition-symmetric", "second-thoughts", "whole-cluster-kill"];
-/// A lab scenario that takes longer hangs.
+/// A local scenario that runs for longer than this is considered hung.
 const HANGS_AFTER: Duration = Duration::from_secs(300);
-/// Between looks at a process.
+/// The pause between checks of whether a child process has exited.
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Profile {
-    /// 200 seeds and every scenario of the lab
+    /// 200 seeds and every local scenario
     Full,
     /// A dozen seeds and a few short scenarios
     Smoke,
@@ -36,16 +37,16 @@ pub(crate) struct Args {
     /// Size of the suite
     #[arg(long, value_enum, default_value_t = Profile::Full)]
     profile: Profile,
-    /// Seeds of the simulation [default: 200, or 12 of the smoke]
+    /// Number of simulation seeds [default: 200, or 12 for the smoke profile]
     #[arg(long)]
     seeds: Option<u64>,
-    /// Simulations at the same time
+    /// Number of simulations to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Only these scenarios of the lab; may be repeated
+    /// Run only this local scenario; may be repeated
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
-    /// Seconds after which nothing more is begun: what is left then has not passed
+    /// Time limit in seconds; scenarios that have not started by then count as not passed
     #[arg(long, default_value_t = 1_800)]
     time_limit: u64,
     /// Report runs that this machine cannot perform as skipped, not failed
@@ -54,7 +55,7 @@ pub(crate) struct Args {
     /// Directory for the histories and reports of the runs
     #[arg(long, value_name = "DIR", default_value = "target/chaos")]
     dir: PathBuf,
-    /// Seeds that failed once and must not again, one a line
+    /// File of seeds that failed in the past and must pass now, one per line
     #[arg(long, value_name = "FILE")]
     regressions: Option<PathBuf>,
 }
@@ -64,13 +65,13 @@ pub(crate) struct Args {
 enum Verdict {
     Passed,
     Failed,
-    /// The machine does not allow it.
+    /// This machine does not support the scenario.
     NotHere,
-    /// There was no time left.
+    /// The time limit was reached before the scenario started.
     NotRun,
 }
 
-/// A line of the table.
+/// One row of the results table.
 #[derive(Debug, Serialize)]
 struct Row {
     scenario: String,
@@ -116,7 +117,7 @@ pub(crate) fn suite(args: &Args, output: Output) -> Result<Ending> {
     Ok(if is_passed { Ending::Passed } else { Ending::Failed })
 }
 
-/// The lab's scenarios of this suite.
+/// Returns the names of the local scenarios to run.
 fn wanted(args: &Args) -> Result<Vec<String>> {
     if !args.scenarios.is_empty() {
         return Ok(args.scenarios.clone());
@@ -188,7 +189,7 @@ fn of_batch(batch: &Batch) -> String {
     seen
 }
 
-/// One scenario in a process of its own, so that whatever becomes of it the others run.
+/// Runs one scenario in a separate process, so that a crash or a hang does not stop the other scenarios.
 fn in_lab(name: &str, args: &Args, left: Duration) -> Row {
     let start = Instant::now();
     let (verdict, seen) = match lab_process(name, &args.dir, left) {
@@ -214,7 +215,7 @@ fn lab_process(name: &str, dir: &Path, left: Duration) -> Result<(Verdict, Strin
     }
 }
 
-/// Summarises a run in one line: the checkers' complaints, then the figures.
+/// Summarizes a run in one line: the checkers' violations, followed by the main metrics.
 fn of_trial(text: &str) -> String {
     let trial: Value = serde_json::from_str(text).unwrap_or_default();
     let figures = &trial["figures"];
@@ -238,7 +239,7 @@ fn of_trial(text: &str) -> String {
     seen.join("; ")
 }
 
-/// A process that has ended.
+/// The exit code and output of a finished process.
 struct Ended {
     code: Option<i32>,
     out: String,

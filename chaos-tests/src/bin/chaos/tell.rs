@@ -7,7 +7,7 @@ use docent_chaos::run::figures::{Felt, Figures};
 use serde_json::json;
 use std::path::Path;
 
-/// Prints a trial.
+/// Prints the result of a run in the given format.
 pub(crate) fn trial(trial: &Trial, output: Output) -> Result<()> {
     if output == Output::Json {
         println!("{:#}", json!(trial));
@@ -64,7 +64,7 @@ fn fault(felt: &Felt) {
     println!();
 }
 
-/// Writes the report's file: JSON by its name, a page for people otherwise.
+/// Writes the report to `path`, as JSON if the name ends in `.json` and as HTML otherwise.
 pub(crate) fn report(trial: &Trial, path: &Path) -> Result<()> {
     let text = match path.extension().is_some_and(|extension| extension == "json") {
         true => format!("{:#}\n", json!(trial)),

@@ -1,4 +1,4 @@
-//! Section `context`: one model is asked for each test event, with its context and without.
+//! Section `context`: queries one model for each test event, with and without the event's context.
 
 use crate::figures::{HR_10, Must, NDCG_10, Report, Scores, Sets};
 use crate::trial::{has, hybrid};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const K: usize = 10;
-/// Sample size, of about 12,700 first visits.
+/// The number of check-ins sampled from the roughly 12,700 first visits.
 const CHECK_INS: usize = 3_000;
 
 /// A test event, and its request without the context.
@@ -18,7 +18,7 @@ type Case<'a> = (&'a Event, Value);
 
 pub(crate) fn foursquare(args: &Args, report: &mut Report) -> Result<()> {
     let ((mut train, mut test), venues) = (sets::foursquare(args.validation)?, sets::venues()?);
-    // The place of the check-in itself would give the answer away.
+    // Use the location of the previous check-in, because that of the check-in itself would leak the target.
     let mut latest = BTreeMap::new();
     for event in train.iter_mut().chain(&mut test) {
         let previous = latest.insert(event.user, event.item);
@@ -27,7 +27,7 @@ pub(crate) fn foursquare(args: &Args, report: &mut Report) -> Result<()> {
     }
     let (seen, mut since, mut cases) = (sets::items_by_user(&train), Sets::new(), Vec::new());
     for event in test.iter().filter(|event| !has(&seen, event.user, event.item)) {
-        // The cluster never hears of test check-ins, so it cannot hide their venues by itself.
+        // Test check-ins are never imported, so the request has to exclude their venues explicitly.
         let visited = since.entry(event.user).or_default();
         let excluded: Vec<String> = visited.iter().map(u32::to_string).collect();
         if visited.insert(event.item) {
@@ -46,7 +46,8 @@ pub(crate) fn foursquare(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The test is a fifth of all rows, of which two thirds repeat an app. Those with a new app are also shown by themselves.
+/// Evaluates context on Frappe. The test set is a fifth of all rows, and two thirds of those repeat an app that the
+/// user has used before, so the rows with a new app are also reported separately.
 pub(crate) fn frappe(args: &Args, report: &mut Report) -> Result<()> {
     let (train, test) = sets::frappe(args.validation)?;
     let (cluster, seen) = (hybrid(args, &train, &Metadata::default(), "")?, sets::items_by_user(&train));
@@ -67,7 +68,7 @@ pub(crate) fn frappe(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Averages each user's cases first, because they are not independent.
+/// Scores the cases and averages them per user, because one user's cases are not independent.
 fn score(cluster: &Cluster, cases: &[Case<'_>], context: impl Fn(&Event) -> Value) -> Result<Scores> {
     let request = |(event, mut request): Case<'_>| {
         request["context"] = context(event);

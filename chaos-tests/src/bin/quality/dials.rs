@@ -1,4 +1,5 @@
-//! Section `dials`: the accuracy that each dial costs, and the measure that it raises. No measure uses the model's vectors.
+//! Section `dials`: measures how much accuracy each re-ranking option costs and how much it improves its target metric.
+//! None of the metrics uses the model's vectors.
 
 use crate::Args;
 use crate::figures::{Estimate, Lists, NDCG_10, Report, Sets};
@@ -20,7 +21,7 @@ const DIALS: [(&str, &str, Measure); 3] = [
     ("serendipity", "unexpectedness", Audiences::unexpectedness),
 ];
 
-/// NDCG and a dial's own measure, at each setting.
+/// NDCG and the option's target metric, at each strength.
 type Curves = [Vec<Estimate>; 2];
 
 pub(crate) fn measure(args: &Args, report: &mut Report, trial: &Trial<'_>, movies: &Metadata) -> Result<()> {
@@ -58,9 +59,9 @@ pub(crate) fn measure(args: &Args, report: &mut Report, trial: &Trial<'_>, movie
 /// The training users of each item.
 struct Audiences {
     seen: Sets,
-    /// The lists with all dials at 0.
+    /// The lists with all re-ranking options at 0.
     plain: Lists,
-    /// A bit for each user, and the number of set bits.
+    /// For each item, a bitset of its users and the number of those users.
     by_item: BTreeMap<u32, (Vec<u64>, f64)>,
 }
 
@@ -77,7 +78,7 @@ impl Audiences {
         Audiences { seen: seen.clone(), plain, by_item }
     }
 
-    /// The mean of 1 - cosine over pairs of different items, one from each side.
+    /// Returns the mean cosine distance over all pairs of distinct items, one from `list` and one from `others`.
     fn distance<'a>(&self, list: &[u32], others: impl IntoIterator<Item = &'a u32>) -> f64 {
         let list: Vec<_> = list.iter().filter_map(|item| self.by_item.get_key_value(item)).collect();
         let others = others.into_iter().filter_map(|item| self.by_item.get_key_value(item));
@@ -98,7 +99,8 @@ impl Audiences {
         Estimate::of(lists.iter().map(|(user, list)| self.distance(list, self.seen.get(user).into_iter().flatten())))
     }
 
-    /// The share of a list that the plain list lacks. Coverage of the catalogue hardly moves: draws come from the best 50.
+    /// Returns the fraction of each list that is not in the default list. Catalog coverage would hardly change, because
+    /// exploration samples only from the top 50 items.
     fn explored(&self, lists: &Lists) -> Estimate {
         let share = |(user, list): (&u32, &Vec<u32>)| {
             list.iter().filter(|item| !self.plain[user].contains(item)).count() as f64 / list.len() as f64
@@ -107,7 +109,8 @@ impl Audiences {
     }
 }
 
-/// A column for each dial: NDCG above, on one scale, and the dial's measure below. Bars are 95 % intervals.
+/// Draws one column per option, with NDCG on a shared scale above and the option's target metric below. Error bars show
+/// 95 % confidence intervals.
 fn chart(file: &Path, all: &[Curves; 3]) -> Result<()> {
     const INKS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
     let top = |curve: &[Estimate]| curve.iter().map(|point| point.mean + point.margin).fold(0.01, f64::max) * 1.1;

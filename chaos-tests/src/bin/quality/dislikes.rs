@@ -1,5 +1,8 @@
-//! `docent-quality --dislikes`: what dislikes change in the lists of one model. Four stars and more are likes, two and less dislikes; each user's oldest 80 %
-//! of ratings are imported, and later likes are the test. The same version answers twice: by a schema without dislikes, and by one with them.
+//! `docent-quality --dislikes`: measures how dislikes change a model's recommendations.
+//!
+//! Ratings of four stars or more are likes, and ratings of two or fewer are dislikes. Each user's oldest 80 % of
+//! ratings are imported, and the later likes are the test set. The same model version is evaluated twice, under a
+//! schema without dislikes and under one with them.
 
 use crate::text;
 use anyhow::{Context, Result};
@@ -13,11 +16,12 @@ use std::fmt::Write;
 
 /// The top-k cut-off.
 const K: usize = 10;
-/// Asked for, as what was rated without an opinion is shown again, and is not what anybody likes later.
+/// The length of the exported lists. It far exceeds `K` because items with neutral ratings can be recommended again.
+/// They are never in the test set and are filtered out.
 const DEPTH: usize = 1_000;
-/// Share of each user's ratings that are known.
+/// The fraction of each user's ratings that is used for training.
 const KNOWN: f64 = 0.8;
-/// Resamples of the users, for intervals.
+/// The number of bootstrap resamples of the users for the confidence intervals.
 const RESAMPLES: usize = 1_000;
 const SCALE: (f64, f64) = (0.5, 5.0);
 const LIKES_FROM: f64 = 4.0;
@@ -35,7 +39,7 @@ struct Ratings {
     later: Sets,
 }
 
-/// Measures every family that answers by a history.
+/// Measures the effect of dislikes for every algorithm that recommends from the user's history.
 pub(crate) fn measure() -> Result<()> {
     let ratings = read()?;
     let lab = Lab::start(&Options::default())?;
@@ -115,7 +119,7 @@ fn declare(client: &Client, below: f64) -> Result<()> {
     Ok(())
 }
 
-/// Of each user, items that are like something disliked, and not like anything that the user likes.
+/// Returns, for each user, the items that are similar to a disliked item and not similar to any liked item.
 fn neighbours(client: &Client, ratings: &Ratings) -> Result<Sets> {
     let mut like: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for item in ratings.liked.values().chain(ratings.disliked.values()).flatten() {
@@ -144,7 +148,7 @@ fn ndcg(lists: &Lists, later: &Sets) -> Vec<f64> {
     later.iter().map(of).collect()
 }
 
-/// The mean number of a user's top `K` items that are in `near`.
+/// Returns the mean number of a user's top `K` items that are in `near`.
 fn shown(lists: &Lists, near: &Sets) -> f64 {
     let of = |(user, near): (&String, &BTreeSet<String>)| {
         lists.get(user).into_iter().flatten().take(K).filter(|item| near.contains(*item)).count()
@@ -152,7 +156,7 @@ fn shown(lists: &Lists, near: &Sets) -> f64 {
     near.iter().map(of).sum::<usize>() as f64 / near.len() as f64
 }
 
-/// The middle 95 % of the means of resamples, drawn by a fixed generator.
+/// Returns a 95 % bootstrap confidence interval for the mean, using a fixed seed.
 fn interval(values: &[f64]) -> (f64, f64) {
     let mut state = 7u64;
     let mut draw = || {

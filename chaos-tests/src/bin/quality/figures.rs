@@ -12,7 +12,7 @@ pub(crate) type Sets = BTreeMap<u32, BTreeSet<u32>>;
 /// Metrics by user.
 pub(crate) type Scores = BTreeMap<u32, Metrics>;
 
-/// A name, and the field that it stands for.
+/// A metric's display name and the function that reads its value.
 pub(crate) type Metric = (&'static str, fn(&Metrics) -> f64);
 pub(crate) const HR_10: Metric = ("HR@10", |metrics| metrics.hit_rate);
 pub(crate) const NDCG_10: Metric = ("NDCG@10", |metrics| metrics.ndcg);
@@ -28,7 +28,7 @@ pub(crate) fn score(lists: &Lists, truth: &Sets, k: usize) -> Scores {
     truth.iter().map(of).collect()
 }
 
-/// A mean and the half-width of its 95 % interval, by the normal approximation.
+/// A mean and the half-width of its 95 % confidence interval, using the normal approximation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Estimate {
     pub(crate) mean: f64,
@@ -48,7 +48,8 @@ impl Estimate {
         Estimate::of(scores.values().map(value))
     }
 
-    /// Paired by user. Not a number, which meets no requirement, if the baseline lacks a user.
+    /// Estimates the difference from the baseline, paired by user. If the baseline lacks a user, the result is NaN,
+    /// which meets no requirement.
     pub(crate) fn difference((_, value): Metric, ours: &Scores, baseline: &Scores) -> Estimate {
         Estimate::of(ours.iter().map(|(user, ours)| value(ours) - baseline.get(user).map_or(f64::NAN, value)))
     }
@@ -65,7 +66,7 @@ impl fmt::Display for Estimate {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Must {
     Nothing,
-    /// The must and the aim for the figure itself. They apply to test parts only.
+    /// The required value and the target value of the metric itself. They apply only to test sets, not to validation.
     Reach(f64, f64),
     NotClearlyLose,
     NotLose,
@@ -74,7 +75,7 @@ pub(crate) enum Must {
 }
 
 impl Must {
-    /// The requirement in words, and whether it is met.
+    /// Returns a description of the requirement and whether it is met, or `None` if there is no requirement.
     fn judge(self, level: Estimate, Estimate { mean, margin }: Estimate) -> Option<(String, bool)> {
         Some(match self {
             Must::Nothing => return None,
@@ -87,7 +88,7 @@ impl Must {
     }
 }
 
-/// Prints figures and collects misses.
+/// Prints results and collects the requirements that were missed.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     is_validation: bool,
@@ -101,7 +102,7 @@ impl Report {
         Report { is_validation, ..Report::default() }
     }
 
-    /// Measures on one data set; an error counts as a miss.
+    /// Runs a measurement on one dataset. An error counts as a missed requirement.
     pub(crate) fn step(&mut self, data: &'static str, measure: impl FnOnce(&mut Report) -> Result<()>) {
         self.data = data;
         println!("\n== {data}{}", if self.is_validation { " (validation)" } else { "" });
@@ -116,7 +117,7 @@ impl Report {
         println!("{}, {users} users", self.title);
     }
 
-    /// Prints two named figures, their paired difference and the verdict.
+    /// Prints a metric for the model and for the baseline, their paired difference, and the verdict.
     pub(crate) fn compare(&mut self, metric: Metric, ours: (&str, &Scores), baseline: (&str, &Scores), must: Must) {
         let [level, base] = [ours.1, baseline.1].map(|scores| Estimate::level(metric, scores));
         let difference = Estimate::difference(metric, ours.1, baseline.1);

@@ -1,6 +1,9 @@
-//! Section `ids`: each data set goes into a three-node cluster, each family is trained with settings that were chosen on held-out *training* data
-//! (see [`search`]), everybody's top 20 are exported, and our metrics stand beside the independent judge's. Fails where they differ in six digits
-//! or where gowalla's are below the acceptance.
+//! Section `ids`: evaluates each algorithm on ID-only data.
+//!
+//! Each dataset is imported into a three-node cluster, and each algorithm is trained with settings that were chosen on
+//! held-out *training* data (see [`search`]). Every user's top 20 items are exported and scored by both Docent's
+//! evaluator and the reference evaluator. The section fails if the two disagree within six decimals, or if the results
+//! on gowalla are below the acceptance thresholds.
 
 use crate::search::{Flags, Found, Model, words};
 use crate::{Args, record, sets};
@@ -14,7 +17,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
 
-/// The cut-off of the protocol.
+/// The top-k cut-off of the evaluation protocol.
 pub(crate) const K: usize = 20;
 
 pub(crate) fn section(args: &Args) -> Result<()> {
@@ -50,7 +53,7 @@ pub(crate) fn section(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// One data set in a cluster of its own.
+/// Evaluates the models on one dataset, in a new cluster.
 fn measure(
     args: &Args,
     models: &[Model],
@@ -90,14 +93,15 @@ pub(crate) fn import(lab: &Lab, split: &Split) -> Result<()> {
     let mut command = vec!["--output", "json", "import"];
     command.extend(split.import.iter().map(String::as_str));
     let said: Value = serde_json::from_str(&lab.docent(&command)?)?;
-    // A batch whose answer was lost is sent again: its events are there, told as duplicates.
+    // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
     let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
     let (events, seconds) = (told("accepted")? + told("duplicate")?, start.elapsed().as_secs_f64());
     println!("  docent import {}: {events} events in {seconds:.1} s", split.import.join(" "));
     Ok(())
 }
 
-/// One training: prints its line, notes what is wrong, gives our figures.
+/// Trains and evaluates one model, prints its row, records any violation, and returns the metrics from Docent's
+/// evaluator.
 fn run(
     lab: &Lab,
     split: &Split,

@@ -1,5 +1,8 @@
-//! `make quality`: the quality of recommendations, measured through three-node clusters by the protocols of the data README.
-//! Each figure has its 95 % interval and a baseline of the same run. A miss fails the run, after all sections have finished.
+//! `make quality`: measures recommendation quality on three-node clusters, following each dataset's evaluation
+//! protocol.
+//!
+//! Each metric is reported with its 95 % confidence interval and a baseline from the same run. A missed requirement
+//! fails the run, but only after all sections have finished.
 #![allow(clippy::disallowed_methods, reason = "a drill measures real processes in real time")]
 
 mod context;
@@ -41,7 +44,8 @@ enum Section {
 
 type Measure = fn(&Args, &mut Report) -> Result<()>;
 
-/// Sections in one row share a cluster and its models.
+/// The steps of a run: the sections served, the dataset and the measurement. Sections in one step share a cluster and
+/// its models.
 const STEPS: [(&[Section], &str, Measure); 13] = [
     (&[Section::NewItems], CITEULIKE, new_items::citeulike),
     (&[Section::Next], MOVIELENS, next::movielens),
@@ -58,53 +62,55 @@ const STEPS: [(&[Section], &str, Measure); 13] = [
     (&[Section::IdsPlain], GOWALLA, plain::gowalla),
 ];
 
-/// Trains through a cluster of processes and measures what it recommends.
+/// Trains models on a local cluster and measures the quality of their recommendations.
 #[derive(Debug, Parser)]
 struct Args {
     /// Sections to run [default: all]
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record", "generated"])]
     only: Vec<Section>,
-    /// Run the protocols within their training parts, for choosing settings; leaves out `ids`
+    /// Evaluate on a validation split of the training data, for choosing settings; skips the section `ids`
     #[arg(long, conflicts_with_all = ["dislikes", "record", "generated"])]
     validation: bool,
-    /// Further flags for training the hybrid
+    /// Additional flags for training the hybrid model
     #[arg(long, default_value = "", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: String,
     /// Print the output of `docent train`
     #[arg(long)]
     verbose: bool,
-    /// Score a fixed sample of this many users: faster, with wider intervals. Not for context, new-people and ids
+    /// Score a fixed sample of this many users, which is faster but widens the intervals. Does not apply to context,
+    /// new-people and ids
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     users: Option<u32>,
-    /// For new-people: the number of fifths of the users that are unseen in turn
+    /// For new-people: how many of the five user folds to evaluate
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=5))]
     folds: u32,
-    /// For dials: draw the table into this file
+    /// For dials: write a chart of the results to this file
     #[arg(long, value_name = "FILE.svg")]
     chart: Option<PathBuf>,
-    /// Data sets of ../shared/data, or directories with train.txt and test.txt (lines `user item item ...`) [default: all of ../shared/data with a
-    /// protocol]
+    /// Names of public datasets, or directories with train.txt and test.txt (lines of `user item item ...`) [default:
+    /// every available dataset that has an evaluation protocol]
     #[arg(long, value_delimiter = ',')]
     data: Vec<String>,
-    /// For ids: families to train: ials, graph, softmax, tower, blend
+    /// For ids: the algorithms to train, out of ials, graph, softmax, tower and blend
     #[arg(long, value_delimiter = ',', default_value = "ials,graph,softmax,tower,blend")]
     families: Vec<String>,
-    /// Dimensions of iALS, sampled softmax, two towers and blends
+    /// Embedding dimensions for iALS, sampled softmax, two-tower models and blends
     #[arg(long, value_delimiter = ',', default_value = "256")]
     dims: Vec<u32>,
-    /// Seeds to train each random family with
+    /// Seeds with which to train each randomized algorithm
     #[arg(long, value_delimiter = ',', default_value = "1")]
     seeds: Vec<u64>,
-    /// Choose gowalla's settings anew too: those of the others always are
+    /// Also search for gowalla's settings instead of using the recorded ones; other datasets are always searched
     #[arg(long)]
     search: bool,
-    /// Generated data alone; the acceptance's figures are not about it
+    /// Use only generated data; the acceptance thresholds do not apply to it
     #[arg(long)]
     generated: bool,
-    /// Only measure what dislikes change in lists
+    /// Only measure how dislikes change the recommendations
     #[arg(long)]
     dislikes: bool,
-    /// Only compare the bytes of models and lists with those that an earlier run wrote here: for work that must not change them
+    /// Only compare hashes of the models and lists with those that an earlier run wrote to this file, to verify a
+    /// refactoring
     #[arg(long, value_name = "FILE", conflicts_with = "dislikes")]
     record: Option<PathBuf>,
 }

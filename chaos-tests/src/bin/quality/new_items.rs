@@ -1,4 +1,5 @@
-//! Section `new-items`: articles that arrive after training, with tags and without events.
+//! Section `new-items`: evaluates cold-start items, which are articles added after training that have tags but no
+//! events.
 
 use crate::Args;
 use crate::figures::{Lists, Must, NDCG_20, RECALL_20, Report};
@@ -15,7 +16,7 @@ const K: usize = 20;
 pub(crate) fn citeulike(args: &Args, report: &mut Report) -> Result<()> {
     let test = sets::pairs(CITEULIKE, if args.validation { "cold_item_val.csv" } else { "cold_item_test.csv" })?;
     let cold: BTreeSet<u32> = test.iter().map(|event| event.item).collect();
-    // Names, because tag numbers would be taken for ids of related items.
+    // Use the tags' names, because numeric tags would be mistaken for ids of related items.
     let names = sets::rows(CITEULIKE, "tags.dat", |line| Some(line.replace('|', "_")))?;
     let tags: Vec<Vec<usize>> = sets::rows(CITEULIKE, "item-tag.dat", |line| {
         sets::numbers(line)?.1.into_iter().map(|tag| Some(tag as usize).filter(|tag| *tag < names.len())).collect()

@@ -1,4 +1,5 @@
-//! Section `new-people`: a fifth of the users is unseen by training. Folds rotate that fifth, and their users are pooled.
+//! Section `new-people`: evaluates cold-start users. Each fold excludes a different fifth of the users from training,
+//! and the scores of all folds are pooled.
 
 use crate::Args;
 use crate::figures::{Must, NDCG_10, Report, Scores, Sets, score};
@@ -13,7 +14,7 @@ const K: usize = 10;
 const KNOWN_MAX: usize = 10;
 const KNOWN: [usize; 5] = [0, 1, 2, 5, KNOWN_MAX];
 const QUESTIONS: usize = 5;
-/// Offsets above all user ids: each set of questions is answered under a fresh id.
+/// Offsets larger than any user id, so that each set of onboarding questions is answered under a new id.
 const ALIASES: [u32; 2] = [1_000_000, 2_000_000];
 
 pub(crate) fn movielens(args: &Args, report: &mut Report) -> Result<()> {
@@ -24,7 +25,7 @@ pub(crate) fn foursquare(args: &Args, report: &mut Report) -> Result<()> {
     measure(args, report, &deal(args, sets::foursquare(args.validation)?), &sets::venues()?)
 }
 
-/// Users without events are asked for before and after they get the country of their first row.
+/// Evaluates users who have no events, before and after setting their country to that of their first row.
 pub(crate) fn frappe(args: &Args, report: &mut Report) -> Result<()> {
     let mut folds = deal(args, sets::frappe(args.validation)?);
     let mut metadata = Metadata { user_attributes: &[("country", "text")], ..Metadata::default() };
@@ -59,11 +60,12 @@ impl Folds {
     }
 }
 
-/// Joins both parts and deals their users into fifths. Validation has the training part only, and other fifths.
+/// Joins the training and test events and assigns the users to five folds. Validation uses only the training set and a
+/// different assignment.
 fn deal(args: &Args, (mut events, later): Parts) -> Folds {
     events.extend(later);
     events.sort_by_key(|event| (event.user, event.time_ms));
-    // A check-in that is listed on both sides of the cut is one event.
+    // A check-in that appears in both the training and the test set is a single event.
     events.dedup();
     let mut users: Vec<u32> = sets::histories(&events).map(|history| history[0].user).collect();
     users.sort_by_cached_key(|user| draw("folds", (user, args.validation)));
@@ -75,7 +77,7 @@ fn measure(args: &Args, report: &mut Report, folds: &Folds, metadata: &Metadata)
     let mut by_questions = <[Scores; 2]>::default();
     for (train, unseen) in (0..args.folds).map(|fold| folds.parts(fold)) {
         let (cluster, unseen) = (hybrid(args, &train, metadata, "")?, sets::without_repeats(unseen));
-        // These are read before any unseen user's event can count.
+        // Fetch these lists before the held-out users' events can affect them.
         let popular = cluster.list("popular", POPULAR)?;
         let questions = [cluster.list("onboarding", QUESTIONS)?, cluster.list("popular", QUESTIONS)?];
         let (first, later) = sets::cut(&unseen, |length| length.min(KNOWN_MAX), false);
@@ -100,7 +102,8 @@ fn measure(args: &Args, report: &mut Report, folds: &Folds, metadata: &Metadata)
     Ok(())
 }
 
-/// Users like the questions that are in their real history. Both sets of questions leave the truth and all lists.
+/// Simulates onboarding, in which users like the offered items that are in their real history. The items of both
+/// question sets are excluded from the ground truth and from all lists.
 fn onboard(cluster: &Cluster, unseen: &[Event], questions: &[Vec<u32>; 2], scores: &mut [Scores; 2]) -> Result<()> {
     let asked: BTreeSet<u32> = questions.iter().flatten().copied().collect();
     let rest: Vec<Event> = unseen.iter().filter(|event| !asked.contains(&event.item)).cloned().collect();

@@ -1,4 +1,4 @@
-//! Section `next`: the next item of each user, leave-one-out over all training items.
+//! Section `next`: evaluates next-item prediction with a leave-one-out split, ranking all training items.
 
 use crate::figures::{HR_10, Must, NDCG_10, Report, Scores};
 use crate::sets::{self, AMAZON};
@@ -13,7 +13,7 @@ pub(crate) fn movielens(args: &Args, report: &mut Report) -> Result<()> {
     compare(report, &mut trial, &ours, [Must::Reach(0.121, 0.130), Must::Reach(0.066, 0.072)])
 }
 
-/// Also serves the section `ranker`.
+/// Evaluates next-item prediction on Amazon groceries, and runs the section `ranker` on the same cluster.
 pub(crate) fn amazon(args: &Args, report: &mut Report) -> Result<()> {
     let mut trial = start(args, sets::timed(AMAZON, "interactions.csv")?, &sets::groceries()?)?;
     let ours = trial.live()?;

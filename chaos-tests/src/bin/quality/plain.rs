@@ -1,4 +1,4 @@
-//! Sections `plain` and `ids-plain`: `docent train` with nothing set and no metadata, beside the blend.
+//! Sections `plain` and `ids-plain`: compare `docent train` with default settings and no metadata against the blend.
 
 use crate::Args;
 use crate::figures::{Must, NDCG_10, NDCG_20, RECALL_20, Report};
@@ -7,7 +7,7 @@ use crate::trial::Trial;
 use anyhow::Result;
 use docent_chaos::corpus::{Event, Metadata};
 
-/// The protocol of defaults.py.
+/// Evaluates the default model on MovieLens, training on each user's oldest 80 % of ratings.
 pub(crate) fn movielens(args: &Args, report: &mut Report) -> Result<()> {
     let mut trial = Trial::start(args, sets::movielens(args.validation)?, &Metadata::default(), "", 10)?;
     let (ours, popularity, blend) = (trial.live()?, trial.baseline("popularity")?, trial.baseline("blend")?);

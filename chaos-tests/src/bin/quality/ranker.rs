@@ -1,16 +1,17 @@
-//! Section `ranker`: the hybrid beside each single channel and the plain blend.
+//! Section `ranker`: compares the hybrid model with each single retrieval channel and with the default blend.
 
 use crate::figures::{Estimate, Must, NDCG_10, Report, Scores};
 use crate::trial::Trial;
 use crate::{Args, Section, dials, sets};
 use anyhow::Result;
 
-/// The split of defaults.py with titles and genres. Also serves the section `dials`.
+/// Evaluates the ranker on MovieLens with titles and genres, and runs the section `dials` on the same cluster.
 pub(crate) fn movielens(args: &Args, report: &mut Report) -> Result<()> {
     let movies = sets::movies()?;
     let mut trial = Trial::start(args, sets::movielens(args.validation)?, &movies, "", 10)?;
     let ours = trial.live()?;
-    // The dials need the hybrid live. Their failure must not hide the ranker's figures.
+    // Re-ranking is measured first, while the hybrid model is live. Its error is returned last, so that the ranker's
+    // results are still printed.
     let dialled = if args.wants(Section::Dials) { dials::measure(args, report, &trial, &movies) } else { Ok(()) };
     if args.wants(Section::Ranker) {
         compare(report, &mut trial, &ours)?;

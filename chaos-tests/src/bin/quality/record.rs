@@ -1,5 +1,5 @@
-//! `--record FILE`: hashes of every family's model parts and of everybody's top 20. Work that moves code without changing answers is held to them:
-//! the first run writes the file, later ones compare.
+//! `--record FILE`: hashes each algorithm's model parts and every user's top 20 items, to verify that a refactoring
+//! changes neither. The first run writes the file, and later runs compare against it.
 
 use crate::{K, import, text};
 use anyhow::{Context, Result, ensure};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Few passes: equal bytes need no good model.
+/// The training flags of each algorithm. Few epochs suffice, because comparing bytes does not need a good model.
 const FAMILIES: [(&str, &str); 5] = [
     ("ials", "--algorithm ials --dim 64 --epochs 3 --holdout 0"),
     ("graph", "--algorithm graph --neighbours 100 --holdout 0"),
@@ -19,7 +19,7 @@ const FAMILIES: [(&str, &str); 5] = [
     ("blend", "--algorithm blend --blend-with ials --dim 32 --epochs 2"),
 ];
 
-/// Results of one family on one data set.
+/// The hashes for one algorithm on one dataset.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Bytes {
     /// Hash of each model part, in the registry's order.
@@ -30,7 +30,8 @@ struct Bytes {
 
 type Recorded = BTreeMap<String, BTreeMap<String, Bytes>>;
 
-/// Trains every family on every data set, and writes the hashes to `file` or compares them with those that are there.
+/// Trains every algorithm on every dataset. Compares the hashes with those in `file`, or creates the file if it does
+/// not exist.
 pub(crate) fn run(file: &Path, names: &[String]) -> Result<()> {
     let mut found = Recorded::new();
     for name in names {

@@ -1,9 +1,12 @@
-//! The settings of a family: those recorded for a data set, or found by the procedure that found them.
+//! Chooses an algorithm's settings, either by using those recorded for gowalla or by running the search that found
+//! them.
 //!
-//! The procedure is coordinate descent by the product's own means: `docent evaluate` trains on the training part without a tenth of each user's
-//! positives and measures NDCG@20 on that tenth. One setting after the other takes the value of its list that measures best with the others as
-//! they are, in two sweeps. Nothing of it sees the test part, and nothing of it knows the data set. Settings of sampled softmax are found with 64
-//! dimensions for all, and two towers take them and look for those of their layers alone: a search takes minutes then, not hours.
+//! The search is coordinate descent using `docent evaluate`, which holds out a tenth of each user's training positives
+//! and measures NDCG@20 on them. Each setting in turn takes its best value while the others stay fixed, for two sweeps.
+//! The search never sees the test set and has no dataset-specific logic.
+//!
+//! To take minutes instead of hours, the settings for sampled softmax are always searched with 64 dimensions. The
+//! two-tower model inherits them and searches only the settings of its dense layers.
 
 use anyhow::{Context, Result};
 use docent_chaos::lab::Lab;
@@ -11,51 +14,52 @@ use docent_chaos::tuned::Ials;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A model to measure.
+/// A model to evaluate, with the search space of its settings.
 pub(crate) struct Model {
     pub(crate) name: String,
-    /// Models of the same family share the settings that the search finds.
+    /// The key for caching search results. Models with the same key share the settings that the search finds.
     family: String,
-    /// Flags that make it what it is, but for its dimensions.
+    /// The flags that define the model, apart from its dimensions.
     fixed: Vec<(&'static str, String)>,
     dim: Option<u32>,
-    /// With how many dimensions its settings are tried.
+    /// The number of dimensions used during the search.
     tried_dim: Option<u32>,
-    /// Flags to choose, each with its values; the procedure begins with the first.
+    /// The flags to search, each with its candidate values. The search starts from the first value.
     space: Vec<(&'static str, &'static [&'static str])>,
     /// The flag values chosen for gowalla.
     of_gowalla: Vec<(&'static str, String)>,
-    /// The acceptance's least Recall@20 and NDCG@20 on gowalla.
+    /// The minimum Recall@20 and NDCG@20 that the model must reach on gowalla.
     pub(crate) least: Option<(f64, f64)>,
-    /// Whether another seed gives another model.
+    /// Whether the trained model depends on the seed.
     pub(crate) is_random: bool,
-    /// Models whose settings it takes besides its own.
+    /// The models whose settings this one uses in addition to its own.
     of: Vec<Model>,
-    /// Whether it finds something (a blend its weights) on a tenth of the training part.
+    /// Whether training needs a 10 % holdout, as a blend does to fit its weights.
     holds_out: bool,
 }
 
-/// Search results by family, so that no search runs twice.
+/// Search results by algorithm, so that no search runs twice.
 pub(crate) type Found = BTreeMap<String, Flags>;
 
 /// Flags with their values.
 pub(crate) type Flags = Vec<(&'static str, String)>;
 
-/// Sweeps over all settings.
+/// The maximum number of sweeps over all settings.
 const SWEEPS: usize = 2;
-/// With how many dimensions models with gradients are tried.
+/// The number of dimensions used when searching the settings of gradient-trained models.
 const DIM: u32 = 64;
-/// Seed of what is held out, and of the models that are tried.
+/// The seed for the holdout split and for the models trained during the search.
 const SEED: &str = "7";
 
 impl Model {
-    /// iALS with so many dimensions.
+    /// Returns the spec for iALS with `dim` dimensions.
     pub(crate) fn ials(dim: u32) -> Model {
         let chosen = Ials::of(dim);
         Model {
             name: format!("iALS d={dim}"),
             family: format!("iALS d={dim}"),
-            // All pairs alike, as the published figures have it, and as is best for later check-ins (decision 0017).
+            // Weighting all pairs equally matches the published results and is best at predicting later check-ins
+            // (decision 0017).
             fixed: vec![("--popularity-exponent", "0".to_owned())],
             dim: Some(dim),
             tried_dim: Some(dim),
@@ -81,7 +85,7 @@ impl Model {
         }
     }
 
-    /// The graph filter.
+    /// Returns the spec for the graph filter.
     pub(crate) fn graph() -> Model {
         let chosen = [
             ("--user-exponent", "0.3"),
@@ -115,7 +119,7 @@ impl Model {
         }
     }
 
-    /// Sampled softmax with so many dimensions.
+    /// Returns the spec for sampled softmax with `dim` dimensions.
     pub(crate) fn softmax(dim: u32) -> Model {
         let chosen = [
             ("--temperature", "0.08"),
@@ -147,7 +151,7 @@ impl Model {
         }
     }
 
-    /// Two towers with so many dimensions: what sampled softmax takes, and layers.
+    /// Returns the spec for the two-tower model with `dim` dimensions, which adds dense layers to sampled softmax.
     pub(crate) fn tower(dim: u32) -> Model {
         let space = vec![("--dense-rate", &["0.00002", "0.001"][..]), ("--user-hidden", &["16", "0", "128"])];
         Model {
@@ -165,7 +169,7 @@ impl Model {
         }
     }
 
-    /// A blend of the graph filter and sampled softmax with so many dimensions.
+    /// Returns the spec for a blend of the graph filter and sampled softmax with `dim` dimensions.
     pub(crate) fn blend(dim: u32) -> Model {
         Model {
             name: format!("blend d={dim}"),
@@ -184,7 +188,8 @@ impl Model {
         }
     }
 
-    /// The flags of `docent train` with the settings for a data set: recorded ones for gowalla unless `searches`, else found.
+    /// Returns the flags for `docent train`. The settings come from a search if one is requested, and are otherwise
+    /// those recorded for gowalla.
     pub(crate) fn chosen(&self, lab: &Lab, split: &str, searches: bool, found: &mut Found) -> Result<Flags> {
         let held_out = match self.holds_out {
             false => vec![("--holdout", "0".to_owned())],
@@ -217,7 +222,7 @@ impl Model {
         Ok(settings)
     }
 
-    /// Its own settings beside those it takes.
+    /// Searches this model's own settings while the inherited ones stay fixed.
     fn search(&self, lab: &Lab, split: &str, taken: &Flags) -> Result<Flags> {
         let fixed: Flags = self.with_dim(self.tried_dim).into_iter().chain(taken.iter().cloned()).collect();
         let mut tried = BTreeMap::new();
@@ -244,12 +249,12 @@ impl Model {
     }
 }
 
-/// Each flag with the value that the procedure begins with.
+/// Returns each flag with its first candidate value, where the search starts.
 fn first_of(space: &[(&'static str, &'static [&'static str])]) -> Flags {
     space.iter().map(|(flag, values)| (*flag, values[0].to_owned())).collect()
 }
 
-/// NDCG@20 on what `docent evaluate` holds out; each setting is tried once.
+/// Returns NDCG@20 on the holdout of `docent evaluate`. Results are cached, so each combination is trained only once.
 fn measured(lab: &Lab, split: &str, fixed: &Flags, flags: &Flags, tried: &mut BTreeMap<String, f64>) -> Result<f64> {
     if let Some(known) = tried.get(&words(flags)) {
         return Ok(*known);
@@ -264,7 +269,7 @@ fn measured(lab: &Lab, split: &str, fixed: &Flags, flags: &Flags, tried: &mut BT
     Ok(ndcg)
 }
 
-/// Flags as they are typed.
+/// Formats flags as they appear on a command line.
 pub(crate) fn words(flags: &Flags) -> String {
     flags.iter().map(|(flag, value)| format!("{flag} {value}")).collect::<Vec<_>>().join(" ")
 }

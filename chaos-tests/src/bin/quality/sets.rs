@@ -1,4 +1,4 @@
-//! The data sets of `../shared/data` as events and metadata, and their splits.
+//! Reads the public datasets as events and metadata, and splits them into training and test sets.
 
 use crate::figures::Sets;
 use anyhow::{Context, Result, ensure};
@@ -15,11 +15,11 @@ pub(crate) const GOWALLA: &str = "gowalla";
 pub(crate) const MOVIELENS: &str = "ml-latest-small";
 pub(crate) const WITHOUT_IDS_PROTOCOL: [&str; 3] = [AMAZON, FOURSQUARE, FRAPPE];
 
-/// The one time of all events that have none, as in an import.
+/// The timestamp given to all events that have none. An import likewise gives such events a single time.
 const UNTIMED_MS: i64 = 1_700_000_000_000;
 const ATTRIBUTE_BYTES_MAX: usize = 2_048;
 
-/// The training part and the test part.
+/// The training events and the test events.
 pub(crate) type Parts = (Vec<Event>, Vec<Event>);
 
 /// Parses each line of a file, except the header of a CSV file.
@@ -31,7 +31,7 @@ pub(crate) fn rows<T>(set: &str, file: &str, parse: impl Fn(&str) -> Option<T>) 
     lines.map(|line| parse(line.trim()).with_context(|| format!("{name}: cannot read {line:?}"))).collect()
 }
 
-/// The first number of a line, and the others.
+/// Parses a line of numbers and returns the first number and the remaining ones.
 pub(crate) fn numbers(line: &str) -> Option<(u32, Vec<u32>)> {
     let mut numbers = line.split([' ', ',']).map(|word| word.parse().ok());
     Some((numbers.next()??, numbers.collect::<Option<_>>()?))
@@ -58,7 +58,7 @@ pub(crate) fn timed(set: &str, file: &str) -> Result<Vec<Event>> {
     Ok(events)
 }
 
-/// The histories in events that are sorted by user.
+/// Splits events that are sorted by user into one slice per user.
 pub(crate) fn histories(events: &[Event]) -> impl Iterator<Item = &[Event]> {
     events.chunk_by(|a, b| a.user == b.user)
 }
@@ -78,7 +78,7 @@ pub(crate) fn without_repeats(mut events: Vec<Event>) -> Vec<Event> {
     events
 }
 
-/// Sets a user's simultaneous events a millisecond apart, so that the cluster sees their order.
+/// Spaces a user's simultaneous events one millisecond apart, so that the cluster preserves their order.
 pub(crate) fn break_ties(events: &mut [Event]) {
     let mut latest = BTreeMap::<u32, i64>::new();
     for event in events {
@@ -87,7 +87,8 @@ pub(crate) fn break_ties(events: &mut [Event]) {
     }
 }
 
-/// Cuts each history after `kept(length)` events. For validation, the training part is cut again.
+/// Splits each history into training and test events, at an index that the callback computes from its length. For
+/// validation, the training events are split again in the same way.
 pub(crate) fn cut(events: &[Event], kept: fn(usize) -> usize, is_validation: bool) -> Parts {
     let (train, test): (Vec<&[Event]>, Vec<&[Event]>) =
         histories(events).map(|all| all.split_at(kept(all.len()))).unzip();
@@ -109,19 +110,19 @@ pub(crate) fn tags<'a>(tags: impl Iterator<Item = &'a str>) -> String {
     fitting.collect::<Vec<_>>().join("|")
 }
 
-/// Sorted as in defaults.py.
+/// Reads the MovieLens ratings, sorted by user, time and item.
 pub(crate) fn ratings() -> Result<Vec<Event>> {
     let mut events = timed(MOVIELENS, "ratings.csv")?;
     events.sort_by_key(|event| (event.user, event.time_ms, event.item));
     Ok(events)
 }
 
-/// Each user's oldest 80 % of ratings, and the rest.
+/// Splits MovieLens into each user's oldest 80 % of ratings and the rest.
 pub(crate) fn movielens(is_validation: bool) -> Result<Parts> {
     Ok(cut(&ratings()?, |length| length * 4 / 5, is_validation))
 }
 
-/// Titles and genres. Users' tags are left out, because some were written during the test part.
+/// Reads the movies' titles and genres. User-written tags are excluded, because some date from the test period.
 pub(crate) fn movies() -> Result<Metadata> {
     let items = rows(MOVIELENS, "movies.csv", |line| {
         let (id, rest) = line.split_once(',')?;
@@ -143,7 +144,7 @@ pub(crate) fn groceries() -> Result<Metadata> {
     Ok(Metadata { items: items.into_iter().collect(), item_attributes, ..Metadata::default() })
 }
 
-/// Check-ins as published; for validation, the training part is cut in the same proportion.
+/// Reads the published Foursquare split. For validation, the training set is split again in the same proportion.
 pub(crate) fn foursquare(is_validation: bool) -> Result<Parts> {
     let read = |part: &str| {
         let mut events = pairs(FOURSQUARE, &format!("{part}.txt"))?;
@@ -169,7 +170,8 @@ pub(crate) fn venues() -> Result<Metadata> {
     Ok(Metadata { items: items.into_iter().collect(), item_attributes: &[("place", "place")], ..Metadata::default() })
 }
 
-/// A random fifth of the rows is the test. `cost` and `cnt` are no context: they describe the app that was used.
+/// Reads Frappe and holds out a random fifth of the rows. The columns `cost` and `cnt` are not used as context, because
+/// they describe the app that was used.
 pub(crate) fn frappe(is_validation: bool) -> Result<Parts> {
     const COLUMNS: [(&str, usize); 7] = [
         ("daytime", 3),
@@ -185,7 +187,7 @@ pub(crate) fn frappe(is_validation: bool) -> Result<Parts> {
         let context = COLUMNS.map(|(key, column)| (key, fields[column].to_owned())).to_vec();
         Some(Event { context, ..untimed(fields[0].parse().ok()?, fields[1].parse().ok()?) })
     })?;
-    // At one time, a user's rows with the same app could be taken for duplicates.
+    // With equal timestamps, a user's rows for the same app could be mistaken for duplicates.
     break_ties(&mut events);
     let parts = hold_out(events, 5, "test");
     Ok(if is_validation { hold_out(parts.0, 5, "validation") } else { parts })

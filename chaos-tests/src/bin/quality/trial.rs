@@ -1,4 +1,4 @@
-//! A split in a cluster: the hybrid is trained on it, then any baselines, and their lists are scored.
+//! Loads a train/test split into a cluster, trains the hybrid model and any baselines, and scores their lists.
 
 use crate::Args;
 use crate::figures::{Lists, Scores, Sets, score};
@@ -9,10 +9,10 @@ use docent_chaos::lab::{Lab, Options};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The longest list that the API gives.
+/// The longest list that the API returns.
 pub(crate) const POPULAR: usize = 1_000;
 
-/// Starts a cluster and trains the default family on the events. `--train-args` overrides `flag`.
+/// Starts a cluster and trains the default algorithm on the events. `--train-args` overrides `flag`.
 pub(crate) fn hybrid(args: &Args, events: &[Event], metadata: &Metadata, flag: &str) -> Result<Cluster> {
     let mut cluster = Cluster::load(Lab::start(&Options::default())?, events, metadata)?;
     let is_overridden = args.train_args.split([' ', '=']).any(|word| flag.split(' ').next() == Some(word));
@@ -29,13 +29,13 @@ fn train(args: &Args, cluster: &mut Cluster, flags: &str) -> Result<()> {
     Ok(())
 }
 
-/// Asks once for each user of `truth`.
+/// Sends one query for each user in the ground truth and returns the lists.
 pub(crate) fn ask(cluster: &Cluster, truth: &Sets, request: impl Fn(u32) -> Value) -> Result<Lists> {
     let requests: Vec<_> = truth.keys().map(|user| (*user, request(*user))).collect();
     Ok(truth.keys().copied().zip(cluster.ask(&requests)?).collect())
 }
 
-/// Scores one ranking for everybody, less each user's `excluded` items.
+/// Scores the same ranking for all users, after removing each user's `excluded` items.
 pub(crate) fn score_ranking(ranking: &[u32], excluded: &Sets, truth: &Sets, k: usize) -> Scores {
     let list = |user| ranking.iter().copied().filter(|item| !has(excluded, user, *item)).take(k).collect();
     score(&truth.keys().map(|user| (*user, list(*user))).collect(), truth, k)
@@ -48,16 +48,17 @@ pub(crate) fn has(sets: &Sets, user: u32, item: u32) -> bool {
 pub(crate) struct Trial<'a> {
     args: &'a Args,
     pub(crate) cluster: Cluster,
-    /// The training items.
+    /// Each user's training items.
     pub(crate) seen: Sets,
-    /// The test items that are new to their users.
+    /// Each user's test items, excluding those that are also among the user's training items.
     pub(crate) truth: Sets,
     k: usize,
     baselines: BTreeMap<&'static str, Scores>,
 }
 
 impl<'a> Trial<'a> {
-    /// The hybrid is live until the first [`Trial::baseline`].
+    /// Starts a cluster and trains the hybrid model, which stays live until [`QualityExperiment::score_baseline`]
+    /// trains another one.
     pub(crate) fn start(args: &'a Args, parts: Parts, metadata: &Metadata, flag: &str, k: usize) -> Result<Self> {
         let (train, mut test) = parts;
         let seen = items_by_user(&train);
@@ -71,18 +72,18 @@ impl<'a> Trial<'a> {
         Ok(Trial { args, cluster, seen, truth: truth.into_iter().collect(), k, baselines: BTreeMap::new() })
     }
 
-    /// Scores the live version's plain lists.
+    /// Scores the lists that the live version returns with default request options.
     pub(crate) fn live(&self) -> Result<Scores> {
         let is_most = self.truth.len() * 2 > self.seen.len();
         let mut lists = if is_most { self.cluster.export(self.k)? } else { Lists::new() };
-        // An export leaves out users who get popular items only.
+        // An export omits users who would get only popular items, so those are queried directly.
         let mut missing = self.truth.clone();
         missing.retain(|user, _| !lists.contains_key(user));
         lists.extend(ask(&self.cluster, &missing, |_| json!({ "n": self.k }))?);
         self.score(&lists)
     }
 
-    /// Refuses training items, as evaluate.py does.
+    /// Scores the lists. Like the reference evaluator, it fails if a list contains one of the user's training items.
     pub(crate) fn score(&self, lists: &Lists) -> Result<Scores> {
         for (user, list) in lists {
             ensure!(!list.iter().any(|item| has(&self.seen, *user, *item)), "user {user} gets a training item");
@@ -90,7 +91,7 @@ impl<'a> Trial<'a> {
         Ok(score(lists, &self.truth, self.k))
     }
 
-    /// Scores `popularity`, or a family with its defaults. Each family is trained once.
+    /// Scores `popularity`, or the named algorithm with its default settings. Each algorithm is trained only once.
     pub(crate) fn baseline(&mut self, name: &'static str) -> Result<Scores> {
         if name == "popularity" {
             return Ok(score_ranking(&self.cluster.list("popular", POPULAR)?, &self.seen, &self.truth, self.k));

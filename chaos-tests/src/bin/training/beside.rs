@@ -1,9 +1,13 @@
-//! Docent and implicit in turn, on the same pairs with the same factors, iterations and threads; each with settings of its own, chosen on held-out
-//! training pairs.
+//! Compares the training time of Docent's iALS with that of the `implicit` library.
 //!
-//! Each of ours is followed by one of implicit's, and their ratio is what counts: both had the same neighbours. Our seconds are the job's: from pinned
-//! shards to stored parts, with reading the users that changed since the job before; those of its passes alone stand beside them, because
-//! implicit's are of `fit` alone, from a matrix in memory. A job that reads everybody, the first after a start, is told by itself.
+//! Both train on the same pairs with the same numbers of factors, iterations and threads. Each uses its own settings,
+//! chosen on held-out training pairs. Every Docent run is followed by an `implicit` run, and the result is their ratio,
+//! so that other load on the machine affects both equally.
+//!
+//! Docent's time covers the whole job, from pinning the shards to storing the model parts, including reading the users
+//! who changed since the previous job. The time of the epochs alone is also reported, because the time for `implicit`
+//! covers only `fit` on an in-memory matrix. The first job after a restart has to read all users and is reported
+//! separately.
 
 use crate::{Args, THREADS, products, text};
 use anyhow::{Context, Result, ensure};
@@ -17,14 +21,14 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// The cut-off of the protocol.
+/// The top-k cut-off of the evaluation protocol.
 const K: usize = 20;
 
 /// One system's timings and quality over all repeats.
 #[derive(Default)]
 struct Runs {
     seconds: Vec<f64>,
-    /// Of its passes.
+    /// The seconds that each run spent in its epochs.
     passes: Vec<f64>,
     /// The end times of each run's phases; empty for implicit.
     courses: Vec<String>,
@@ -39,7 +43,7 @@ impl Runs {
         self.figures.push(figures);
     }
 
-    /// The course of the run in the middle, by seconds; of the two there, the slower.
+    /// Returns the phase times of the run with the median duration. For an even count, it picks the slower of the two.
     fn middle(&self) -> &str {
         let mut order: Vec<usize> = (0..self.seconds.len()).collect();
         order.sort_by(|a, b| self.seconds[*a].total_cmp(&self.seconds[*b]));
@@ -62,7 +66,7 @@ impl Runs {
     }
 }
 
-/// On one node, then on three.
+/// Runs the comparison on one node and then on three.
 pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     println!("   d  system                      seconds (least to most)  passes  Recall@{K}    NDCG@{K}");
     for nodes in [1, 3] {
@@ -87,7 +91,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     Ok(())
 }
 
-/// Ours and implicit's in turn; prints their lines and the ratio of their times.
+/// Alternates between Docent and `implicit`, and prints their results and the ratio of their times.
 fn compare(args: &Args, lab: &Lab, split: &Split, dim: u32) -> Result<()> {
     let (first, first_job) = train(args, lab, dim, 0)?;
     let (mut ours, mut theirs) = (Runs::default(), Runs::default());
@@ -124,7 +128,7 @@ fn compare(args: &Args, lab: &Lab, split: &Split, dim: u32) -> Result<()> {
     Ok(())
 }
 
-/// Seconds of a job, and the job as the cluster lists it.
+/// Trains a model and returns the job's duration in seconds and its entry in `/v1/jobs`.
 fn train(args: &Args, lab: &Lab, dim: u32, seed: u64) -> Result<(f64, Value)> {
     let settings = Ials::of(dim).flags(dim, seed);
     let mut command = vec!["--output", "json", "train", "--wait", "--holdout", "0"];
@@ -136,7 +140,8 @@ fn train(args: &Args, lab: &Lab, dim: u32, seed: u64) -> Result<(f64, Value)> {
     Ok((seconds, jobs::job(&lab.client(0), id)?))
 }
 
-/// Seconds of the job and of its passes, when its phases ended, and what everybody's best items are worth.
+/// Trains and evaluates with Docent. Returns the seconds of the job and of its epochs, the phase times, and the
+/// metrics.
 fn docent(args: &Args, lab: &Lab, split: &Split, dim: u32, seed: u64) -> Result<(f64, f64, String, Figures)> {
     let (seconds, job) = train(args, lab, dim, seed)?;
     let (_, passes) = jobs::passes(&job)?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Instant;
 
-/// The most that a job may be slowed down.
+/// The maximum duration of a job on a busy machine, relative to an idle one.
 const MAX_RATIO: f64 = 5.0;
 
 /// A process that uses one core until this is dropped.
@@ -27,14 +27,14 @@ impl Drop for BusyProcess {
     }
 }
 
-/// Trains on a MovieLens directory, on an idle and a busy machine in turns, with one node and with three.
+/// Trains on a MovieLens directory with one node and with three, alternating between an idle and a busy machine.
 pub(crate) fn run(args: &Args, movielens: &Path) -> Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     let mut worst_ratio: f64 = 0.0;
     for nodes in [1, 3] {
         let lab = Lab::start(&Options { nodes, coordinators: 1, replication: nodes, ..Options::default() })?;
         lab.docent(&["import", "movielens", text(movielens)?])?;
-        // Later jobs reuse the histories that the first has read, and measure the live version beside their own.
+        // Warm up, because later jobs reuse the histories that the first one read and also evaluate the live version.
         seconds_to_train(&lab)?;
         let mut ratios = Vec::new();
         for round in 1..=args.repeats {

@@ -14,19 +14,19 @@ use std::time::Duration;
 
 /// Maximum CPU time of a disturbed run, relative to an undisturbed one.
 const RATIO_MAX: f64 = 1.3;
-/// Far above what a job takes.
+/// The job timeout, which is far longer than a job takes.
 const GUARD: Duration = Duration::from_secs(1_200);
 
 /// The fault injected during a job.
 #[derive(Clone, Copy, PartialEq)]
 enum Event {
     Nothing,
-    /// A node is killed when this share is done: its driver, or another.
+    /// The driver or another node is killed when the given fraction of the job is done.
     Kill {
         share: f64,
         driver: bool,
     },
-    /// Every coordinator is killed and started again, one after the other, when half is done.
+    /// Each coordinator in turn is killed and restarted when half of the job is done.
     Coordinators,
 }
 
@@ -42,7 +42,7 @@ impl Event {
     }
 }
 
-/// A cluster, and what happens to the jobs in it.
+/// A cluster configuration and the faults injected into its jobs.
 struct World {
     name: &'static str,
     nodes: usize,
@@ -51,13 +51,14 @@ struct World {
 }
 
 impl World {
-    /// Only clusters of one size can be compared, and work that is done twice costs twice.
+    /// Returns true if this cluster's CPU time is checked against the baseline. Clusters of other sizes are not
+    /// comparable, and duplicated requests are expected to cost more.
     fn is_compared(&self) -> bool {
         self.events.len() > 1
     }
 }
 
-/// The first one's first event is what everything else is compared with.
+/// The clusters to test. The undisturbed run on the first one is the baseline for all others.
 const WORLDS: [World; 5] = [
     World {
         name: "3 nodes",
@@ -76,7 +77,7 @@ const WORLDS: [World; 5] = [
     World { name: "4 nodes", nodes: 4, repeats: false, events: &[Event::Nothing] },
 ];
 
-/// One cluster after the other, each family on each.
+/// Trains each algorithm on each cluster in turn.
 pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     let checkpoints = args.checkpoint_ms;
     println!(
@@ -104,7 +105,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
             ..Options::default()
         })?;
         lab.docent(&["import", "adjacency", text(&split.train)?])?;
-        // Elsewhere it is the parts that count.
+        // One round is enough on the clusters where only the model parts are compared.
         let rounds = if world.is_compared() { args.repeats } else { 1 };
         for (at, family) in families.iter().enumerate() {
             let round = |_| world.events.iter().map(|event| job(&mut lab, family, *event)).collect::<Result<Vec<_>>>();
@@ -123,7 +124,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     Ok(())
 }
 
-/// Prints what a job took in each round beside the undisturbed one of that round; gives what is wrong with that.
+/// Prints a job's CPU time relative to the undisturbed run of the same round, and returns the violations.
 fn line(world: &World, family: &Value, event: Event, runs: &[&Ran], clean: &[Ran]) -> Vec<String> {
     let each: Vec<f64> = runs.iter().zip(clean).map(|(run, clean)| run.cpu / clean.cpu).collect();
     let (low, high) =
@@ -161,7 +162,7 @@ fn text_of(algorithm: &Value) -> &str {
 struct Ran {
     cpu: f64,
     attempts: u64,
-    /// Requests between trainers that were made twice.
+    /// The number of requests between workers that were duplicated.
     repeated: u64,
     parts: Vec<(u64, String)>,
 }
@@ -173,7 +174,7 @@ fn job(lab: &mut Lab, family: &Value, event: Event) -> Result<Ran> {
     settings["activate"] = json!(false);
     let (before, repeated) = (jobs::nodes_cpu(lab)?, repeated_by(lab));
     let id = jobs::start(&lab.client(0), &settings)?;
-    // What a killed process had spent is read before it is gone.
+    // A node's CPU time has to be read before it is killed.
     let mut spent = 0.0;
     let mut killed = None;
     match event {

@@ -1,4 +1,5 @@
-//! Queries through all nodes, with nothing else to do and while a job runs, and the elections that it caused.
+//! Compares query latency on an idle cluster with latency during a training job, and counts the elections that the job
+//! causes.
 
 use crate::{Args, THREADS, text};
 use anyhow::{Context, Result, bail, ensure};
@@ -17,7 +18,8 @@ use std::time::{Duration, Instant};
 /// Limit on the p99 latency during training, relative to the idle p99.
 const RATIO_MAX: f64 = 3.0;
 
-/// Idle and training in turn, for each niceness and each of the dimensions. What is wrong with the last niceness, docent's own, fails it.
+/// Alternates idle and training periods for each niceness and dimension. Only violations at the last niceness, which by
+/// default is Docent's own, fail the run.
 pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     let mut wrong = Vec::new();
     for niceness in &args.niceness {
@@ -88,7 +90,8 @@ fn queries(args: &Args, lab: &Lab, users: &[String]) -> Result<Outcome> {
     })
 }
 
-/// Starts a job that ends when it is told to; its number, and how many epochs it had done when it was under way.
+/// Starts a job that runs until it is cancelled, and waits for its first epoch. Returns the job id and the epochs
+/// completed so far.
 fn start(lab: &Lab, dim: u32) -> Result<(u64, u64)> {
     let settings = json!({ "dim": dim, "epochs": 1000, "holdout": 0.0, "activate": false });
     let (status, body) = lab.client(0).post("/v1/jobs", &settings)?;
@@ -104,7 +107,7 @@ fn start(lab: &Lab, dim: u32) -> Result<(u64, u64)> {
     }
 }
 
-/// Ends the job, which must still run; how many epochs it had done.
+/// Cancels the job, which must still be running, and returns the number of epochs it completed.
 fn stop(lab: &Lab, job: u64) -> Result<u64> {
     let epoch = progress(lab, job)?;
     let (status, body) = lab.client(0).post(&format!("/v1/jobs/{job}:cancel"), &json!({}))?;
@@ -123,7 +126,7 @@ fn progress(lab: &Lab, job: u64) -> Result<u64> {
     Ok(job["progress"]["epoch"].as_u64().unwrap_or(0))
 }
 
-/// The highest term of each raft group: it rises with every election.
+/// Returns the highest term of each Raft group. The term increases with every election.
 fn terms(lab: &Lab) -> Result<BTreeMap<u64, u64>> {
     let mut terms = BTreeMap::new();
     for node in 0..lab.nodes.len() {

@@ -1,8 +1,9 @@
-//! Measures the cost to other users of one account with a very long history: a crawler, a monitoring probe,
-//! `anonymous`.
+//! Measures how one account with a very long history, such as a crawler, a monitoring probe or `anonymous`, affects
+//! other users.
 //!
-//! The same events are in the cluster twice: as those of one account, and spread over a thousand. By turns one side takes part in training and is asked for
-//! recommendations, and the other is not; what counts is the ratio of each pair of turns.
+//! The cluster holds the same events twice: once under a single account, and once spread over a thousand accounts. The
+//! two variants take turns being included in training and queried. The result is the ratio within each pair of
+//! measurements.
 
 use crate::{Args, THREADS, text};
 use anyhow::{Context, Result, bail, ensure};
@@ -20,18 +21,18 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Events of the account.
+/// The number of events in the long history.
 const EVENTS: usize = 100_000;
-/// Accounts that have the same events together.
+/// The number of accounts that the same events are spread over for comparison.
 const ACCOUNTS: usize = 1_000;
 /// Maximum job duration and latency for other users, relative to the same events spread over many accounts.
 const RATIO_MAX: f64 = 1.2;
-/// Queries a second for the accounts, beside those of others.
+/// Queries per second for these accounts, in addition to the other users' queries.
 const VISITS: f64 = 10.0;
-/// Far above what any of the jobs takes.
+/// The job timeout, which is far longer than any of the jobs takes.
 const GUARD: Duration = Duration::from_secs(600);
 
-/// A job of every family, with passes enough to be measured.
+/// Job settings for every algorithm, with enough epochs to be measurable.
 const FAMILIES: [(&str, &str); 6] = [
     ("ials", r#"{ "algorithm": "ials", "dim": 64, "epochs": 4 }"#),
     ("graph", r#"{ "algorithm": "graph", "neighbours": 200 }"#),
@@ -41,7 +42,7 @@ const FAMILIES: [(&str, &str); 6] = [
     ("hybrid", r#"{ "algorithm": "hybrid", "dim": 32, "epochs": 2 }"#),
 ];
 
-/// One account, or many.
+/// Returns the ids of the single account or of the many accounts.
 fn accounts(is_one: bool) -> Vec<String> {
     if is_one { vec!["anonymous".to_owned()] } else { (0..ACCOUNTS).map(|at| format!("spread-{at}")).collect() }
 }
@@ -68,7 +69,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     Ok(())
 }
 
-/// The same items at the same times, whoever has them.
+/// Writes the events as CSV. The items and timestamps are the same regardless of the number of accounts.
 fn write(file: &Path, accounts: &[String], items: &[String]) -> Result<()> {
     let mut lines = "user_id,item_id,timestamp\n".to_owned();
     for event in 0..EVENTS {
@@ -78,7 +79,7 @@ fn write(file: &Path, accounts: &[String], items: &[String]) -> Result<()> {
     std::fs::write(file, lines).with_context(|| file.display().to_string())
 }
 
-/// Lets one side take part in training, and the other not.
+/// Sets the accounts' consent so that only one of the two variants is used for training.
 fn choose(client: &Client, is_one: bool) -> Result<()> {
     for side in [true, false] {
         for account in accounts(side) {
@@ -90,7 +91,8 @@ fn choose(client: &Client, is_one: bool) -> Result<()> {
     Ok(())
 }
 
-/// Prints the medians of all rounds, each a pair: of the spread events, then of one account. Gives what is wrong with their ratio.
+/// Prints the medians over all rounds, and returns a violation if their ratio is too high. Each pair holds the value
+/// for the spread events, then the value for the single account.
 fn judged(what: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String> {
     let side = |at: usize| median(&pairs.iter().map(|pair| pair[at]).collect::<Vec<_>>());
     let mut ratios: Vec<f64> = pairs.iter().map(|[spread, one]| one / spread).collect();
@@ -106,7 +108,8 @@ fn judged(what: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String> {
     (ratio > RATIO_MAX).then(|| format!("{what}: {ratio:.2} times, not within {RATIO_MAX}"))
 }
 
-/// Jobs of every family by turns: their seconds, and those of the nodes' processors, which other work on the machine changes less.
+/// Compares the jobs of every algorithm by wall-clock time and by CPU time, which is less sensitive to other load on
+/// the machine.
 fn trainings(args: &Args, lab: &Lab) -> Result<Vec<String>> {
     let client = lab.client(0);
     let families: Vec<_> = FAMILIES.into_iter().filter(|(family, _)| args.asks(family)).collect();
@@ -138,7 +141,8 @@ fn trainings(args: &Args, lab: &Lab) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
-/// Others' queries while one side is asked for as well, by turns, under a model with vectors and a graph filter.
+/// Compares the latency of other users' queries while each variant is also queried, with iALS and with the graph
+/// filter.
 fn reads(args: &Args, lab: &Lab, users: &[String]) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for algorithm in ["ials", "graph"] {
@@ -162,7 +166,7 @@ fn reads(args: &Args, lab: &Lab, users: &[String]) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
-/// Others' queries, while `accounts` are asked for as well.
+/// Measures other users' queries while `accounts` are queried concurrently.
 fn beside(args: &Args, lab: &Lab, users: &[String], accounts: &[String]) -> Result<Outcome> {
     let clients: Vec<Client> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
     let ask = |user: &str, number: usize| {

@@ -1,7 +1,14 @@
-//! `make bench-training`: how long iALS takes on one node and on three of the same machine, beside implicit's ALS from PyPI, and how fast the matrix
-//! products of sampled softmax are beside OpenBLAS's; with `--live`, what
-//! training does to the queries of a cluster that serves meanwhile, with `--scaling` what a sample costs on one to four nodes, with `--kills` what a
-//! killed node costs a job, with `--long` what one account with 100,000 events costs everybody else, and with `--size` how a pass grows with the events.
+//! `make bench-training`: compares iALS training time on one and three local nodes with ALS from PyPI's `implicit`, and
+//! the matrix products of sampled softmax with OpenBLAS.
+//!
+//! These flags select other benchmarks instead:
+//!
+//! - `--live` measures how training affects query latency.
+//! - `--scaling` measures the cost per sample on one to four nodes.
+//! - `--kills` measures the cost of killing a node during a job.
+//! - `--long` measures how one account with 100,000 events affects other users.
+//! - `--size` measures how the epoch time grows with the number of events.
+//! - `--busy` measures how much a busy machine slows training down.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod beside;
@@ -19,7 +26,7 @@ use docent_chaos::cost::load_average;
 use docent_chaos::datasets::Split;
 use std::path::{Path, PathBuf};
 
-/// Of every system.
+/// The number of training threads for every system that is measured.
 const THREADS: &str = "2";
 
 /// Trains the same model with Docent and with implicit, side by side.
@@ -28,7 +35,7 @@ struct Args {
     /// Embedding dimensions to measure
     #[arg(long, value_delimiter = ',', default_value = "64,128,256")]
     dims: Vec<u32>,
-    /// Times that each is trained, or that queries are measured
+    /// Number of rounds for each measurement
     #[arg(long, default_value_t = 3)]
     repeats: u64,
     /// Path at which `.ci/implicit` installed the implicit library
@@ -37,55 +44,56 @@ struct Args {
     /// Measure only Docent
     #[arg(long)]
     without_implicit: bool,
-    /// Queries of a cluster that trains meanwhile
+    /// Measure query latency while the cluster trains
     #[arg(long, conflicts_with = "scaling")]
     live: bool,
-    /// CPU time and bytes of a sample on one to four nodes, each with a network of its own (needs root)
+    /// Measure CPU time and network bytes per sample on one to four nodes, each with its own network (requires root)
     #[arg(long)]
     scaling: bool,
-    /// With --scaling: how many nodes, the first of which the others are compared with
+    /// With --scaling: the cluster sizes; the first is the baseline
     #[arg(long, value_delimiter = ',', default_value = "1,2,3,4", requires = "scaling")]
     nodes: Vec<usize>,
-    /// CPU time of jobs in the middle of which a node or the coordinators are killed
+    /// Measure the CPU time of jobs during which a node or the coordinators are killed
     #[arg(long, conflicts_with_all = ["live", "scaling"])]
     kills: bool,
-    /// Jobs and others' queries beside one account with 100,000 events, and beside the same events spread over 1,000 accounts
+    /// Compare jobs and other users' queries when 100,000 events belong to one account or are spread over 1,000
     #[arg(long, conflicts_with_all = ["live", "scaling", "kills"])]
     long: bool,
-    /// Measure pass time from 5 to 50 million events, with a million users and 200,000 items on three nodes
+    /// Measure epoch time from 5 to 50 million events, with a million users and 200,000 items on three nodes
     #[arg(long, conflicts_with_all = ["live", "scaling", "kills", "long"])]
     size: bool,
-    /// Time plain `docent train` on this MovieLens directory, on an idle machine and beside a busy process on each core
+    /// Time plain `docent train` on this MovieLens directory, on an idle machine and with a busy process on each core
     #[arg(long, value_name = "DIR", conflicts_with_all = ["live", "scaling", "kills", "long", "size"])]
     busy: Option<PathBuf>,
     /// With --size: millions of events
     #[arg(long, value_delimiter = ',', default_value = "5,15,50", requires = "size")]
     millions: Vec<u32>,
-    /// With --kills and --long: families (ials, graph, softmax, tower; with --long also blend and hybrid); with --scaling: ials, softmax; all where none is named
+    /// Algorithms to measure: ials or softmax with --scaling, also graph or tower with --kills, and also blend or
+    /// hybrid with --long [default: all]
     #[arg(long, value_delimiter = ',')]
     families: Vec<String>,
-    /// With --kills: least milliseconds between two checkpoints
+    /// With --kills: minimum interval between checkpoints, in milliseconds
     #[arg(long, default_value_t = 2_000, requires = "kills")]
     checkpoint_ms: u64,
-    /// With --live and --long: queries a second
+    /// With --live and --long: queries per second
     #[arg(long, default_value_t = 100.0)]
     rate: f64,
-    /// With --live and --long: how long queries are measured at a time
+    /// With --live and --long: duration of each query measurement
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// With --live: how far training steps back behind serving, one cluster each
+    /// With --live: the niceness values of training to test, each on its own cluster
     #[arg(long, value_delimiter = ',', default_value = "20,2", requires = "live")]
     niceness: Vec<u8>,
     /// Precision to which Docent rounds rows between half passes: bf16 or f32
     #[arg(long, default_value = "bf16")]
     row_precision: String,
-    /// Generated data even where gowalla is here
+    /// Use generated data even if gowalla is available
     #[arg(long)]
     generated: bool,
 }
 
 impl Args {
-    /// Whether a family is to be measured.
+    /// Returns true if the algorithm was selected for measurement.
     fn asks(&self, family: &str) -> bool {
         self.families.is_empty() || self.families.iter().any(|asked| asked == family)
     }

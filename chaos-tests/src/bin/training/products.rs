@@ -1,7 +1,8 @@
 //! Compares a node's sampled softmax gradient steps with OpenBLAS matrix products, in GFLOP/s at equal thread counts.
 //!
-//! Ours are the mean of all steps of an epoch, so they are held against what OpenBLAS sustains just before and after: the median of its fastest
-//! shape. Its best run, a moment in which the neighbours were quiet, is told beside that.
+//! Docent's rate is the mean over all steps of an epoch, so it is compared with the rate that OpenBLAS sustains just
+//! before and after, which is the median for its fastest matrix shape. The ratio to OpenBLAS's best single run, which
+//! reflects a quiet moment on the machine, is also reported.
 
 use crate::{Args, THREADS};
 use anyhow::{Context, Result, ensure};
@@ -9,16 +10,16 @@ use docent_chaos::cost::{load_average, median};
 use docent_chaos::lab::Lab;
 use std::process::Command;
 
-/// The least share of OpenBLAS's rate.
+/// The target for Docent's rate, as a fraction of OpenBLAS's.
 const SHARE_MIN: f64 = 0.5;
 
-/// Rates of OpenBLAS's fastest shape.
+/// The GFLOP/s of OpenBLAS on its fastest matrix shape.
 struct Products {
     best: f64,
     median: f64,
 }
 
-/// Some rounds of one epoch for each of the dimensions, on the one node of `lab`.
+/// Measures one epoch per round for each dimension, on a single-node cluster.
 pub(crate) fn run(args: &Args, lab: &Lab) -> Result<()> {
     if args.without_implicit {
         println!("      OpenBLAS comes with implicit: gradient steps are not measured");
@@ -50,7 +51,7 @@ pub(crate) fn run(args: &Args, lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The mean rate of the steps of one epoch.
+/// Trains for one epoch and returns the mean GFLOP/s of its gradient steps.
 fn epoch(lab: &Lab, dim: u32) -> Result<f64> {
     let before = steps(lab)?;
     let command = ["train", "--wait", "--no-activate", "--holdout", "0", "--algorithm", "softmax", "--epochs", "1"];
@@ -61,7 +62,7 @@ fn epoch(lab: &Lab, dim: u32) -> Result<f64> {
     Ok(sum / count)
 }
 
-/// Of all gradient steps that the node took so far: their rates added up, and how many there were.
+/// Returns the sum of the rates of all the node's gradient steps so far, and the number of those steps.
 fn steps(lab: &Lab) -> Result<[f64; 2]> {
     let node = lab.client(0);
     Ok([node.metric("docent_train_gradient_gflops_sum")?, node.metric("docent_train_gradient_gflops_count")?])

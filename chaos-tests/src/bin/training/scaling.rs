@@ -1,12 +1,19 @@
 //! Measures scaling from one to four nodes, each with its own network. Reports CPU time and network bytes per sample
-//! (one positive in one pass), and memory per node.
+//! (one positive in one epoch), and memory per node.
 //!
-//! The least that must travel with histories that stay where they are, of iALS: each pass, every item row once to each other host with a user that has
-//! the item, and every user row once to each other owner of an item that the user has, `4 d` bytes each (`2 d` in bf16), and before the first pass the
-//! pairs themselves. Of sampled softmax: each step, the row of every item in the histories of its users once to each other host of such a user, those of
-//! the negatives once to each other host, and as many gradients back. Hosts ask for these (of softmax gradients come once for each root of a
-//! host's virtual workers in the tree, which is one where 2 or 4 hosts share them); the job counts them as `bytes_exchanged`. What the
-//! interfaces carried beyond that is framing, acknowledgements, heartbeats.
+//! Network traffic is compared with the minimum that is needed when user histories stay on their nodes.
+//!
+//! For iALS, each epoch sends every item row once to each other worker that has a user of the item, and every user row
+//! once to each other owner of one of the user's items. A row takes `4 d` bytes, or `2 d` in bf16. The pairs themselves
+//! are sent once, before the first epoch.
+//!
+//! For sampled softmax, each step sends the row of every item in its users' histories once to each other worker that
+//! has such a user, and the rows of the negatives once to each other worker. The same number of gradients is sent back.
+//! Gradients are sent once per root that a worker's virtual workers have in the reduction tree, and there is a single
+//! root when there are 2 or 4 workers.
+//!
+//! The job reports this data as `bytes_exchanged`. Any further traffic on the interfaces is framing, acknowledgements
+//! and heartbeats.
 
 use crate::{Args, text};
 use anyhow::{Context, Result, bail, ensure};
@@ -18,19 +25,19 @@ use docent_chaos::lab::{Lab, Member, Options};
 use docent_chaos::tuned::Ials;
 use serde_json::Value;
 
-/// Nodes with as many threads as their one machine has cores would take turns on them and find others' rows in the caches, which is not what a node
-/// more costs.
+/// Training threads per node. With more, the nodes would compete for the machine's cores and find each other's rows in
+/// the CPU caches, which would misrepresent the cost of adding a node.
 pub(crate) const THREADS_OF_NODE: &str = "1";
 /// Maximum bytes on the network interfaces, relative to the theoretical minimum.
 const BYTES_MAX: f64 = 1.25;
-/// The least efficiency on four nodes: CPU time of a sample on one, as a share of that on four.
+/// The minimum efficiency on four nodes, defined as the CPU time per sample on one node divided by that on four.
 const EFFICIENCY_MIN: f64 = 0.75;
-/// Passes of iALS: enough that the pairs, which travel once, do not hide the rows.
+/// Epochs of iALS. There are enough that the one-time transfer of the pairs does not dominate that of the rows.
 const PASSES: u32 = 10;
-/// Epochs of sampled softmax, of 12 steps or more each.
+/// Epochs of sampled softmax. Each has at least 12 steps.
 const EPOCHS: u32 = 3;
 
-/// A family with what its jobs are told beside the dimension and the seed.
+/// An algorithm and its job settings, apart from the dimension and the seed.
 struct Family {
     name: &'static str,
     epochs: u32,
@@ -45,7 +52,7 @@ struct Spent {
     peak_mib: f64,
 }
 
-/// A cluster of each size, all of them at once: what a second of CPU time is worth changes with the minutes, so jobs take turns on them.
+/// Starts one cluster of each size and interleaves their jobs, because the machine's CPU speed drifts over time.
 pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     let families = [
         Family { name: "ials", epochs: PASSES, rows: args.row_precision.clone() },
@@ -76,7 +83,7 @@ pub(crate) fn run(args: &Args, split: &Split) -> Result<()> {
     Ok(())
 }
 
-/// With everything imported, and at rest.
+/// Starts a cluster, imports the training data, and waits until the nodes are idle.
 fn cluster(beside: Option<&Lab>, nodes: usize, split: &Split) -> Result<Lab> {
     let ground = Ground { network: true, ..Ground::default() };
     let node_settings = format!("[train]\nthreads = {THREADS_OF_NODE}\n");
@@ -87,7 +94,7 @@ fn cluster(beside: Option<&Lab>, nodes: usize, split: &Split) -> Result<Lab> {
     Ok(lab)
 }
 
-/// Prints what the cluster `at` spent in each of the rounds, beside the first one; gives what is wrong with that.
+/// Prints one cluster's cost over all rounds, relative to the first cluster, and returns the violations.
 fn line(family: &Family, dim: u32, nodes: usize, rounds: &[Vec<Spent>], at: usize) -> Vec<String> {
     let middle = |of: fn(&Spent) -> f64| median(&rounds.iter().map(|round| of(&round[at])).collect::<Vec<_>>());
     let each: Vec<f64> = rounds.iter().map(|round| round[0].cpu_us / round[at].cpu_us).collect();
@@ -119,7 +126,7 @@ impl Family {
         if self.name == "ials" { format!("{} {}", self.name, self.rows) } else { self.name.to_owned() }
     }
 
-    /// Flags of `docent train`.
+    /// Returns the flags for `docent train`.
     fn flags(&self, dim: u32, seed: u64) -> Vec<String> {
         if self.name == "ials" {
             let mut flags = Ials { epochs: self.epochs, ..Ials::of(dim) }.flags(dim, seed);
@@ -151,13 +158,13 @@ fn job(lab: &Lab, family: &Family, dim: u32, seed: u64) -> Result<Spent> {
     })
 }
 
-/// Bytes that the nodes' interfaces have sent, loopback excepted.
+/// Returns the bytes sent on the nodes' network interfaces, excluding loopback.
 fn sent(lab: &Lab) -> Result<u64> {
     let of_node = |node: &Member| -> Result<u64> {
         let path = format!("/proc/{}/net/dev", node.pid().context("not running")?);
         let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
         let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
-        // Eight columns of what was received come before the bytes sent.
+        // The bytes sent come after eight columns of receive statistics.
         let sent =
             lines.map(|(_, columns)| columns.split_whitespace().nth(8).and_then(|bytes| bytes.parse::<u64>().ok()));
         sent.sum::<Option<u64>>().with_context(|| format!("{path} is laid out otherwise"))
@@ -165,7 +172,7 @@ fn sent(lab: &Lab) -> Result<u64> {
     lab.nodes.iter().map(of_node).sum()
 }
 
-/// The most memory that the process ever had.
+/// Returns the peak resident memory of the node's process, in MiB.
 pub(crate) fn peak_mib(node: &Member) -> Result<f64> {
     let path = format!("/proc/{}/status", node.pid().context("not running")?);
     let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;

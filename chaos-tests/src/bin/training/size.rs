@@ -1,4 +1,4 @@
-//! Measures pass time against the number of generated events, with a million users and 200,000 items on three nodes.
+//! Measures epoch time against the number of generated events, with a million users and 200,000 items on three nodes.
 
 use crate::scaling::peak_mib;
 use crate::{Args, THREADS};
@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 const USERS: &str = "1000000";
 const ITEMS: &str = "200000";
-/// Passes: the first includes what the allocator and the caches have to get used to.
+/// The number of epochs. The first includes the warm-up of the allocator and the caches.
 const EPOCHS: u32 = 3;
-/// Far above what a job takes.
+/// The job timeout, which is far longer than a job takes.
 const GUARD: Duration = Duration::from_secs(3_600);
 
-/// One cluster for each number of events.
+/// Measures each event count on a new cluster.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let &[dim] = args.dims.as_slice() else { bail!("--size takes one dimension: --dims 64") };
     println!(

@@ -1,4 +1,4 @@
-//! Faults of what a process lives on: its wall clock, its processor, its memory.
+//! Injects wall clock faults and CPU and memory limits.
 
 use super::{Hit, LabWorld};
 use crate::lab::cage::Cage;
@@ -22,7 +22,7 @@ impl LabWorld {
         Ok(Applied::installed(fault.to_string(), on))
     }
 
-    /// Its cage, with the member in it.
+    /// Returns the member's cgroup. On first use, creates it and moves the process into it.
     fn cage(&mut self, name: Member) -> Result<&Cage> {
         let member = self.member_mut(name)?;
         if member.site.cage.is_none() {

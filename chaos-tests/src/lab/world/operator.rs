@@ -12,15 +12,16 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Time-out for one CLI call, in seconds.
+/// The timeout of one CLI call, in seconds.
 const CALL_S: &str = "10";
-/// Until the coordinators count a killed node as dead: their `node_timeout_ms`, and room.
+/// How long to wait for the coordinators to mark a killed node as down: their `node_timeout_ms` plus a margin.
 const DEATH: Duration = Duration::from_secs(15);
 
-/// Longer no newcomer is waited for: what is done to the cluster may keep it out.
+/// How long to wait for a new node to become ready. The wait is short because active faults may prevent it from
+/// joining.
 const NEWCOMER: Duration = Duration::from_secs(6);
 
-/// A small model, over epochs enough to be met in the middle of.
+/// Trains a small model for enough epochs that a later fault can interrupt the job.
 const TRAIN: [&str; 7] = ["train", "--algorithm", "ials", "--dim", "32", "--epochs", "120"];
 
 impl LabWorld {
@@ -50,8 +51,10 @@ impl LabWorld {
         }
     }
 
-    /// Of several sources the newest replica goes, so that the same order twice moves it there and back; of several targets the first that
-    /// has none gets it.
+    /// Moves a replica of `shard` from a member of `from` to a member of `to`.
+    ///
+    /// The source is the candidate with the newest replica, so repeating the same step moves the replica there and
+    /// back. The destination is the first running candidate without a replica of the shard.
     fn move_shard(
         &mut self,
         shard: Group,
@@ -84,7 +87,7 @@ impl LabWorld {
         self.call(&called, [*source, *target].into())
     }
 
-    /// The cluster's id of a node.
+    /// Returns the node id that the cluster assigned to a member.
     fn id(&self, name: Member) -> Result<u64> {
         let state = self.cluster().context("no node tells the state of the cluster")?;
         self.ids(&state).get(&name).copied().with_context(|| format!("{name} is no member of the cluster"))
@@ -97,7 +100,7 @@ impl LabWorld {
         Ok(command.args(["--timeout", CALL_S]).args(arguments).env("DOCENT_NODES", nodes.join(",")).output()?)
     }
 
-    /// Runs the tool: done, refused, or nobody knows.
+    /// Runs a CLI command and classifies it as applied, rejected or indeterminate.
     fn call(&self, arguments: &[&str], on: BTreeSet<Member>) -> Result<Applied> {
         let output = self.run_tool(arguments)?;
         let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
@@ -134,7 +137,7 @@ impl LabWorld {
         Ok(applied)
     }
 
-    /// Dead, given up, removed, and another one in its place.
+    /// Kills each node, waits until it is marked as down, removes it, and starts a new node in the same zone.
     fn replace(&mut self, on: BTreeSet<Member>) -> Result<Applied> {
         let mut came = BTreeSet::new();
         for name in on {
@@ -152,7 +155,8 @@ impl LabWorld {
         Ok(Applied::installed(format!("replaced: {}", list(&came)), came))
     }
 
-    /// Dead with their disks, given up, their shards ordered to go on from what is left, and removed.
+    /// Kills the nodes and wipes their data, recovers the shards that lost their quorum from the survivors, and removes
+    /// the nodes.
     fn lose_for_good(&mut self, on: BTreeSet<Member>) -> Result<Applied> {
         let ids = on.iter().map(|name| self.id(*name)).collect::<Result<Vec<_>>>()?;
         self.end(&on, false)?;
@@ -169,7 +173,7 @@ impl LabWorld {
         }
     }
 
-    /// Every shard without a majority goes on from the survivor whose log is the longest.
+    /// Recovers every shard that has lost its quorum from the surviving replica with the longest log.
     fn recover_all(&mut self) -> Result<String> {
         let looked = self.run_tool(&["recover", "--output", "json"])?;
         let looked: Value = serde_json::from_slice(&looked.stdout).context("docent recover")?;
@@ -198,7 +202,7 @@ impl LabWorld {
         Ok(told.join(", "))
     }
 
-    /// One more node, and whether it serves by now: clients are told of it when it does, or after a while.
+    /// Starts a new node and waits up to `JOIN_TIMEOUT` for it. Returns its name and whether it is ready.
     fn join(&mut self, zone: Option<&str>) -> Result<(Member, bool)> {
         self.lab.launch_node(zone)?;
         let name = Member::node(self.lab.nodes.len() as u32);
@@ -254,7 +258,7 @@ impl LabWorld {
         Ok(Applied::installed(format!("restarted {} with {}", list(&on), binary.display()), on))
     }
 
-    /// Draining nodes are wanted again.
+    /// Cancels the drain of those given nodes that are draining.
     pub(super) fn take_back(&mut self, on: &BTreeSet<Member>) -> Result<()> {
         let Some(state) = self.cluster() else { return Ok(()) };
         let ids = self.ids(&state);

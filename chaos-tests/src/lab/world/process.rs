@@ -1,4 +1,4 @@
-//! Faults of processes: ended, stopped, started again, robbed of their data.
+//! Injects process faults: kill, power loss, pause, restart and data wipe.
 
 use super::{Hit, LabWorld, list};
 use crate::lab::disk::Loss;
@@ -32,7 +32,7 @@ impl LabWorld {
         }
     }
 
-    /// One after another, those that run; told with their process ids.
+    /// Applies an action to each member in turn, and describes the result with the members' process ids.
     fn each(
         &mut self,
         on: &BTreeSet<Member>,
@@ -48,11 +48,11 @@ impl LabWorld {
         Ok(Applied::installed(format!("{what} {}", told.join(", ")), on.iter().copied()))
     }
 
-    /// All at once: a cluster that loses its power does so everywhere before anybody comes back.
+    /// Kills the members simultaneously, as a power failure would, then applies any data loss to their disks.
     pub(super) fn end(&mut self, on: &BTreeSet<Member>, is_power_lost: bool) -> Result<Applied> {
         let mut loss = Loss::default();
         for name in on {
-            // All are hit before the first is waited for.
+            // Signal every member before waiting for any of them.
             if let Ok(member) = self.member(*name) {
                 let _gone = member.signal(Signal::SIGKILL);
             }
@@ -90,7 +90,7 @@ impl LabWorld {
         Ok(())
     }
 
-    /// A dead one starts; a living one ends in order before.
+    /// Starts a member. If it is running or paused, it is stopped gracefully first.
     pub(super) fn restart(&mut self, name: Member) -> Result<()> {
         self.go_on(name)?;
         let member = self.member_mut(name)?;

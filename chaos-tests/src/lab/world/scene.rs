@@ -11,11 +11,11 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A member that takes longer plays no role now.
+/// The timeout of a poll. A node that does not respond in time is treated as having no role.
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
 impl LabWorld {
-    /// The members alone, without their roles.
+    /// Returns the members without their roles, which requires no polling.
     pub(super) fn actors(&self) -> Scene {
         let actor = |member: Member| Actor { zone: self.zone(member), ..Actor::idle(member, self.is_up(member)) };
         Scene { actors: self.members().into_iter().map(actor).collect(), moving: None, driver: None }
@@ -29,7 +29,7 @@ impl LabWorld {
         }
     }
 
-    /// Builds the complete scene.
+    /// Polls the cluster for every member's roles, the current replica move and the training driver.
     pub(super) fn look(&mut self) -> Scene {
         self.watch.read(&self.lab);
         let mut scene = self.actors();
@@ -46,14 +46,15 @@ impl LabWorld {
                 actor.leads = leaders::led(replicas).into_iter().filter_map(group_of).collect();
             }
         }
-        // A leader that was cut off believes in itself for a while: the higher term is right.
+        // A partitioned leader keeps reporting itself as leader for a while, so the highest term wins.
         keep_newest(&mut scene, &gauges);
         if let Some(state) = self.cluster() {
             let ids = self.ids(&state);
             let name = |id: &Value| ids.iter().find(|(_, known)| id.as_u64() == Some(**known)).map(|(name, _)| *name);
             let shards = state["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
             let moving = shards.iter().map(|shard| &shard["move"]).find(|change| !change.is_null());
-            // A replica that leaves is still on its way, though the catalog has done with its move.
+            // Remember the last move, because its old replica may still be leaving after the cluster metadata has
+            // dropped the move.
             let moving = moving.map(|change| (name(&change["from"]), name(&change["to"])));
             scene.moving = self.watch.moving(moving);
             scene.driver = self.running_job().and_then(|job| name(&job["driver"]));
@@ -77,7 +78,8 @@ impl LabWorld {
         asked(nodes.collect())
     }
 
-    /// A page of the node that gives it soonest. All are asked at once: one that is cut off waits for the coordinators first, and would delay the schedule.
+    /// Sends a GET request to all running nodes concurrently and returns the first successful body. Asking them in turn
+    /// would delay the schedule, because a partitioned node first waits for the coordinators.
     fn page(&self, path: &'static str) -> Option<Value> {
         let nodes = self.members().into_iter().filter(|name| name.role == Role::Node && self.is_up(*name));
         let (tell, answers) = std::sync::mpsc::sync_channel(self.lab.nodes.len());
@@ -89,12 +91,12 @@ impl LabWorld {
         answers.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
     }
 
-    /// The cluster as some node sees it.
+    /// Returns the body of `GET /v1/cluster` from any node.
     pub(super) fn cluster(&self) -> Option<Value> {
         self.page("/v1/cluster")
     }
 
-    /// The cluster's ids of the nodes, by name; a wiped one's newest.
+    /// Maps each node's name to its node id. A wiped node has had several ids, of which the newest is used.
     pub(super) fn ids(&self, cluster: &Value) -> BTreeMap<Member, u64> {
         let nodes = cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let id_of = |addr: &str| {
@@ -122,8 +124,10 @@ impl LabWorld {
         }
     }
 
-    /// Whether some move is in this phase. That a membership is joint nobody tells: the swap follows at once when the new replica has what
-    /// its leader has, so that is taken for it.
+    /// Returns whether any replica move is in the given phase, or `None` if no node responds.
+    ///
+    /// Joint consensus is not observable. It starts as soon as the learner has caught up, so a caught-up learner is
+    /// taken as that phase.
     fn is_moving(&mut self, phase: MovePhase) -> Option<bool> {
         let state = self.cluster()?;
         let ids = self.ids(&state);
@@ -154,7 +158,7 @@ impl LabWorld {
     }
 }
 
-/// Whether a replica has applied what every other one of its shard had.
+/// Returns true if a replica has applied at least as many entries as every other replica of its shard.
 fn has_what_others_have(shard: &str, own: &Replicas, all: &BTreeMap<Member, Replicas>) -> bool {
     let of = |replicas: &Replicas| {
         replicas.iter().find(|(group, _)| leaders::shard(**group) == shard).map(|(_, replica)| replica.applied)
@@ -162,18 +166,18 @@ fn has_what_others_have(shard: &str, own: &Replicas, all: &BTreeMap<Member, Repl
     of(own).is_some_and(|own| own > 0 && all.values().filter_map(of).all(|other| own >= other))
 }
 
-/// Whether a job has done so much of its epochs.
+/// Returns true if a job has completed at least `percent` of its epochs.
 fn has_trained(job: &Value, percent: u8) -> bool {
     let count = |key: &str| job["progress"][key].as_f64().unwrap_or(0.0);
     count("epochs") > 0.0 && count("epoch") * 100.0 >= count("epochs") * f64::from(percent)
 }
 
-/// A raft group's name by its number in gauges.
+/// Converts the numeric group label of a gauge to its Raft group.
 pub(super) fn group_of(number: u64) -> Option<Group> {
     leaders::shard(number).parse().ok()
 }
 
-/// Of several that believe to lead a group, the one of the highest term stays.
+/// Where several nodes claim to lead a group, keeps only the claim with the highest term.
 fn keep_newest(scene: &mut Scene, gauges: &BTreeMap<Member, Replicas>) {
     let mut newest: BTreeMap<Group, (u64, Member)> = BTreeMap::new();
     for (member, replicas) in gauges {

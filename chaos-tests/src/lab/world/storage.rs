@@ -1,4 +1,5 @@
-//! Faults of disks: full, read-only, forgetful, slow, failing, rotten.
+//! Injects disk faults: full and read-only disks, lost and torn writes, slow and failing syncs, stale copies and bit
+//! rot.
 
 use super::{Hit, LabWorld};
 use crate::faults::{files, flip};
@@ -29,7 +30,7 @@ impl LabWorld {
         Ok(Applied::installed(fault.to_string(), on))
     }
 
-    /// Changes what is wrong with the clocks and syncs of these.
+    /// Applies `change` to the clock and sync faults of each member.
     pub(super) fn tune(&mut self, on: &BTreeSet<Member>, change: impl Fn(&mut lab::shim::Settings)) -> Result<()> {
         for name in on {
             let shim = self.member_mut(*name)?.site.shim.as_mut();
@@ -41,7 +42,7 @@ impl LabWorld {
         Ok(())
     }
 
-    /// Those of whom there is a copy go on from it.
+    /// Restarts the members, replacing the data directory of each with its saved copy if it has one.
     fn restore(&mut self, on: BTreeSet<Member>) -> Result<Applied> {
         let mut done = BTreeSet::new();
         for name in on {
@@ -58,7 +59,7 @@ impl LabWorld {
         }
     }
 
-    /// One byte a bit, of files drawn with the seed.
+    /// Corrupts `bits` bytes in each member's data directory, at files and offsets derived from the seed.
     fn rot(&mut self, on: BTreeSet<Member>, bits: u32, seed: u64) -> Result<Applied> {
         let mut told = Vec::new();
         for name in &on {
@@ -68,7 +69,7 @@ impl LabWorld {
                 return Ok(Applied::skipped(format!("{name} has no files that could rot")));
             }
             for bit in 0..bits as usize {
-                // Fibonacci hashing: spread, and the same in every run of a seed.
+                // Fibonacci hashing spreads the choices and is deterministic for a seed.
                 let drawn = seed.wrapping_add(bit as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
                 let path = &kept[drawn as usize % kept.len()];
                 let offset = drawn % path.metadata()?.len();

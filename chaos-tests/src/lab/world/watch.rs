@@ -1,4 +1,4 @@
-//! The lab's observations: new log lines, and counts that only the lab has.
+//! Collects observations for the history from the members' logs and from the backend's own counters.
 
 use super::LabWorld;
 use crate::lab::Lab;
@@ -12,7 +12,7 @@ use std::path::Path;
 /// Read offsets into the logs, and the observations collected so far.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// Bytes of each log that were read.
+    /// The number of bytes already read from each member's log.
     read: BTreeMap<Member, u64>,
     /// Observations not yet reported, such as warnings and errors.
     untold: Vec<Observed>,
@@ -21,27 +21,27 @@ pub(super) struct Watch {
     told: BTreeMap<Sight, u64>,
     /// The term and member of the latest claim to lead the coordinators.
     leading: Option<(u64, Member)>,
-    /// The last change of each shard's group, by the name of its step.
+    /// The name of the latest membership change step logged for each shard.
     steps: BTreeMap<String, String>,
-    /// Source and target of the move that was seen last.
+    /// The source and destination of the most recently observed replica move.
     moving: Option<(Option<Member>, Option<Member>)>,
     removed: BTreeSet<Member>,
 }
 
 impl Watch {
-    /// So many more of these.
+    /// Adds `count` occurrences of an observation kind.
     pub(super) fn saw(&mut self, what: Sight, count: u64) {
         if count > 0 {
             *self.counts.entry(what).or_default() += count;
         }
     }
 
-    /// Tells this next time.
+    /// Queues an observation for the next report.
     pub(super) fn tell(&mut self, what: Observed) {
         self.untold.push(what);
     }
 
-    /// A count that only grows stands at `total` now.
+    /// Records the increase of a monotonic counter whose value is now `total`.
     fn stands_at(&mut self, what: Sight, total: u64) {
         let told = self.told.entry(what).or_default();
         let more = total.saturating_sub(*told);
@@ -49,7 +49,7 @@ impl Watch {
         self.saw(what, more);
     }
 
-    /// Remembers a move; the last one where there is none now.
+    /// Remembers the current move and returns it. If there is none, returns the previous one.
     pub(super) fn moving(
         &mut self,
         now: Option<(Option<Member>, Option<Member>)>,
@@ -74,12 +74,12 @@ impl Watch {
         self.steps.get(shard).map(String::as_str)
     }
 
-    /// Whether a group took its new replicas in the last step that was seen of any.
+    /// Returns true if the latest logged step of any shard switched it to its new replicas or finished the switch.
     pub(super) fn has_swapped(&self) -> bool {
         self.steps.values().any(|step| step == "Swap" || step == "Finish")
     }
 
-    /// Reads what is new in every log.
+    /// Processes the new lines of every member's log.
     pub(super) fn read(&mut self, lab: &Lab) {
         let coordinators =
             lab.coordinators.iter().zip(1..).map(|(member, number)| (Member::coordinator(number), member));
@@ -119,7 +119,7 @@ impl Watch {
     }
 }
 
-/// The value of a field in a line of a log, up to the next blank.
+/// Returns the text between `key` and the next space in a log line.
 fn field<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split(key).nth(1)?.split(' ').next()
 }
@@ -127,7 +127,7 @@ fn field<'a>(line: &'a str, key: &str) -> Option<&'a str> {
 /// Reads complete lines after offset `from` and advances it.
 fn whole_lines(path: &Path, from: &mut u64) -> String {
     let mut bytes = Vec::new();
-    // A log that is not there yet has no lines.
+    // A log that does not exist yet is treated as empty.
     let read = File::open(path).and_then(|mut file| {
         file.seek(SeekFrom::Start(*from))?;
         file.read_to_end(&mut bytes)

@@ -1,4 +1,5 @@
-//! Faults between members: what is cut, lost, late, repeated, bounded, reset.
+//! Injects network faults between members: partitions, packet loss, delay, duplication, rate limits and connection
+//! resets.
 
 use super::{Hit, LabWorld, list};
 use crate::lab::rules::{Lag, Rules, Way};
@@ -13,7 +14,7 @@ impl LabWorld {
             Fault::Partition { from, .. } => self.cut(fault, first, from, hit, true),
             Fault::OneWay { to, .. } => self.cut(fault, first, to, hit, false),
             Fault::Bridge { from, through, .. } => {
-                // Whoever hears both is on neither side.
+                // The bridging members can reach both sides, so they belong to neither.
                 let through = whom!(hit(through));
                 let other: BTreeSet<Member> = &(&whom!(hit(from)) - &first) - &through;
                 self.cut_between(fault, &(&first - &through), &other, true)
@@ -50,7 +51,7 @@ impl LabWorld {
         both: bool,
     ) -> Result<Applied> {
         let other = whom!(hit(from));
-        // The rest is everybody whom the other side does not name.
+        // The target `rest` means every member that is not on the other side.
         let (side, other) = match fault.target() {
             Some(Target::Rest) => (&side - &other, other),
             _ => (side.clone(), &other - &side),
@@ -81,7 +82,7 @@ impl LabWorld {
         self.wrong(fault, side | other, |rules| rules.cut.extend(ways))
     }
 
-    /// Both directions between these and everybody else, and among these.
+    /// Returns both directions of every link that touches one of the given members.
     fn around(&self, on: &BTreeSet<Member>) -> Result<BTreeSet<Way>> {
         let mut ways = BTreeSet::new();
         for a in on {
@@ -98,7 +99,7 @@ impl LabWorld {
         self.wrong(fault, on, |rules| ways.into_iter().for_each(|way| change(rules.lag.entry(way).or_default())))
     }
 
-    /// Adds to what is wrong.
+    /// Applies `change` to the active network rules and installs the result.
     fn wrong(&mut self, fault: &Fault, on: BTreeSet<Member>, change: impl FnOnce(&mut Rules)) -> Result<Applied> {
         let network = self.lab.network().context("the lab has no network of its own")?;
         let mut rules = network.rules().clone();

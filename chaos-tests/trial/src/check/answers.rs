@@ -1,5 +1,5 @@
-//! Checks that every query gets a timely, well-formed and optimal answer, from the one version it names, with accurate
-//! coverage.
+//! Checks that every query gets a timely, well-formed and optimal response, which comes from the one model version that
+//! it names and reports its coverage accurately.
 
 mod figures;
 mod form;
@@ -61,14 +61,14 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     findings.verdict("nobody asked for recommendations")
 }
 
-/// Whether a query without an answer counts against the cluster: its gateway lived all the time.
+/// Returns true if a failed query counts against availability, which it does if its gateway was healthy throughout.
 fn is_failure(operation: &Operation, spans: &[Span]) -> bool {
     let is_of_gateway = match &operation.outcome {
         Outcome::Rejected(refusal) | Outcome::Unknown(refusal) => refusal.is_of_gateway,
         Outcome::Ok(answer) => return !matches!(answer, crate::history::Answer::Absent {}),
     };
     let Some(returned) = operation.returned_us else { return false };
-    // A fault of the gateway itself excuses it; what others suffer does not.
+    // Only a fault on the gateway itself excuses a failure. The cluster must tolerate faults on other members.
     let suffers = |span: &Span| {
         let is_hit = span.on.is_empty() || span.on.contains(&operation.gateway);
         let kills = span.fault.kind().takes_down() || span.fault.kind().layer() == crate::fault::Layer::Resource;
@@ -101,7 +101,7 @@ impl Unserved {
         Unserved(times)
     }
 
-    /// Groups that were unserved from before the call until after its return.
+    /// Returns the groups that were unavailable from before the call until after its return.
     fn during(&self, operation: &Operation) -> impl Iterator<Item = Group> {
         let (called, returned) = (operation.called_us, operation.returned_us.unwrap_or(u64::MAX));
         let covers =
@@ -110,7 +110,7 @@ impl Unserved {
     }
 }
 
-/// The shard of every user of whom an event has a position.
+/// Returns each user's shard, as far as the log positions of their events reveal it.
 fn homes(history: &History) -> BTreeMap<&str, Group> {
     let place = |operation: &'_ Operation| match operation.answer() {
         Some(crate::history::Answer::Event { position, .. }) => position.map(|position| position.group),
@@ -139,7 +139,7 @@ fn judge_coverage(
         let what = format!("{answered} of {asked} shards answered and {} are told as missing", missing.len());
         tell("coverage does not add up", what);
     }
-    // An answer that cannot know the user's blocks is empty, and asks no item shard.
+    // If the user's blocks cannot be read, the response is empty and no item shard is queried.
     let is_withheld = listing.items.is_empty() && listing.misses(Missing::UserState);
     let asks_all = matches!(operation.call, Call::Recommend { .. } | Call::Popular { .. }) && !is_withheld;
     if asks_all && asked < u64::from(history.header.item_shards) {

@@ -1,21 +1,24 @@
-//! "Consent is immediate": after an acked opt-out, block, take-down, deletion or erasure no answer of any node shows otherwise. "Deletion
-//! lasts": only the opposite call lifts one of them; events do not, nor does an erasure lift an opt-out, or a deletion a take-down.
+//! Checks that restrictions apply immediately and persist.
+//!
+//! Once an opt-out, block, take-down, deletion or erasure is acknowledged, no response from any node may contradict it.
+//! Only the opposite call lifts a restriction. For example, an event does not restore a deleted item, an erasure does
+//! not lift an opt-out, and a deletion does not lift a take-down.
 
 use super::writers::{Write, Writers};
 use super::{Findings, Verdict, at};
 use crate::history::{Answer, Call, History, Listing, Operation, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every write that answers must obey, by its key.
+/// The writes that restrict responses, by user id or item id.
 #[derive(Default)]
 struct Writes<'a> {
     recommend: BTreeMap<&'a str, Vec<Write<bool>>>,
     blocks: BTreeMap<&'a str, Vec<Write<&'a BTreeSet<String>>>>,
-    /// Take-downs: `true`; restores: `false`.
+    /// The value is `true` for a take-down and `false` for a restore.
     taken_down: BTreeMap<&'a str, Vec<Write<bool>>>,
-    /// Deletions: `true`; puts: `false`.
+    /// The value is `true` for a deletion and `false` for a put.
     deleted: BTreeMap<&'a str, Vec<Write<bool>>>,
-    /// Erasures: `true`; events, from which an answer may be personal again: `false`.
+    /// The value is `true` for an erasure and `false` for an event, after which responses may be personalized again.
     kept: BTreeMap<&'a str, Vec<Write<bool>>>,
 }
 
@@ -27,7 +30,7 @@ impl<'a> Writes<'a> {
         for operation in history.operations.iter().filter(|one| !matches!(one.outcome, Outcome::Rejected(_))) {
             writes.note(operation);
         }
-        // Only of users who were erased do events matter.
+        // Events only matter for users who were erased at some point.
         writes.kept.retain(|_, of_user| of_user.iter().any(|write| write.value));
         writes
     }
@@ -39,7 +42,7 @@ impl<'a> Writes<'a> {
                 self.$map.entry($key.as_str()).or_default().push(Write { id, called_us, acked_us, value: $value })
             };
         }
-        // There was nothing to do it to.
+        // The user or item did not exist, so the write had no effect.
         if matches!(operation.answer(), Some(Answer::Absent {})) {
             return;
         }
@@ -135,7 +138,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Blocks hold in every answer, also in one that could not reach the leader of the user's shard.
+    /// Checks that no blocked item is recommended, even if the leader of the user's shard was unreachable.
     fn blocked(&self, operation: &Operation, user: &str, listing: &Listing, findings: &mut Findings) {
         let Some(writers) = self.blocks.get(user) else { return };
         if !matches!(operation.call, Call::Recommend { .. }) {
@@ -155,7 +158,8 @@ impl Judge<'_> {
         }
     }
 
-    /// An item that an answer has, and may not have; `is_shown` is false where the answer says that it is taken down.
+    /// Checks that an item in a response is neither deleted nor taken down. `is_shown` is false if the response marks
+    /// the item as taken down, in which case only deletion is checked.
     fn gone(&self, operation: &Operation, id: &str, is_shown: bool, findings: &mut Findings) {
         let returned = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [

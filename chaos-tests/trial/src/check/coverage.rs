@@ -1,4 +1,4 @@
-//! Coverage or fail: a run that did not see what it was for proves nothing, and fails as vacuous.
+//! Checks that a run exercised what its scenario requires. A run that did not proves nothing, and fails as vacuous.
 
 use super::{Findings, Verdict};
 use crate::fault::Kind;
@@ -11,7 +11,7 @@ use crate::scenario::Expect;
 use crate::world::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Counts each [`Sight`], from the history's records and the counts that the world reported.
+/// Counts each [`ObservationKind`], from the history's records and the counts that the backend reported.
 pub fn sights(history: &History) -> BTreeMap<Sight, u64> {
     let mut sights: BTreeMap<Sight, u64> = BTreeMap::new();
     let mut add = |sight: Sight, count: u64| *sights.entry(sight).or_default() += count;
@@ -29,7 +29,7 @@ pub fn sights(history: &History) -> BTreeMap<Sight, u64> {
     sights
 }
 
-/// Counts the faults that were definitely installed, by kind. End marks are excluded.
+/// Counts the faults that were definitely injected, by kind. Records that undo a fault are excluded.
 pub fn faults(history: &History) -> BTreeMap<Kind, u64> {
     let mut faults: BTreeMap<Kind, u64> = BTreeMap::new();
     for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.applied.is_installed()) {
@@ -99,7 +99,7 @@ fn of_observed(history: &History) -> Vec<(Sight, u64)> {
             _ => {}
         }
     }
-    // The first of each group is what it was born with.
+    // A group's first membership and first leader come from its bootstrap, so they are not counted.
     let groups: BTreeSet<Group> = memberships.iter().map(|(group, _)| *group).collect();
     found.push((Sight::MembershipChanges, (memberships.len() - groups.len()) as u64));
     found.push((Sight::Elections, terms.values().map(|terms| terms.len() as u64 - 1).sum()));
@@ -122,7 +122,7 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     for (kind, wanted) in &expect.faults {
         want(format!("fault {kind}"), *wanted, faults.get(kind).copied().unwrap_or(0));
     }
-    // Whatever a scenario says: a run in which nobody called is none, and one whose whole schedule was skipped did not attack anything.
+    // In every scenario, a run is vacuous if it made no calls or if all of its scheduled faults were skipped.
     want("calls".to_owned(), 1, history.operations.len() as u64);
     if history.header.schedule.lines().any(|line| !line.trim().is_empty() && !line.starts_with("seed")) {
         want("faults of the schedule".to_owned(), 1, sights.get(&Sight::Faults).copied().unwrap_or(0));

@@ -1,4 +1,5 @@
-//! "Acked means kept", over event ids: none lost, none twice, none that was never sent. The audit's export is held against all calls.
+//! Checks the durability of events by comparing the audit's export with all calls. No acknowledged event may be lost,
+//! none may be stored twice, and every stored event must have been sent.
 
 use super::recoveries::Recoveries;
 use super::{Findings, Verdict, at};
@@ -6,7 +7,7 @@ use crate::history::{Answer, Call, EventOutcome, History, Observed, Operation, O
 use crate::name::Position;
 use std::collections::BTreeMap;
 
-/// Everything that was sent under one event id.
+/// All calls that sent one event id.
 #[derive(Default)]
 struct Sent<'a> {
     operations: Vec<&'a Operation>,
@@ -17,7 +18,7 @@ impl<'a> Sent<'a> {
         self.operations.iter().map(|operation| operation.id).collect()
     }
 
-    /// The last call that was acked as kept.
+    /// Returns the last call that was acknowledged as stored.
     fn kept(&self) -> Option<&'a Operation> {
         let kept = self.operations.iter().filter(|operation| is_kept(operation));
         kept.max_by_key(|operation| operation.called_us).copied()
@@ -46,13 +47,13 @@ pub(super) fn check(history: &History) -> Verdict {
     for operation in &history.operations {
         match &operation.call {
             Call::Event { event_id, .. } => sent.entry(event_id).or_default().operations.push(operation),
-            // An erasure that found nobody erased nothing.
+            // An erasure that was rejected or found no user removed nothing.
             Call::EraseUser { user }
                 if !matches!(operation.outcome, Outcome::Rejected(_) | Outcome::Ok(Answer::Absent {})) =>
             {
                 erasures.entry(user).or_default().push(operation);
             }
-            // Nor did taking back an event that was not there.
+            // The same holds for the deletion of an event.
             Call::TakeBack { event_id, .. }
                 if !matches!(operation.outcome, Outcome::Rejected(_) | Outcome::Ok(Answer::Absent {})) =>
             {
@@ -98,7 +99,7 @@ pub(super) fn check(history: &History) -> Verdict {
     }
 }
 
-/// User and item of every copy of every exported event.
+/// Returns the user and item of each exported copy, by event id.
 fn exported(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
     let mut exported: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for sighting in &history.observed {
@@ -109,7 +110,7 @@ fn exported(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
     exported
 }
 
-/// An event that the cluster has.
+/// Checks that an exported event was sent, is stored once and unchanged, and was neither rejected nor removed.
 fn judge_copies(
     findings: &mut Findings,
     event_id: &str,
@@ -162,7 +163,7 @@ fn judge_copies(
     }
 }
 
-/// An event that the cluster does not have.
+/// Reports an acknowledged event that is missing from the export, unless a removal or a shard recovery explains it.
 fn judge_absent(
     findings: &mut Findings,
     event_id: &str,
@@ -171,7 +172,7 @@ fn judge_absent(
     recoveries: &Recoveries,
 ) {
     let Some(kept) = sent.kept() else { return };
-    // A removal that may have come after the event explains it.
+    // An erasure or deletion that may have taken effect after the event explains its absence.
     if removed.iter().any(|removal| removal.acked_us().is_none_or(|acked| acked >= kept.called_us)) {
         return;
     }
@@ -196,10 +197,11 @@ fn judge_acks(findings: &mut Findings, event_id: &str, sent: &Sent<'_>, removed:
             format!("event {event_id} was accepted as new twice, by {} and by {}", pair[0].gateway, pair[1].gateway);
         findings.add("accepted twice", what, vec![pair[0].id, pair[1].id], pair[1].returned_us);
     }
-    // Nothing follows from a duplicate: a gateway sends a write again by itself, so that any call may meet its own first try.
+    // Duplicates are not checked. A gateway retries writes internally, so even a first call can be reported as a
+    // duplicate.
 }
 
-/// Checks that an event erased with its user is refused when resent.
+/// Checks that an event erased with its user is rejected when resent.
 fn judge_return(
     findings: &mut Findings,
     event_id: &str,

@@ -1,8 +1,9 @@
-//! "One person under all their ids": consent, blocks, events, stored recommendations and erasures follow merges, a
-//! refused merge leaves no trace, and no backup or export shows a merge or an erasure half done.
+//! Checks that a person is treated consistently under all their ids. Consent, blocks, events, stored recommendations
+//! and erasures must follow merges, a rejected merge must leave no trace, and no backup or export may contain a partial
+//! merge or erasure.
 //!
-//! A merge is not atomic for readers of the account, so there is no search for a linearization. Each rule compares an
-//! observation with what must have happened before it began and with what may have happened before it ended.
+//! A merge is not atomic for readers of the account, so there is no search for a linearization. Each rule compares a
+//! read with what must have happened before it began and with what may have happened before it ended.
 
 mod answers;
 mod person;
@@ -96,7 +97,7 @@ fn check_operation(people: &People<'_>, person: &Person<'_>, operation: &Identit
     }
 }
 
-/// Checks that every id takes writes again at the audit, and that the links between the ids are complete.
+/// Checks that every id accepts writes again at the audit, and that the links between the ids are complete.
 fn check_at_rest(person: &Person<'_>, audit_us: u64, findings: &mut Findings) {
     let mut states = BTreeMap::new();
     for user in &person.ids {

@@ -1,4 +1,4 @@
-//! Derives each fault's time span and affected members from a history's marks.
+//! Derives each fault's time span and affected members from a history's fault records.
 
 use crate::fault::{Fault, Kind, Layer};
 use crate::history::{FaultMark, History};
@@ -7,29 +7,30 @@ use crate::target::Target;
 use crate::world::{Applied, Phase};
 use std::collections::BTreeSet;
 
-/// A fault while it lasted.
+/// The period during which a fault was active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     pub fault: Fault,
-    /// The affected members; all members if uncertain.
+    /// The affected members. The set is empty if the injection was indeterminate, and checkers then assume all members.
     pub on: BTreeSet<Member>,
-    /// The time installation began.
+    /// The time at which injection began.
     pub from_us: u64,
     /// The time the fault was undone; `None` if not recorded.
     pub until_us: Option<u64>,
-    /// Whether it was installed for certain.
+    /// True if the fault was definitely injected.
     pub is_certain: bool,
 }
 
 impl Span {
-    /// Whether it lasted at some moment of these.
+    /// Returns true if the fault was active at any time in the given closed interval.
     pub fn touches(&self, from_us: u64, until_us: u64) -> bool {
         self.from_us <= until_us && self.until_us.is_none_or(|until| from_us <= until)
     }
 }
 
-/// Every fault that was installed, or may have been, in the order of the marks. Ends are marks with `is_end`, faults that undo others, and
-/// the end of the phase that heals.
+/// Returns the span of every fault that was or may have been injected, in recording order.
+///
+/// A span ends with its step's `is_end` record, with another fault that undoes it, or with the end of the heal phase.
 pub fn spans(history: &History) -> Vec<Span> {
     let healed = history.began_us(Phase::Converge);
     let mut spans: Vec<(Option<usize>, Span)> = Vec::new();
@@ -69,14 +70,14 @@ fn end_others(spans: &mut [(Option<usize>, Span)], mark: &FaultMark, on: &BTreeS
     }
 }
 
-/// Whether it is over when it is done: what comes after is the cluster's own doing.
+/// Returns true if the fault ends as soon as it is injected, so that it excuses no later failure.
 fn is_momentary(kind: Kind) -> bool {
     let is_once = matches!(kind, Kind::Reset | Kind::ClockJump | Kind::BitRot | Kind::TransferLeader | Kind::Activate);
     let is_start = matches!(kind, Kind::Restart | Kind::RestartWith | Kind::Wipe | Kind::Replace | Kind::Join);
     is_once || is_start || matches!(kind, Kind::RollBack | Kind::LoseForGood | Kind::RestoreDisk)
 }
 
-/// Whether one fault ends another of the same members.
+/// Returns true if `fault` ends an active fault of the given kind on the same members.
 fn undoes(fault: &Fault, kind: Kind) -> bool {
     match fault {
         Fault::Heal { layer: Layer::Everything, .. } => true,

@@ -1,6 +1,8 @@
-//! Linearizability, key by key: a history is linearizable if and only if each of its objects is (Herlihy and Wing 1990, theorem 1).
+//! Checks linearizability per key. A history is linearizable if and only if each of its objects is (Herlihy and Wing
+//! 1990, theorem 1).
 //!
-//! Objects: a user's consent, block list, profile and count of events; the catalog; and, as lower bounds, what a user has seen.
+//! The objects are each user's consent, block list, profile and event count. Model activations in the cluster metadata
+//! and each user's seen items have their own, simpler checks.
 
 mod objects;
 mod search;
@@ -12,7 +14,7 @@ use objects::{Object, Question};
 use search::{Entry, Found};
 use std::collections::BTreeMap;
 
-/// Steps of all searches together; a history that needs more is not decided.
+/// The budget of steps for all searches together. A history that needs more gets an unknown verdict.
 const STEPS_MAX: u64 = 20_000_000;
 
 pub(super) fn check(history: &History) -> Verdict {
@@ -66,15 +68,18 @@ where
     }
 }
 
-/// Writes that are told beside a read that nothing explains.
+/// The maximum number of writes that are reported with a violation.
 const WRITES_TOLD: usize = 6;
-/// Other reads that are tried as its partner.
+/// The maximum number of other reads that are tried in the search for a conflicting pair.
 const READS_TRIED: usize = 64;
-/// Steps of one attempt to make evidence smaller.
+/// The budget of steps for each search that minimizes evidence.
 const EVIDENCE_STEPS: u64 = 200_000;
 
-/// The entries that show a violation: the one that nothing explains, one other read if it takes two, and the writes about them. Reads can
-/// be left out without making anything wrong; writes cannot, so older ones are left out of the telling only.
+/// Selects the calls that demonstrate a violation: the call that cannot be linearized, a conflicting read if one is
+/// needed, and the latest writes.
+///
+/// Removing a read from a history cannot create a violation, but removing a write can. The searches therefore include
+/// all writes, and older ones are only omitted from the report.
 fn smallest<'a, O: Object>(object: &O, entries: &'a [Entry<O::Action>], place: usize) -> Vec<&'a Entry<O::Action>>
 where
     O::Action: Clone,
@@ -104,7 +109,7 @@ where
     shown
 }
 
-/// Activations are entries of one log: one version an epoch, and epochs rise in real time.
+/// Checks that activations are totally ordered: each epoch has one version, and epochs respect real-time order.
 fn activations(history: &History, findings: &mut Findings) {
     let mut done: Vec<(u64, u64, u64, u64, u64)> = Vec::new();
     for operation in &history.operations {

@@ -1,4 +1,5 @@
-//! After healing everything comes back: leaders in time, fresh writes, closed memberships, finished moves, whole shards.
+//! Checks that the cluster recovers after healing: leaders are elected in time, new writes succeed, joint memberships
+//! and moves finish, and all shards are fully replicated.
 
 mod whole;
 
@@ -39,7 +40,7 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     }
 }
 
-/// Every group whose leaders a history tells of.
+/// Returns every group for which the history records a leader.
 fn groups(history: &History) -> BTreeSet<Group> {
     let mut groups = BTreeSet::new();
     for sighting in &history.observed {
@@ -54,8 +55,8 @@ fn groups(history: &History) -> BTreeSet<Group> {
     groups
 }
 
-/// The time each group first had a leader after healing, in microseconds. The evidence is a replica's report, a cluster
-/// poll or an acked write.
+/// Returns the time at which each group first had a leader after healing, in microseconds. The evidence is a replica's
+/// report, a poll of the cluster or an acked write.
 fn first_led(history: &History, healed: u64) -> BTreeMap<Group, u64> {
     let mut led: BTreeMap<Group, u64> = BTreeMap::new();
     let mut note = |group: Group, at_us: u64| {
@@ -82,10 +83,10 @@ fn first_led(history: &History, healed: u64) -> BTreeMap<Group, u64> {
     led
 }
 
-/// Groups of which nothing is known.
+/// Checks that every group has a leader by `until`, and returns the groups for which the history has no evidence.
 fn leaders_are_back(history: &History, healed: u64, until: u64, findings: &mut Findings) -> Vec<Group> {
     let led = first_led(history, healed);
-    // Worlds tell of a scene when it changes: the last one by then still holds.
+    // Backends record roles only when they change, so the last record before the deadline is still current.
     let last = history.scenes().filter(|(at_us, _)| *at_us <= until).max_by_key(|(at_us, _)| *at_us);
     let standing = last.map(|(_, scene)| {
         let up = scene.actors.iter().filter(|actor| actor.is_up);
@@ -125,7 +126,7 @@ fn position_group(operation: &Operation) -> Option<Group> {
     }
 }
 
-/// Whether any event was sent after healing.
+/// Checks that events sent after healing are acked in time. Returns false if none was sent.
 fn writes_are_acked(history: &History, healed: u64, until: u64, findings: &mut Findings) -> bool {
     let is_event = |operation: &&Operation| matches!(operation.call, Call::Event { .. });
     let homes: BTreeMap<&str, Group> = history
@@ -135,7 +136,7 @@ fn writes_are_acked(history: &History, healed: u64, until: u64, findings: &mut F
         .collect();
     let fresh: Vec<&Operation> =
         history.operations.iter().filter(is_event).filter(|one| one.called_us >= healed).collect();
-    // First acks of each group that events were sent to.
+    // Find the time of the first ack for each shard that was sent an event.
     let mut acked: BTreeMap<Group, Option<u64>> = BTreeMap::new();
     for operation in &fresh {
         let Some(group) = operation.call.user().and_then(|user| homes.get(user)) else { continue };
@@ -226,7 +227,7 @@ mod tests {
         Observed::Scene { scene: Scene { actors: vec![actor], ..Scene::default() } }
     }
 
-    /// Healed at 100 s: leaders until 105 s, writes until 110 s.
+    /// Builds a history that is healed at 100 s, so that leaders are due by 105 s and writes by 110 s.
     fn healed() -> Story {
         let mut story = Story::new();
         story.phase(0, Phase::Baseline).phase(100 * S, Phase::Converge);

@@ -1,5 +1,5 @@
-//! No log has a warning, an error or a panic that nothing explains: what each kind of fault explains is listed here, what a scenario
-//! explains beyond that stands in its file.
+//! Checks that the logs contain no unexplained warning, error or panic. This file lists the lines that each kind of
+//! fault explains, and a scenario can add its own in `expect.logs`.
 
 use super::{Findings, Verdict};
 use crate::fault::{Kind, Layer};
@@ -20,11 +20,11 @@ const DISK: Cause = Cause::Layers(&[Layer::Disk]);
 const NO_WRITES: Cause = Cause::Kinds(&[Kind::DiskFull, Kind::DiskReadOnly, Kind::SyncError]);
 const DAMAGE: Cause = Cause::Kinds(&[Kind::BitRot, Kind::SyncError, Kind::DiskReadOnly, Kind::DiskFull]);
 
-/// Directories that are gone, older than they were, or damaged.
+/// Faults that leave a data directory empty, stale or corrupt.
 const OLD: Cause = Cause::Kinds(&[Kind::CopyDisk, Kind::RestoreDisk, Kind::Wipe, Kind::BitRot]);
 const UNSYNCED: Cause = Cause::Kinds(&[Kind::PowerLoss, Kind::LostWrites, Kind::TornWrite]);
 
-/// Parts of lines, each with what explains it. Every one is a message of the product's sources.
+/// Substrings of log lines, each with the faults that explain it. They must match the messages in Docent's source code.
 const EXPLAINED: &[(&str, Cause)] = &[
     ("the coordinator does not answer; serving with the catalog of the last run", TROUBLE_OR_OPERATOR),
     ("did not end in order; nothing acknowledged is lost", TROUBLE),
@@ -40,7 +40,7 @@ const EXPLAINED: &[(&str, Cause)] = &[
     ("the journal stops", NO_WRITES),
     ("cannot go on", DAMAGE),
     ("the disk is full: this node takes no writes and goes on reading", Cause::Kinds(&[Kind::DiskFull])),
-    // sled's own: a store that was made and never flushed begins anew.
+    // Logged by sled, which reinitializes a store that was created but never flushed.
     ("sled::config: empty/corrupt configuration file found", UNSYNCED),
     ("no disk space for the journal: free space soon", Cause::Kinds(&[Kind::DiskFull])),
     ("cannot see how much room the disk has", DISK),
@@ -71,7 +71,8 @@ const EXPLAINED: &[(&str, Cause)] = &[
     ("the catalog cannot be read", Cause::Kinds(&[Kind::RestartWith])),
 ];
 
-/// Whether a fault that began by then explains a line. Whose fault it was does not matter: others suffer from it too.
+/// Returns true if a fault that began by `at_us` explains the line. The fault's target is ignored, because a fault on
+/// one member also causes warnings on others.
 fn is_explained(line: &str, at_us: u64, begun: &[(u64, Kind)]) -> bool {
     let has_cause = |cause: &Cause| {
         begun.iter().filter(|(from_us, _)| *from_us <= at_us).any(|(_, kind)| match cause {
@@ -98,7 +99,7 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
         findings.judged += 1;
         let is_allowed = match level {
             Level::Info => true,
-            // A panic is a defect whatever was done; only a scenario that means it may say so.
+            // No fault excuses a panic. Only a scenario can declare one as expected.
             Level::Panic => expect.logs.iter().any(|part| line.contains(part)),
             Level::Warn | Level::Error => {
                 is_explained(line, sighting.at_us, &begun) || expect.logs.iter().any(|part| line.contains(part))

@@ -6,7 +6,7 @@ use crate::history::{History, Observed};
 use crate::name::{Group, Member};
 use std::collections::BTreeMap;
 
-/// A replica: its member too, because a world may not know its id.
+/// Identifies a replica by group, member and replica id. The member is needed because a backend may not know the id.
 type Whose = (Group, Member, u64);
 
 pub(super) fn check(history: &History) -> Verdict {
@@ -36,7 +36,7 @@ fn one_leader_a_term(history: &History, findings: &mut Findings) -> Leaders {
     leaders
 }
 
-/// Term and content of every entry that anybody applied.
+/// Maps the group and index of each applied entry to its term, its hash and the first member that applied it.
 type Entries<'a> = BTreeMap<(Group, u64), (u64, &'a str, Member)>;
 
 fn equal_entries<'a>(history: &'a History, findings: &mut Findings) -> Entries<'a> {
@@ -67,7 +67,7 @@ fn terms_rise_with_the_log(entries: &Entries<'_>, findings: &mut Findings) {
     }
 }
 
-/// A leader's log has everything that was committed in the terms before its own.
+/// Checks that a leader's log contains every entry that was committed in an earlier term.
 fn complete_leaders(history: &History, leaders: &Leaders, entries: &Entries<'_>, findings: &mut Findings) {
     for sighting in &history.observed {
         let Observed::Replica { group, member, term, last, .. } = &sighting.what else { continue };
@@ -75,7 +75,7 @@ fn complete_leaders(history: &History, leaders: &Leaders, entries: &Entries<'_>,
         if !is_leader {
             continue;
         }
-        // Terms rise with the log, so the entries of older terms are a prefix of it: the last of them is found from the end.
+        // Terms never decrease along the log, so entries of older terms form a prefix. Search backwards for its end.
         let older = entries.range((*group, 0)..=(*group, u64::MAX)).rev().find(|(_, (of, ..))| of < term);
         if let Some(((_, index), (of, ..))) = older.filter(|((_, index), _)| index > last) {
             let what = format!(
@@ -86,7 +86,8 @@ fn complete_leaders(history: &History, leaders: &Leaders, entries: &Entries<'_>,
     }
 }
 
-/// Terms never sink; what a replica knows to be committed does not either, while its process lives.
+/// Checks that a replica's term never decreases unless its data was lost, and that its commit index never decreases
+/// unless it restarted.
 fn nothing_shrinks(history: &History, findings: &mut Findings) {
     let spans = spans(history);
     let ended = |member: Member, from_us: u64, until_us: u64, kinds: fn(Kind) -> bool| {
@@ -107,7 +108,7 @@ fn nothing_shrinks(history: &History, findings: &mut Findings) {
             let what = format!("{group} on {member}: the term sank from {term_before} to {term}");
             findings.add("term sank", what, Vec::new(), Some(sighting.at_us));
         }
-        // A process that starts again learns from its leader what is committed. Healing starts processes too.
+        // A restarted process relearns the commit index from its leader. Healing can restart processes too.
         let restarts = |kind: Kind| {
             matches!(kind.layer(), Layer::Process | Layer::Disk | Layer::Resource)
                 || matches!(kind, Kind::RestartWith | Kind::Replace | Kind::LoseForGood)
@@ -123,7 +124,8 @@ fn nothing_shrinks(history: &History, findings: &mut Findings) {
     }
 }
 
-/// Between a replica's snapshot and its log nothing is missing: else, leading, it could bring nobody up to date who lacks more than its log.
+/// Checks that there is no gap between a replica's snapshot and its log. With a gap, the replica could not bring a
+/// lagging follower up to date when it is the leader.
 fn snapshots_cover_what_is_purged(history: &History, findings: &mut Findings) {
     for sighting in &history.observed {
         let Observed::Replica { group, member, purged: Some(purged), snapshot, .. } = &sighting.what else { continue };
@@ -156,7 +158,7 @@ mod tests {
         Observed::Replica { group: GROUP, member, replica: 0, term, last, committed, applied, purged, snapshot }
     }
 
-    /// By its last purged entry and the last of its snapshot.
+    /// Builds a replica report with the given last purged index and snapshot index.
     fn compacted(purged: u64, snapshot: Option<u64>) -> Observed {
         let (member, purged) = (Member::node(1), Some(purged));
         Observed::Replica {

@@ -1,10 +1,10 @@
-//! The writes that an operator gave up by recovering a shard from one survivor: all those acked beyond the end of its
-//! log.
+//! Identifies the writes that are expected to be lost when an operator recovers a shard from one surviving replica:
+//! those that were acked beyond the end of its log.
 
 use crate::history::{History, Observed, Operation};
 use crate::name::{Group, Position};
 
-/// The recoveries of a run.
+/// The shard recoveries of a run, as (shard, survivor's last log index, time in microseconds).
 #[derive(Debug)]
 pub(super) struct Recoveries(Vec<(Group, u64, u64)>);
 
@@ -17,8 +17,8 @@ impl Recoveries {
         Recoveries(recovered.collect())
     }
 
-    /// Whether a write that was acked at `position` is one of those that an order said are lost. While a shard has no majority nothing is
-    /// acked, so that a write is of the time before or of the time after.
+    /// Returns true if a recovery discarded the write that was acked at `position`. A shard without a majority acks
+    /// nothing, so each acked write is clearly before or after the recovery.
     pub(super) fn has_lost(&self, write: &Operation, position: Position) -> bool {
         let is_before = |at_us: u64| write.returned_us.is_some_and(|returned| returned <= at_us);
         self.0

@@ -1,4 +1,4 @@
-//! Replicas of a group have the same state at the same index, whoever holds them and whenever they got there.
+//! Checks that all replicas of a group have the same state at the same log index, by comparing their digests.
 
 use super::{Findings, Verdict};
 use crate::history::{History, Observed};

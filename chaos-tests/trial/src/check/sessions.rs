@@ -1,5 +1,5 @@
-//! Checks that a client's view is monotonic: its write positions, a gateway's catalog, and model versions. Positions
-//! must also respect real time: an acked write precedes every write that any client began afterwards.
+//! Checks that a client's view is monotonic: its log positions, a gateway's cluster metadata, and model versions. Log
+//! positions must also respect real time: an acked write precedes every write that any client began afterwards.
 
 use super::recoveries::Recoveries;
 use super::{Findings, Span, Verdict, at, spans};
@@ -19,7 +19,8 @@ pub(super) fn check(history: &History) -> Verdict {
     findings.verdict("no event had a position, and no answer a version")
 }
 
-/// A new event's place is behind every place that was acked before it was sent.
+/// Checks that a new event's log position is greater than every position of its shard that was acked before it was
+/// sent.
 fn positions_rise(history: &History, findings: &mut Findings) {
     let recoveries = Recoveries::of(history);
     let mut placed: BTreeMap<Group, Vec<(u64, u64, u64, u64)>> = BTreeMap::new();
@@ -54,7 +55,7 @@ fn positions_rise(history: &History, findings: &mut Findings) {
     }
 }
 
-/// Calls of which one returned before the next was called, in the order of their returns, by whom they are of.
+/// Groups the successful operations by `key`, and sorts each group by call time.
 fn in_turn<K: Ord>(history: &History, key: impl Fn(&Operation) -> Option<K>) -> BTreeMap<K, Vec<&Operation>> {
     let mut turns: BTreeMap<K, Vec<&Operation>> = BTreeMap::new();
     for operation in &history.operations {
@@ -66,7 +67,7 @@ fn in_turn<K: Ord>(history: &History, key: impl Fn(&Operation) -> Option<K>) -> 
     turns
 }
 
-/// Tells of every value that is lower than one that had been answered before its call.
+/// Invokes the callback for each operation whose value is lower than one that was returned before it was called.
 fn rises<T: Ord + Copy>(
     turn: &[&Operation],
     value: impl Fn(&Operation) -> Option<T>,
@@ -90,7 +91,7 @@ fn rises<T: Ord + Copy>(
     }
 }
 
-/// A gateway that was not started anew keeps the newest catalog that it heard of.
+/// Checks that a gateway's metadata index never decreases, unless the gateway may have restarted.
 fn catalogs_rise(history: &History, spans: &[Span], findings: &mut Findings) {
     let is_read = |operation: &Operation| matches!(operation.call, Call::ReadCatalog {}).then_some(operation.gateway);
     for (gateway, turn) in in_turn(history, is_read) {
@@ -111,8 +112,8 @@ fn catalogs_rise(history: &History, spans: &[Span], findings: &mut Findings) {
 /// Maximum time for which a healthy gateway may serve a schema older than an acked one.
 const SCHEMA_KNOWN_WITHIN_US: u64 = 5_000_000;
 
-/// A revision of the schema is one schema for all; no gateway goes back that keeps its disk, started anew or not; and once everything is healed, every
-/// gateway has what was acked.
+/// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
+/// unless it lost its disk, and that every gateway learns the acked revision after healing.
 fn schemas_rise(history: &History, spans: &[Span], findings: &mut Findings) {
     let said = |operation: &Operation| match operation.answer() {
         Some(Answer::Schema { revision, weight }) => Some((*revision, *weight)),
@@ -156,14 +157,14 @@ fn schemas_rise(history: &History, spans: &[Span], findings: &mut Findings) {
     }
 }
 
-/// Whether a fault may take what a member had on its disk.
+/// Returns true if the fault may have destroyed data on the member's disk.
 fn loses_disk(span: &Span, member: Member) -> bool {
     let kind = span.fault.kind();
     let is_lost = matches!(kind, Kind::Wipe | Kind::PowerLoss | Kind::Replace | Kind::LoseForGood | Kind::KillForGood);
     (kind.layer() == Layer::Disk || is_lost) && (span.on.is_empty() || span.on.contains(&member))
 }
 
-/// Whether a member may have been started anew between two calls.
+/// Returns true if the member may have restarted between two calls.
 fn is_renewed(spans: &[Span], member: Member, earlier: &Operation, later: &Operation) -> bool {
     let renews = |kind: Kind| {
         matches!(kind.layer(), Layer::Process | Layer::Disk | Layer::Resource)
@@ -174,8 +175,8 @@ fn is_renewed(spans: &[Span], member: Member, earlier: &Operation, later: &Opera
     spans.iter().filter(is_it).any(|span| span.touches(earlier.called_us, until))
 }
 
-/// Versions that one client is answered with follow the order of their activations: through one gateway always, through several where it
-/// sent the token of the earlier answer and no fault could keep the later gateway from hearing.
+/// Checks that a client sees model versions in activation order. This must hold on one gateway unless it restarts.
+/// Across gateways it must hold if the client sent its session token and no fault was active.
 fn versions_rise(history: &History, spans: &[Span], findings: &mut Findings) {
     let Some(order) = Order::of(history) else { return };
     let is_answer = |operation: &Operation| operation.listing().is_some_and(|listing| listing.version.is_some());
@@ -218,16 +219,17 @@ fn tell_version(findings: &mut Findings, client: u32, earlier: (&Operation, u64)
     findings.add("version went back", what, vec![earlier.0.id, later.0.id], later.0.returned_us);
 }
 
-/// In which order versions went live.
+/// The order in which model versions were activated.
 enum Order {
-    /// Nobody ever went back: by their numbers.
+    /// No older version was ever reactivated, so version numbers give the order.
     Numbers,
-    /// By the epochs of their activations. A version that was live more than once has no one rank.
+    /// Maps each version to the epoch of its activation, or to `None` if it was activated in several epochs.
     Epochs(BTreeMap<u64, Option<u64>>),
 }
 
 impl Order {
-    /// `None` where the history does not tell: somebody went back and not every activation was answered.
+    /// Returns `None` if the order is unknown: an older version may have been reactivated, and not every activation has
+    /// a recorded response.
     fn of(history: &History) -> Option<Order> {
         let changes =
             || history.operations.iter().filter(|one| matches!(one.call, Call::Activate { .. } | Call::RollBack {}));

@@ -1,4 +1,4 @@
-//! Hand-made histories for tests: what a few lines of telling make of a run.
+//! A builder for the small, handwritten histories that the checkers' tests use.
 
 use super::{Verdict, Violation};
 use crate::history::{
@@ -9,7 +9,7 @@ use crate::name::{Group, Member};
 use crate::world::{Applied, Phase, WorldKind};
 use std::collections::BTreeSet;
 
-/// A history in the making. Times are microseconds; a call goes through node 1 unless it says otherwise.
+/// Builds a history. Times are in microseconds, and calls go through node 1 until `with_client` changes that.
 pub(crate) struct Story {
     pub(crate) history: History,
     pub(crate) client: u32,
@@ -63,7 +63,7 @@ impl Story {
         self.call(times, call, Outcome::Rejected(Refusal::new("unavailable", "")))
     }
 
-    /// An event that was answered, with its position.
+    /// Adds a successful event call with the given outcome and log position.
     pub(crate) fn event(&mut self, times: (u64, u64), id: &str, outcome: EventOutcome, position: &str) -> &mut Story {
         let position = position.parse().ok();
         self.call(times, event(id), Outcome::Ok(Answer::Event { outcome, position }))
@@ -78,7 +78,7 @@ impl Story {
         self
     }
 
-    /// The audit: everything that the cluster has.
+    /// Adds the audit's complete export, which contains exactly these events.
     pub(crate) fn export(&mut self, ids: &[&str]) -> &mut Story {
         for id in ids {
             let (user, item) = ("u1".to_owned(), item_of(id));
@@ -100,7 +100,7 @@ impl Story {
     }
 }
 
-/// An event of user `u1` and an item of its own.
+/// Returns a call that sends an event for user `u1` and an item that no other event uses.
 pub(crate) fn event(id: &str) -> Call {
     Call::Event { event_id: id.to_owned(), user: "u1".to_owned(), item: item_of(id), event_type: "click".to_owned() }
 }
@@ -121,7 +121,7 @@ pub(crate) fn blocks(items: &[&str]) -> Call {
     Call::SetBlocks { user: "u1".to_owned(), items: items.iter().map(|item| (*item).to_owned()).collect() }
 }
 
-/// A full answer of version 1; items in their order, personal from the model.
+/// Returns a recommendation of version 1 with full coverage, whose items have descending scores.
 pub(crate) fn answer(source: Source, ids: &[&str]) -> Listing {
     let scored = |(place, id): (usize, &&str)| Scored { id: (*id).to_owned(), score: 10.0 - place as f32, source };
     Listing {
@@ -133,7 +133,7 @@ pub(crate) fn answer(source: Source, ids: &[&str]) -> Listing {
     }
 }
 
-/// The same without a shard, or without the user's state.
+/// Marks a recommendation as degraded by the given shard.
 pub(crate) fn degraded(listing: Listing, what: Missing, shard: &str) -> Listing {
     let shard: Group = shard.parse().unwrap();
     let answered = if what == Missing::MissingShard { 1 } else { 2 };
@@ -141,7 +141,7 @@ pub(crate) fn degraded(listing: Listing, what: Missing, shard: &str) -> Listing 
     Listing { coverage: Some(coverage), ..listing }
 }
 
-/// The kinds of what is wrong, in order, each once.
+/// Returns the kinds of a verdict's violations without adjacent repeats, or the verdict's text if it is not a failure.
 pub(crate) fn kinds(verdict: &Verdict) -> Vec<String> {
     let mut kinds: Vec<String> = match verdict {
         Verdict::Fail { evidence, .. } => evidence.iter().map(|one| one.kind.clone()).collect(),
@@ -151,7 +151,7 @@ pub(crate) fn kinds(verdict: &Verdict) -> Vec<String> {
     kinds
 }
 
-/// The first thing that is wrong.
+/// Returns the first violation. Panics if the verdict is not a failure.
 pub(crate) fn first(verdict: &Verdict) -> Violation {
     match verdict {
         Verdict::Fail { evidence, .. } => evidence[0].clone(),
@@ -159,5 +159,5 @@ pub(crate) fn first(verdict: &Verdict) -> Violation {
     }
 }
 
-/// The end of a telling, where a closure must return nothing.
+/// Discards the result of a chain of builder calls, for closures that must return `()`.
 pub(crate) fn end(_: &mut Story) {}

@@ -1,4 +1,4 @@
-//! All judges together, over histories as large as a run of minutes.
+//! Tests of all checkers together, on histories as large as those of a run of several minutes.
 
 use super::story::{Story, answer, header};
 use super::*;
@@ -8,7 +8,7 @@ use crate::workload::Workload;
 use crate::world::Phase;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A history that a right cluster could have: 16 clients beside each other, each call happens half-way.
+/// Builds a valid history of 16 concurrent clients, in which each call takes effect halfway through its duration.
 fn large(count: u64) -> Story {
     let mut story = Story { history: History::new(header()), client: 1, gateway: Member::node(1) };
     let workload = Workload { users: 200, items: 400, erase_percent: 1, ..Workload::default() };
@@ -80,7 +80,7 @@ fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_fou
         let verdict = verdict(&story, checker);
         assert!(verdict.is_pass(), "{checker}: {verdict}");
     }
-    // The last read of consent lies.
+    // Corrupt the result of the last consent read.
     let read = story.history.operations.iter_mut().rev().find_map(|operation| match &mut operation.outcome {
         Outcome::Ok(Answer::Consent(consent)) => Some(consent),
         _ => None,

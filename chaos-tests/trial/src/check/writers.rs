@@ -1,24 +1,24 @@
 //! Finds the writes to a register that a read may observe: the last one before it, or any concurrent one.
 
-/// A write of one key.
+/// A write to one key.
 #[derive(Clone, Debug)]
 pub(super) struct Write<T> {
     pub(super) id: u64,
     pub(super) called_us: u64,
-    /// `None` where it is unknown: it may happen at any time after its call, or never.
+    /// `None` if the outcome is unknown. The write may then take effect at any time after its call, or never.
     pub(super) acked_us: Option<u64>,
     pub(super) value: T,
 }
 
-/// All writes of one key.
+/// All writes to one key, indexed by time.
 #[derive(Clone, Debug)]
 pub(super) struct Writers<T> {
-    /// Acked ones, in the order of their acks.
+    /// The acknowledged writes, sorted by the time of acknowledgement.
     acked: Vec<Write<T>>,
     unknown: Vec<Write<T>>,
-    /// The latest call among the acked ones up to each.
+    /// Element `i` is the latest call time in `acked[..=i]`.
     latest_call: Vec<u64>,
-    /// The earliest call among the acked ones from each on.
+    /// Element `i` is the earliest call time in `acked[i..]`.
     earliest_call: Vec<u64>,
 }
 
@@ -41,9 +41,10 @@ impl<T> Writers<T> {
         Writers { acked, unknown, latest_call, earliest_call }
     }
 
-    /// Everything that a read between these times may see as the last write, and whether it may see none at all.
+    /// Returns the writes that a read between these times may observe, and whether it may observe the initial value.
     ///
-    /// A write is out of the question when it was acked before the call of another that was acked before the read began.
+    /// A write is excluded if it was definitely overwritten: another write began after it was acknowledged, and was
+    /// itself acknowledged before the read began.
     pub(super) fn candidates(&self, called_us: u64, returned_us: u64) -> (Vec<&Write<T>>, bool) {
         let before = self.acked.partition_point(|write| write.acked_us.is_some_and(|acked| acked < called_us));
         let newest_call = before.checked_sub(1).map(|place| self.latest_call[place]);

@@ -1,4 +1,4 @@
-//! A fault as one line, and back: `<verb> <target> ...`, the numbers with their units.
+//! Formats and parses a fault as one line of text: `<verb> <target> ...`. Numbers are followed by their unit.
 
 use super::{Fault, Kind};
 use crate::target::is_zone;
@@ -34,7 +34,7 @@ impl fmt::Display for Fault {
             Fault::TransferLeader { group, to: other } => write!(to, "{verb} {group} to {other}"),
             Fault::RestartWith { on, version } => write!(to, "{verb} {on} {version}"),
             Fault::Heal { on, layer } => write!(to, "{verb} {on} {layer}"),
-            // All others have a target alone.
+            // The remaining faults have no parameter besides their target.
             other => match other.target() {
                 Some(target) => write!(to, "{verb} {target}"),
                 None => write!(to, "{verb}"),
@@ -83,7 +83,7 @@ impl FromStr for Fault {
     }
 }
 
-/// Faults between sides.
+/// Parses a fault that involves two parties: a partition, a replica move or a leadership transfer.
 fn between(kind: Kind, words: &mut Words<'_>) -> Result<Fault, ParseError> {
     if kind == Kind::MoveShard {
         let shard = words.group()?;
@@ -110,7 +110,7 @@ fn between(kind: Kind, words: &mut Words<'_>) -> Result<Fault, ParseError> {
     })
 }
 
-/// Faults with a name of something.
+/// Parses a fault whose parameter names a zone, a version or a layer.
 fn named(kind: Kind, words: &mut Words<'_>) -> Result<Fault, ParseError> {
     let mut rest = words.clone();
     let next = rest.word("").ok();
@@ -129,7 +129,7 @@ fn named(kind: Kind, words: &mut Words<'_>) -> Result<Fault, ParseError> {
     })
 }
 
-/// Faults of a target and an amount.
+/// Parses a fault that has a target and an amount.
 fn measured(kind: Kind, words: &mut Words<'_>) -> Result<Fault, ParseError> {
     let on = words.target()?;
     Ok(match kind {

@@ -1,4 +1,4 @@
-//! Every fault is written as a line and read back; everything else is refused by name.
+//! Tests that every fault round-trips through its text format, and that invalid text gives a descriptive error.
 
 use super::*;
 use crate::schedule::{MovePhase, Schedule, Step, Trigger};
@@ -38,7 +38,7 @@ fn target() -> impl Strategy<Value = Target> {
     prop_oneof![4 => one, 1 => sum, 1 => Just(Target::Many(Vec::new()))]
 }
 
-/// A fault of each kind, from the same draws.
+/// Builds a fault of the given kind, using whichever of the parameters it needs.
 fn of_kind(kind: Kind, on: Target, other: Target, group: Group, number: u32, percent: u8) -> Fault {
     let signed = i64::from(number) - i64::from(u32::MAX / 2);
     match kind {
@@ -126,7 +126,7 @@ proptest! {
         if let Err(error) = line.parse::<Fault>() {
             prop_assert!(!error.why.is_empty());
         }
-        // Neither of them may panic.
+        // Parsing arbitrary text as a step or a schedule must not panic either.
         let _step = line.parse::<Step>();
         let _schedule = format!("seed 1\n{line}").parse::<Schedule>();
     }

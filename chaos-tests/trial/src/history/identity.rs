@@ -1,7 +1,7 @@
 //! Records of the identity workload: calls under ids that may be merged, and copies of the users' state.
 //!
-//! They are kept apart from [`super::Operation`], because the checkers of those treat each user id as an independent
-//! object, which a merged id is not.
+//! They are separate from [`super::ClientOperation`], whose checkers treat each user id as an independent object. That
+//! does not hold for merged ids.
 
 use super::Consent;
 use crate::name::Member;
@@ -37,7 +37,7 @@ impl Consent {
 pub enum IdentityCall {
     /// Sends an event. Its id is unique in the run, and is only ever sent under one user id.
     Event { event_id: String },
-    /// Takes an event back, under the user id that sent it.
+    /// Deletes an event, under the user id that sent it.
     TakeBack { event_id: String },
     /// Merges the user, as a visitor, into `account`.
     Merge { account: String },
@@ -65,7 +65,7 @@ pub enum IdentityOutcome {
     Done {},
     /// There is no such user or event.
     Absent {},
-    /// The cluster refused the call with status 409, so it must have no effect.
+    /// The cluster rejected the call with status 409, so it must have no effect.
     Conflict { message: String },
     /// The call certainly had no effect, for another reason.
     Rejected { message: String },
@@ -98,7 +98,7 @@ impl IdentityOperation {
         !matches!(self.outcome, IdentityOutcome::Conflict { .. } | IdentityOutcome::Rejected { .. })
     }
 
-    /// The time by which the call has had all its effect; `u64::MAX` if its outcome is unknown.
+    /// Returns the time by which the call has had all its effect, or `u64::MAX` if its outcome is unknown.
     pub fn settled_us(&self) -> u64 {
         match self.outcome {
             IdentityOutcome::Unknown { .. } => u64::MAX,
@@ -137,7 +137,7 @@ pub struct UserState {
 }
 
 named! {
-    /// The way in which a [`UserSnapshot`] was read.
+    /// The way in which a [`RecordedUserSnapshot`] was read.
     "source of a snapshot" SnapshotSource {
         /// A backup of every user shard, restored into empty shards.
         Backup = "backup",
@@ -146,7 +146,7 @@ named! {
     }
 }
 
-/// An event in a [`UserSnapshot`].
+/// An event in a [`RecordedUserSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredEvent {

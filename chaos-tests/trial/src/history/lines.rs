@@ -1,25 +1,25 @@
-//! A history as JSON lines: one record a line, the header first. See `docs/histories.md`.
+//! Reads and writes a history as JSON Lines: one record per line, with the header first. See `docs/histories.md`.
 
 use super::{Header, History, Record};
 use std::io::{self, BufRead, Write};
 
-/// The form that is written; another is refused by number.
+/// The version of the history format. A history of any other version is rejected.
 pub const FORMAT: u32 = 1;
-/// Far above any record of ours: a line beyond it is refused before it is held.
+/// Bounds the reader's memory use. It is far above the size of any real record.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
 /// An error in reading a history.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineError {
-    /// A line is no record.
+    /// A line is not a valid record.
     #[error("line {line} of the history is no record: {why}")]
     Bad {
         /// One-based line number.
         line: usize,
         why: String,
     },
-    /// It cannot be read at all.
+    /// The input could not be read.
     #[error("line {line} of the history cannot be read")]
     Io {
         /// One-based line number.
@@ -29,7 +29,7 @@ pub enum LineError {
     },
 }
 
-/// Reads records one after the other, holding one line at a time.
+/// Reads records one at a time, keeping only the current line in memory.
 #[derive(Debug)]
 pub struct Reader<R> {
     from: R,
@@ -42,10 +42,11 @@ impl<R: BufRead> Reader<R> {
         Reader { from, line: 0, is_over: false }
     }
 
-    /// The whole history.
+    /// Reads all records into a history.
     ///
     /// # Errors
-    /// The first line that is no record, by number; a header that is missing or of another format.
+    /// Fails with the line number if a line is unreadable or invalid, or if the header is missing, repeated or of
+    /// another format version.
     pub fn history(mut self) -> Result<History, LineError> {
         let bad = |line: usize, why: String| LineError::Bad { line, why };
         let header = match self.next().transpose()? {
@@ -99,20 +100,20 @@ impl<R: BufRead> Iterator for Reader<R> {
     }
 }
 
-/// Writes one record and the end of its line.
+/// Writes one record, followed by a newline.
 ///
 /// # Errors
-/// Those of `to`.
+/// Returns any error of the underlying writer.
 pub fn write(to: &mut impl Write, record: &Record) -> io::Result<()> {
     serde_json::to_writer(&mut *to, record)?;
     to.write_all(b"\n")
 }
 
 impl History {
-    /// Writes everything, the header first.
+    /// Writes all records, with the header first.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Returns any error of the underlying writer.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         write(to, &Record::Header(Header { format: FORMAT, ..self.header.clone() }))?;
         self.phases.iter().try_for_each(|mark| write(to, &Record::Phase(*mark)))?;
@@ -124,7 +125,7 @@ impl History {
     /// Reads a complete history.
     ///
     /// # Errors
-    /// As [`Reader::history`].
+    /// See [`HistoryReader::read_history`].
     pub fn read(from: impl BufRead) -> Result<History, LineError> {
         Reader::new(from).history()
     }
@@ -175,7 +176,8 @@ mod tests {
         assert_eq!(History::read(&lines[..]).unwrap(), history);
     }
 
-    /// The forms that `docs/histories.md` shows. Checkers outside of this house read them: they do not change within a format.
+    /// External checkers rely on the encodings in `docs/histories.md`, so these must not change within a format
+    /// version.
     #[test]
     fn the_form_of_records_is_frozen() {
         let line = |record: &Record| serde_json::to_string(record).unwrap();

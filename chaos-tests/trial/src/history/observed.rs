@@ -1,4 +1,4 @@
-//! A world's observations of its cluster, beyond the responses to clients.
+//! A backend's observations of its cluster, other than the responses to clients.
 
 use super::{IdentityOperation, UserSnapshot};
 use crate::name::{Group, Member};
@@ -11,9 +11,9 @@ named! {
     /// The severity of a log line.
     "level" Level {
         Info = "info",
-        /// Something is wrong and was dealt with.
+        /// A problem occurred and was handled.
         Warn = "warn",
-        /// A person must act.
+        /// An operator must act.
         Error = "error",
         /// A thread panicked.
         Panic = "panic",
@@ -21,58 +21,59 @@ named! {
 }
 
 named! {
-    /// An event that a run may be required to observe in order to prove anything. [`crate::check::coverage`] counts
-    /// those derivable from the history; the world reports the others with [`Observed::Seen`].
+    /// A kind of occurrence that a scenario can require, so that a run cannot pass vacuously.
+    /// [`crate::check::coverage`] counts those that follow from the history; the backend reports the others with
+    /// [`Observation::Seen`].
     "sight" Sight {
-        /// Leaders that were elected after the first of each group; from [`Observed::Leader`].
+        /// Elections after each group's first, counted from [`Observation::Leader`].
         Elections = "elections",
-        /// Followers that removed entries of their log.
+        /// Log truncations on followers.
         Truncations = "truncations",
-        /// Snapshots that were installed.
+        /// Raft snapshots that were installed.
         SnapshotInstalls = "snapshot-installs",
-        /// Memberships that a group took; from [`Observed::Membership`].
+        /// Changes of a group's membership, counted from [`Observation::Membership`].
         MembershipChanges = "membership-changes",
         /// Writes proposed to a leader that had lost its majority.
         MinorityLeaderWrites = "minority-leader-writes",
-        /// Writes that were not synced and are gone.
+        /// Unsynced writes that were lost.
         LostUnsyncedWrites = "lost-unsynced-writes",
-        /// Records that were cut because they were torn.
+        /// Torn records that were truncated.
         TornWrites = "torn-writes",
         /// Messages that the network lost.
         MessagesLost = "messages-lost",
-        /// Messages that came twice.
+        /// Messages that were delivered twice.
         MessagesDuplicated = "messages-duplicated",
-        /// Messages that came out of order.
+        /// Messages that were delivered out of order.
         MessagesReordered = "messages-reordered",
-        /// Messages that waited for a line that carries no more.
+        /// Messages that were queued on a saturated link.
         MessagesQueued = "messages-queued",
-        /// Starts of members that had been there before.
+        /// Restarts of members.
         Restarts = "restarts",
         /// Syncs that failed.
         SyncErrors = "sync-errors",
-        /// Replicas that moved; from [`Observed::Move`].
+        /// Replica moves, counted from [`Observation::Move`].
         Moves = "moves",
-        /// Training jobs that ended well.
+        /// Training jobs that succeeded.
         Trainings = "trainings",
         /// Attempts of training jobs after the first.
         TrainingRetries = "training-retries",
-        /// Groups that refused damaged records and were made anew.
+        /// Groups that were quarantined because of corrupt records, and recreated.
         Quarantines = "quarantines",
-        /// Faults that were installed, of any kind.
+        /// Injected faults of any kind.
         Faults = "faults",
         /// Events that were acked.
         EventsAcked = "events-acked",
-        /// Events that were sent again and recognised.
+        /// Resent events that were recognized as duplicates.
         Duplicates = "duplicates",
         /// Calls whose outcome is not known.
         Unknowns = "unknowns",
-        /// Calls that were refused.
+        /// Calls that were rejected.
         Refusals = "refusals",
-        /// Queries that were answered.
+        /// Queries that succeeded.
         Queries = "queries",
-        /// Answers from a user's own vector.
+        /// Responses that were based on the user's own vector.
         PersonalAnswers = "personal-answers",
-        /// Answers that missed something and said so.
+        /// Responses that reported a degradation.
         DegradedAnswers = "degraded-answers",
         /// Opt-outs that were acked.
         OptOuts = "opt-outs",
@@ -82,27 +83,27 @@ named! {
         TakeDowns = "take-downs",
         /// Erasures that were acked.
         Erasures = "erasures",
-        /// Events that were taken back.
+        /// Events that were deleted.
         TakenBack = "taken-back",
         /// Changes of the schema that were acked.
         SchemaChanges = "schema-changes",
-        /// Events of erased users that were sent again and refused.
+        /// Events of erased users that were resent and rejected.
         LateEvents = "late-events",
         /// Deletions of items that were acked.
         Deletions = "deletions",
         /// Activations and rollbacks that were acked.
         Activations = "activations",
-        /// Model versions of which answers were.
+        /// Distinct model versions that served responses.
         Versions = "versions",
         /// Events acked after everything was healed.
         FreshWrites = "fresh-writes",
         /// Replicas whose state was compared.
         Digests = "digests",
-        /// Answers that were held against the true one.
+        /// Responses that were compared with a brute-force result.
         OracleAnswers = "oracle-answers",
         /// Merges that were acked.
         Merges = "merges",
-        /// Merges that were refused because they conflict with another.
+        /// Merges that were rejected because they conflict with another.
         RefusedMerges = "refused-merges",
         /// Merges whose outcome the client did not learn.
         InterruptedMerges = "interrupted-merges",
@@ -113,29 +114,30 @@ named! {
     }
 }
 
+/// A fact about the cluster that the backend records for the checkers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "seen", rename_all = "snake_case")]
 pub enum Observed {
-    /// A replica says that it leads.
+    /// A replica reports that it is the leader.
     Leader { group: Group, term: u64, member: Member },
-    /// A replica says where it is.
+    /// A replica reports its term and log indexes.
     Replica {
         group: Group,
         member: Member,
-        /// Its id; never reused. 0 where it is not known.
+        /// The replica id, which is never reused; 0 if unknown.
         #[serde(default)]
         replica: u64,
         term: u64,
-        /// The last entry of its log.
+        /// The index of its last log entry.
         last: u64,
-        /// The last entry that it knows to be committed.
+        /// Its commit index.
         committed: u64,
-        /// The last entry that it applied.
+        /// The index of the last entry that it applied.
         applied: u64,
-        /// The last entry that is purged from its log, and the last in its snapshot; none where there is none, or where it is not known.
+        /// The index of the last entry purged from its log; `None` if there is none or it is unknown.
         #[serde(default)]
         purged: Option<u64>,
-        /// See `purged`.
+        /// The index of the last entry in its Raft snapshot; `None` if there is none or it is unknown.
         #[serde(default)]
         snapshot: Option<u64>,
     },
@@ -143,61 +145,62 @@ pub enum Observed {
     Applied {
         group: Group,
         member: Member,
-        /// Its id; 0 where it is not known.
+        /// The replica id; 0 if unknown.
         #[serde(default)]
         replica: u64,
         index: u64,
         term: u64,
-        /// Of its content.
+        /// A hash of the entry's content.
         hash: String,
     },
-    /// A replica's state as of an entry.
+    /// A digest of a replica's state at a log index.
     Digest {
         group: Group,
         member: Member,
-        /// Its id; 0 where it is not known.
+        /// The replica id; 0 if unknown.
         #[serde(default)]
         replica: u64,
-        /// As of which entry.
+        /// The log index at which the digest was computed.
         index: u64,
-        /// Of every stored byte.
+        /// A digest of all stored bytes.
         digest: String,
     },
     /// The committed membership of a group.
     Membership {
         group: Group,
-        /// The entry that made it.
+        /// The log index of the membership entry.
         index: u64,
         voters: BTreeSet<Member>,
         #[serde(default)]
         learners: BTreeSet<Member>,
-        /// Two sets of voters have to agree.
+        /// True during joint consensus, when two sets of voters must agree.
         is_joint: bool,
     },
-    /// A replica is on its way, or arrived, or was given up.
+    /// A replica move is in progress, has completed or was cancelled.
     Move {
         shard: Group,
-        /// From whom; `None` where the shard only grows.
+        /// The source node; `None` if the move only adds a replica.
         #[serde(default)]
         from: Option<Member>,
         to: Member,
-        /// Whether it is over.
+        /// True if the move has completed or was cancelled.
         is_over: bool,
     },
-    /// A shard went on from one survivor of those that were lost for good: what had been acked beyond the end of its log is gone.
+    /// A shard that permanently lost its majority was recovered from one surviving replica. Writes that were
+    /// acknowledged beyond the end of the survivor's log are lost.
     Recovered {
         shard: Group,
         /// The last index in the survivor's log.
         last: u64,
     },
-    /// Whether any replica of a group can serve, by what the world knows of its processes: false only where all of them are dead, paused or
-    /// cut off from every gateway for certain.
+    /// Reports whether any replica of a group can serve requests.
     Served {
         group: Group,
-        /// From now on.
+        /// False only if the backend is certain that every replica is down, paused or partitioned from all gateways.
+        /// The value holds until the next such observation.
         is_served: bool,
     },
-    /// The range of a version's scores, if the world scaled its vectors so that mixed versions are detectable.
+    /// The range of a version's scores, if the backend scaled its vectors so that mixed versions are detectable.
     ScoreRange { version: u64, min: f32, max: f32 },
     /// A line of a member's log.
     Log {
@@ -206,17 +209,17 @@ pub enum Observed {
         /// The whole line.
         line: String,
     },
-    /// A member's log was read to its end: what it says was told line by line, at least from [`Level::Warn`] on.
+    /// A member's log was read to its end, and at least every line of [`LogLevel::Warn`] or above was recorded.
     LogEnd {
         member: Member,
         /// Total number of lines in the log.
         lines: u64,
     },
-    /// An event that the cluster has at the audit.
+    /// An event in the export that is taken during the audit.
     Exported { event_id: String, user: String, item: String },
     /// The export was complete.
     ExportEnd {
-        /// Of how many events.
+        /// The number of exported events.
         events: u64,
     },
     /// A call of the identity workload has returned.
@@ -225,11 +228,10 @@ pub enum Observed {
     UserSnapshot { snapshot: UserSnapshot },
     /// A backup reported success and cannot be restored.
     UnreadableBackup { why: String },
-    /// A thing that happened so many more times.
+    /// Adds `count` occurrences of a kind that cannot be derived from the other records.
     Seen { what: Sight, count: u64 },
-    /// The cluster's roles, when they changed.
+    /// The members' roles, recorded whenever they change.
     Scene {
-        /// As they are.
         scene: Scene,
     },
     /// A remark for the reader of the report.

@@ -9,27 +9,28 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Operation {
-    /// Unique in a history.
+    /// An id that is unique within the history.
     pub id: u64,
-    /// The caller. A client waits for an answer before its next call; the events of one batch are operations with
-    /// identical times.
+    /// The caller. A client waits for a response before its next call. The events of one batch are separate operations
+    /// with identical times.
     pub client: u32,
     pub gateway: Member,
     pub call: Call,
     pub called_us: u64,
-    /// The time the answer arrived or the client gave up; `None` if the run ended first.
+    /// The time at which the response arrived or the call timed out; `None` if the run ended first.
     #[serde(default)]
     pub returned_us: Option<u64>,
     pub outcome: Outcome,
 }
 
 impl Operation {
-    /// From when on its effect is there for certain: its return, if it was acked.
+    /// Returns the time of the acknowledgement, by which the call has definitely taken effect, or `None` if there was
+    /// none.
     pub fn acked_us(&self) -> Option<u64> {
         matches!(self.outcome, Outcome::Ok(_)).then_some(self.returned_us).flatten()
     }
 
-    /// The answer, if there is one.
+    /// Returns the response if the call succeeded.
     pub fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -37,7 +38,7 @@ impl Operation {
         }
     }
 
-    /// The recommended items, where it is an answer with some.
+    /// Returns the recommendation if the call was a successful query.
     pub fn listing(&self) -> Option<&Listing> {
         match self.answer() {
             Some(Answer::Listing(listing)) => Some(listing),
@@ -45,7 +46,7 @@ impl Operation {
         }
     }
 
-    /// The time the client waited.
+    /// Returns how long the client waited, or `None` if the call never returned.
     pub fn took_us(&self) -> Option<u64> {
         self.returned_us.map(|returned| returned.saturating_sub(self.called_us))
     }
@@ -55,16 +56,16 @@ impl Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Consent {
-    /// Events are kept.
+    /// The user's events may be stored.
     pub collect: bool,
-    /// Answers may be personal.
+    /// Recommendations may be personalized.
     pub recommend: bool,
     /// Models may be trained on the events.
     pub train: bool,
 }
 
 impl Default for Consent {
-    /// Everything is allowed until somebody says otherwise.
+    /// Allows everything, as for a user who has not opted out.
     fn default() -> Consent {
         Consent { collect: true, recommend: true, train: true }
     }
@@ -74,9 +75,9 @@ impl Default for Consent {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
-    /// One event. Sent again under the same id it is another operation.
+    /// Sends one event. Resending it under the same id is a separate operation.
     Event {
-        /// Unique among all that the run sends.
+        /// Identifies the event uniquely within the run.
         event_id: String,
         user: String,
         item: String,
@@ -84,9 +85,9 @@ pub enum Call {
         #[serde(rename = "type")]
         event_type: String,
     },
-    /// Takes an event back.
+    /// Deletes an event.
     TakeBack { event_id: String, user: String },
-    /// Sets all three of a user's consent.
+    /// Sets all three of a user's consent flags.
     SetConsent { user: String, consent: Consent },
     /// Reads a user's consent flags.
     ReadConsent { user: String },
@@ -96,32 +97,32 @@ pub enum Call {
     ReadBlocks { user: String },
     /// Replaces the attributes of a user.
     PutUser { user: String, attributes: BTreeMap<String, String> },
-    /// Reads everything kept about a user in one.
+    /// Reads a user's entire record in one call.
     ReadUser { user: String },
-    /// Erases everything kept about a user.
+    /// Erases everything stored about a user.
     EraseUser { user: String },
     /// Replaces an item's metadata.
     PutItem { item: String, title: String },
     /// Reads an item.
     ReadItem { item: String },
-    /// Removes an item, until somebody puts it again.
+    /// Deletes an item. It stays deleted until it is put again.
     DeleteItem { item: String },
     /// Takes an item down.
     TakeDown { item: String },
-    /// Shows it again.
+    /// Lifts an item's take-down.
     Restore { item: String },
-    /// The best items for a user.
+    /// Requests recommendations for a user.
     Recommend {
         user: String,
         /// Number of items requested.
         n: u32,
         #[serde(default)]
         exclude: BTreeSet<String>,
-        /// The token of an earlier answer, if one was sent.
+        /// The session token of an earlier response, if the client sent one.
         #[serde(default)]
         session: Option<String>,
     },
-    /// Items like another.
+    /// Requests items that are similar to `item`.
     Similar {
         item: String,
         /// Number of items requested.
@@ -132,25 +133,25 @@ pub enum Call {
         /// Number of items requested.
         n: u32,
     },
-    /// Declares what likes weigh, and nothing else: answered with [`Answer::Schema`].
+    /// Sets a schema that declares only the weight of a like. Returns [`CallResponse::Schema`].
     SetSchema {
-        /// So much, above 0.
+        /// The weight of a like, which must be positive.
         weight: u32,
     },
-    /// Reads that: answered with [`Answer::Schema`].
+    /// Reads the schema. Returns [`CallResponse::Schema`].
     ReadSchema {},
-    /// Reads the state of the cluster: answered with [`Answer::Catalog`].
+    /// Reads the cluster metadata. Returns [`CallResponse::Catalog`].
     ReadCatalog {},
-    /// Makes a version live: answered with [`Answer::Activated`].
+    /// Activates a model version. Returns [`CallResponse::Activated`].
     Activate { version: u64 },
-    /// Makes the version before live: answered with [`Answer::Activated`].
+    /// Reactivates the previous model version. Returns [`CallResponse::Activated`].
     RollBack {},
-    /// Begins a training job.
+    /// Starts a training job.
     Train {},
 }
 
 impl Call {
-    /// Its name in JSON.
+    /// Returns the call's name in JSON.
     pub fn name(&self) -> &'static str {
         match self {
             Call::Event { .. } => "event",
@@ -179,12 +180,12 @@ impl Call {
         }
     }
 
-    /// Whether it asks for recommendations.
+    /// Returns true if the call requests recommendations.
     pub fn is_query(&self) -> bool {
         matches!(self, Call::Recommend { .. } | Call::Similar { .. } | Call::Popular { .. })
     }
 
-    /// Whether it changes nothing.
+    /// Returns true if the call changes no state.
     pub fn is_read(&self) -> bool {
         let reads = matches!(
             self,
@@ -198,7 +199,7 @@ impl Call {
         reads || self.is_query()
     }
 
-    /// The user that the call concerns, if any.
+    /// Returns the user that the call concerns, if any.
     pub fn user(&self) -> Option<&str> {
         match self {
             Call::Event { user, .. } | Call::SetConsent { user, .. } | Call::ReadConsent { user } => Some(user),
@@ -214,30 +215,31 @@ impl Call {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was answered; a write is acked.
+    /// The call succeeded. For a write, this is the acknowledgement.
     Ok(Answer),
-    /// It surely did not happen.
+    /// The call definitely had no effect.
     Rejected(Refusal),
-    /// It may have happened, may yet happen, or neither: a time-out, a broken connection, the kinds `unknown` and `deadline_exceeded`.
+    /// The call may have taken effect, may do so later, or may never. This covers timeouts, broken connections, and the
+    /// error kinds `unknown` and `deadline_exceeded`.
     Unknown(Refusal),
 }
 
-/// The reason a call has no answer.
+/// The error of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Refusal {
-    /// The kind of Docent's error, or `timeout`, `reset`, `refused` where there was no answer at all.
+    /// Docent's error kind, or `timeout`, `reset` or `refused` if no response arrived.
     pub kind: String,
-    /// For a person.
+    /// A human-readable description.
     #[serde(default)]
     pub message: String,
-    /// Whether the gateway itself was dead, paused or cut off: then it is no failure of a living node.
+    /// True if the gateway itself was down, paused or partitioned. Such an error does not count against availability.
     #[serde(default)]
     pub is_of_gateway: bool,
 }
 
 impl Refusal {
-    /// Of this kind.
+    /// Creates an error that is not attributed to a fault of the gateway.
     pub fn new(kind: impl Into<String>, message: impl Into<String>) -> Refusal {
         Refusal { kind: kind.into(), message: message.into(), is_of_gateway: false }
     }
@@ -246,19 +248,19 @@ impl Refusal {
 named! {
     /// The status that the cluster returned for an event.
     "outcome of an event" EventOutcome {
-        /// It is kept.
+        /// The event is new and was stored.
         Accepted = "accepted",
-        /// It was kept before.
+        /// The event was already stored.
         Duplicate = "duplicate",
-        /// The user does not allow it.
+        /// The event was dropped because the user opted out of collection.
         NotCollected = "not_collected",
-        /// It is from before the erasure of its user.
+        /// The event was dropped because it predates its user's erasure.
         Erased = "erased",
     }
 }
 
 impl EventOutcome {
-    /// Whether the cluster has it.
+    /// Returns true if the cluster has stored the event.
     pub fn is_kept(self) -> bool {
         matches!(self, EventOutcome::Accepted | EventOutcome::Duplicate)
     }
@@ -268,83 +270,79 @@ impl EventOutcome {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// A write is done.
+    /// The write was acknowledged.
     Done {},
-    /// Answers [`Call::Event`].
+    /// The response to [`ClientCall::Event`].
     Event {
         outcome: EventOutcome,
         /// The event's position in its shard's log.
         #[serde(default)]
         position: Option<Position>,
     },
-    /// There is no such user, item or version: an answer, not a failure.
+    /// The user, item or version does not exist. This counts as a successful call.
     Absent {},
-    /// Answers [`Call::ReadConsent`].
+    /// The response to [`ClientCall::ReadConsent`].
     Consent(Consent),
-    /// Answers [`Call::ReadBlocks`].
+    /// The response to [`ClientCall::ReadBlocks`].
     Blocks(BTreeSet<String>),
-    /// Answers [`Call::ReadUser`].
+    /// The response to [`ClientCall::ReadUser`].
     User {
-        /// As it is.
         consent: Consent,
-        /// As they are.
+        /// The ids of the blocked items.
         blocks: BTreeSet<String>,
-        /// As they are.
         #[serde(default)]
         attributes: BTreeMap<String, String>,
-        /// Events that are kept.
+        /// The number of stored events.
         events: u64,
     },
-    /// Answers [`Call::ReadItem`].
+    /// The response to [`ClientCall::ReadItem`].
     Item {
-        /// As it is.
         #[serde(default)]
         title: String,
-        /// As it is.
         is_taken_down: bool,
-        /// Events that are counted.
+        /// The number of events counted for the item.
         events: u64,
     },
     /// Recommended items.
     Listing(Listing),
-    /// Answers [`Call::ReadCatalog`].
+    /// The response to [`ClientCall::ReadCatalog`].
     Catalog {
         /// The live model version; 0 for none.
         live_version: u64,
-        /// The latest catalog index that the node knows.
+        /// The latest index of the cluster metadata that the node has seen.
         index: u64,
     },
-    /// Answers [`Call::SetSchema`] and [`Call::ReadSchema`].
+    /// The response to [`ClientCall::SetSchema`] and [`ClientCall::ReadSchema`].
     Schema {
-        /// Rises with every change.
+        /// The schema revision, which increases with every change.
         revision: u64,
         /// The weight of a like.
         weight: u32,
     },
-    /// Answers [`Call::Activate`] and [`Call::RollBack`].
+    /// The response to [`ClientCall::Activate`] and [`ClientCall::RollBack`].
     Activated {
         /// The model version that is now live.
         version: u64,
-        /// Of the activation.
+        /// The epoch of the activation, which orders it among all activations.
         epoch: u64,
     },
-    /// Answers [`Call::Train`].
+    /// The response to [`ClientCall::Train`].
     Job { job: u64 },
 }
 
 named! {
-    /// The retrieval source of an item in an answer.
+    /// The retrieval source of a recommended item.
     "source" Source {
-        /// The user's own vector: the only personal one.
+        /// Retrieved with the user's own vector. This is the only personalized source.
         Model = "model",
-        /// Everybody likes it.
+        /// Retrieved by popularity.
         Popular = "popular",
-        /// It is like the item that was asked about.
+        /// Retrieved by similarity to the query's item.
         Similar = "similar",
     }
 }
 
-/// An item of an answer.
+/// A recommended item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scored {
@@ -355,18 +353,18 @@ pub struct Scored {
 }
 
 named! {
-    /// The data that a degraded answer lacks.
+    /// The way in which a response is degraded.
     "degradation" Missing {
-        /// A shard did not answer.
+        /// A shard did not respond.
         MissingShard = "missing_shard",
-        /// The user's own state: the answer is not personal.
+        /// The user's state was unavailable, so the response is not personalized.
         UserState = "user_state",
-        /// A replica that is behind answered.
+        /// A lagging replica served the items.
         StaleItems = "stale_items",
     }
 }
 
-/// One thing that an answer is missing.
+/// A degradation that a response reports, and the shard that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Degraded {
@@ -374,51 +372,51 @@ pub struct Degraded {
     pub shard: Group,
 }
 
-/// The extent of the data on which an answer is based.
+/// The extent of the data on which a response is based.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Coverage {
-    /// Shards that were asked.
+    /// The number of shards queried.
     pub asked: u32,
-    /// Shards that answered.
+    /// The number of shards that responded.
     pub answered: u32,
-    /// Items that they hold.
+    /// The number of items in those shards.
     #[serde(default)]
     pub items: u64,
     #[serde(default)]
     pub degraded: Vec<Degraded>,
 }
 
-/// Recommended items with everything that was said of them.
+/// The response to a recommendation query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listing {
-    /// Best first.
+    /// The recommended items, best first.
     pub items: Vec<Scored>,
-    /// The model's; 0 while none is live, `None` where the answer did not say.
+    /// The model version: 0 if none is live, and `None` if the response omitted it.
     pub version: Option<u64>,
-    /// `None` where the answer did not say.
+    /// The shard coverage; `None` if the response omitted it.
     pub coverage: Option<Coverage>,
     /// Token for the next query.
     #[serde(default)]
     pub session: Option<String>,
-    /// The true answer, where the world knows it: the best items by brute force, over what was there when it was asked.
+    /// The expected items, if the backend can compute them by brute force from the state at the time of the query.
     #[serde(default)]
     pub oracle: Option<Vec<Scored>>,
 }
 
 impl Listing {
-    /// Whether something in it came from the user's own vector.
+    /// Returns true if any item was retrieved with the user's own vector.
     pub fn is_personal(&self) -> bool {
         self.items.iter().any(|item| item.source == Source::Model)
     }
 
-    /// Whether it says that this was missing.
+    /// Returns true if the response reports the given kind of degradation.
     pub fn misses(&self, what: Missing) -> bool {
         self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degraded| degraded.what == what)
     }
 
-    /// Whether it saw everything.
+    /// Returns true if every queried shard responded and no degradation is reported.
     pub fn is_full(&self) -> bool {
         self.coverage
             .as_ref()

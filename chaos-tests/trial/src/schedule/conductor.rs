@@ -1,18 +1,18 @@
-//! Carries a schedule out, step by step, for whoever has a world and a clock.
+//! The nemesis, as Jepsen calls it: injects and undoes a schedule's faults at the right times.
 
 use super::{Schedule, Step};
 use crate::fault::Fault;
 use crate::world::{Applied, World};
 use std::collections::VecDeque;
 
-/// An action of the conductor, to be recorded as a mark in the history.
+/// An action of the nemesis, to be recorded in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     /// The step's index in the schedule.
     pub step: usize,
     /// The step's fault, or the one that undoes it.
     pub fault: Fault,
-    /// Whether it is the end of the step.
+    /// True if this action undoes the step's fault.
     pub is_end: bool,
     pub applied: Applied,
 }
@@ -21,39 +21,40 @@ pub struct Done {
 #[derive(Clone, Debug)]
 pub struct Conductor {
     schedule: Schedule,
-    /// Steps whose time has not come, in order, by place.
+    /// The indexes of the steps that are not due yet, in chronological order.
     ahead: VecDeque<usize>,
-    /// Steps whose time has come and that wait for something.
+    /// The indexes of the steps that are due and are waiting for their trigger.
     waiting: Vec<usize>,
     /// Pending undo actions: (due time in milliseconds, step index, fault).
     ends: Vec<(u64, usize, Fault)>,
 }
 
 impl Conductor {
-    /// At the beginning of a schedule.
+    /// Creates a nemesis at the start of a schedule.
     pub fn new(schedule: Schedule) -> Conductor {
         let ahead = (0..schedule.steps.len()).collect();
         Conductor { schedule, ahead, waiting: Vec::new(), ends: Vec::new() }
     }
 
-    /// The next due time, in milliseconds since the phase began; `None` if only triggers are pending, or nothing is.
+    /// Returns when the next action is due, in milliseconds since the phase began, or `None` if no timed action
+    /// remains.
     pub fn next_ms(&self) -> Option<u64> {
         let step = self.ahead.front().and_then(|place| self.schedule.steps.get(*place)).map(|step| step.at_ms);
         let end = self.ends.iter().map(|(at_ms, ..)| *at_ms).min();
         [step, end].into_iter().flatten().min()
     }
 
-    /// Whether a step waits for a trigger: then a world has to be looked at again and again.
+    /// Returns true if a step is waiting for its trigger. The caller must then poll [`Nemesis::advance`].
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether every step was done and every end came.
+    /// Returns true if no step remains to be started or undone.
     pub fn is_over(&self) -> bool {
         self.ahead.is_empty() && self.waiting.is_empty() && self.ends.is_empty()
     }
 
-    /// Does everything that is due at `now_ms`; ends before beginnings.
+    /// Performs all actions that are due at `now_ms`. Expired faults are undone before new ones are injected.
     pub fn advance(&mut self, world: &mut (impl World + ?Sized), now_ms: u64) -> Vec<Done> {
         let mut done = self.end_what_is_over(world, now_ms);
         while let Some(place) = self.ahead.front().copied() {
@@ -73,7 +74,8 @@ impl Conductor {
         done
     }
 
-    /// The phase is over: tells which steps never came. What is open stays open; healing is the next phase's.
+    /// Ends the schedule and returns the steps that never started, as skipped. Active faults are left for the heal
+    /// phase to undo.
     pub fn finish(&mut self) -> Vec<Done> {
         let never: Vec<usize> = self.waiting.drain(..).chain(self.ahead.drain(..)).collect();
         self.ends.clear();

@@ -1,4 +1,4 @@
-//! Schedules from a seed, within what a world can do and a cluster may be expected to survive.
+//! Generates random schedules from a seed, limited to faults that the backend supports and the cluster should survive.
 
 use super::{Schedule, Step};
 use crate::fault::{Fault, Kind};
@@ -8,31 +8,31 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-/// From what schedules are drawn.
+/// The constraints within which random schedules are generated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Space {
     /// The fault kinds to draw from. A kind listed twice is drawn twice as often.
     pub kinds: Vec<Kind>,
-    /// Steps of a schedule, at least.
+    /// The minimum number of steps to aim for.
     pub steps_min: u32,
-    /// Steps of a schedule, at most.
+    /// The maximum number of steps.
     pub steps_max: u32,
-    /// Faults that last at the same time, at most.
+    /// The maximum number of faults that are active at the same time.
     pub at_once: u32,
     /// Minimum duration of a fault.
     pub fault_ms_min: u64,
     /// Maximum duration of a fault.
     pub fault_ms_max: u64,
-    /// The time in which everything begins and ends.
+    /// The length of the schedule. Every fault starts and ends within it.
     pub length_ms: u64,
-    /// Nodes of the cluster.
+    /// The number of nodes in the cluster.
     pub nodes: u32,
-    /// Coordinators of the cluster.
+    /// The number of coordinators in the cluster.
     pub coordinators: u32,
-    /// More nodes, or coordinators, than a minority may be down at a time.
+    /// If true, faults may take down so many nodes or coordinators at once that no majority remains.
     pub may_lose_majority: bool,
-    /// User shards, for faults that name one.
+    /// The number of user shards, for faults that name a shard.
     pub user_shards: u16,
     pub item_shards: u16,
 }
@@ -56,7 +56,7 @@ impl Default for Space {
     }
 }
 
-/// An invalid [`Space`], from which no schedule can be drawn.
+/// An invalid [`FaultSpace`], from which no schedule can be generated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("space.{field} {why}")]
 pub struct SpaceError {
@@ -65,10 +65,10 @@ pub struct SpaceError {
 }
 
 impl Space {
-    /// Whether it makes sense.
+    /// Checks that all limits are in range and consistent with each other.
     ///
     /// # Errors
-    /// The first field that does not, with what it should be.
+    /// Returns the first invalid field and the reason.
     pub fn check(&self) -> Result<(), SpaceError> {
         let rules = [
             (self.kinds.is_empty(), "kinds", "is empty: name at least one fault"),
@@ -88,18 +88,18 @@ impl Space {
         }
     }
 
-    /// The schedule of a seed: always the same.
+    /// Generates a schedule, deterministically for `seed`.
     ///
-    /// Fewer steps than drawn are taken where no more fit in beside each other.
+    /// The schedule can have fewer than `steps_min` steps if no more fit within the limits on concurrent faults.
     ///
     /// # Errors
-    /// As [`Space::check`].
+    /// Fails if the space is invalid; see [`FaultSpace::validate`].
     pub fn generate(&self, seed: u64) -> Result<Schedule, SpaceError> {
         self.check()?;
         let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
         let wanted = dice.between(u64::from(self.steps_min), u64::from(self.steps_max)) as usize;
         let mut schedule = Schedule { seed, steps: Vec::new() };
-        // A draw that does not fit is thrown away; so many tries find a place where there is one.
+        // Rejection sampling: discard steps that break the limits, and bound the attempts in case no step fits.
         for _ in 0..wanted * 20 {
             if schedule.steps.len() == wanted {
                 break;
@@ -113,11 +113,12 @@ impl Space {
         Ok(Schedule::new(seed, schedule.steps))
     }
 
-    /// Whether a schedule keeps to the limits of this space: as many faults at once, a majority of nodes and of coordinators up.
+    /// Returns true if a schedule respects the limit on concurrent faults and, unless `may_lose_majority` is set,
+    /// always leaves a majority of nodes and of coordinators running.
     pub fn allows(&self, schedule: &Schedule) -> bool {
         let end = |step: &Step| step.until_ms().unwrap_or(u64::MAX);
         schedule.steps.iter().all(|step| {
-            // Overlaps begin where some step begins, so it is enough to look there.
+            // The number of active faults only grows when a step starts, so checking the start times is enough.
             let lasting = || schedule.steps.iter().filter(|other| other.at_ms <= step.at_ms && step.at_ms < end(other));
             let is_down = |other: &&Step| other.fault.kind().takes_down();
             let (nodes, coordinators) = lasting().filter(is_down).fold((0, 0), |(nodes, coordinators), other| {
@@ -130,7 +131,7 @@ impl Space {
         })
     }
 
-    /// The maximum numbers of nodes and coordinators that a fault takes down.
+    /// Returns the maximum numbers of nodes and coordinators that a fault takes down.
     fn hits(&self, fault: &Fault) -> (u32, u32) {
         fault.target().map_or((0, 0), |target| self.counted(target))
     }
@@ -145,7 +146,7 @@ impl Space {
             Target::Random(count) => (*count, 0),
             Target::AllNodes => (self.nodes, 0),
             Target::AllCoordinators => (0, self.coordinators),
-            // A zone may be anything; a scenario that means one says that it may lose the majority.
+            // A zone may contain any members, so a scenario that targets one must set `may_lose_majority`.
             Target::All | Target::Rest | Target::Zone(_) => (self.nodes, self.coordinators),
             Target::Many(targets) => {
                 targets.iter().map(|target| self.counted(target)).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
@@ -212,7 +213,7 @@ impl Space {
         }
     }
 
-    /// Two nodes with all others between them.
+    /// Partitions two nodes from each other, while all other members can reach both.
     fn bridge(&self, dice: &mut Dice) -> Fault {
         let first = dice.between(1, u64::from(self.nodes)) as u32;
         let second = first % self.nodes + 1;
@@ -228,7 +229,7 @@ impl Space {
         if place < self.user_shards { Group::Users(place) } else { Group::Items(place - self.user_shards) }
     }
 
-    /// Mostly a node by name, often a leader, sometimes a coordinator.
+    /// Picks a target: usually a node, by name or by leadership, and sometimes a coordinator.
     fn victim(&self, dice: &mut Dice) -> Target {
         match dice.between(0, 9) {
             0 | 1 => Target::MostLeaders,
@@ -247,7 +248,7 @@ impl Space {
 struct Dice(ChaCha8Rng);
 
 impl Dice {
-    /// From `min` to `max`, both included. The bias of the remainder is far below what matters here.
+    /// Returns a number in `min..=max`. The modulo bias is negligible here.
     fn between(&mut self, min: u64, max: u64) -> u64 {
         min + self.0.next_u64() % (max - min + 1)
     }

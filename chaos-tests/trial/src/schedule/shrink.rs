@@ -1,4 +1,4 @@
-//! Makes a failing schedule as small as it still fails.
+//! Shrinks a failing schedule to a minimal one that still fails.
 
 use super::{Schedule, Step};
 use crate::fault::Fault;
@@ -12,15 +12,17 @@ pub struct Minimised {
     pub schedule: Schedule,
     /// Number of runs tried.
     pub tries: u32,
-    /// Nothing smaller of what this knows to make fails; false where the budget ended first.
+    /// True if no further reduction fails; false if the budget ran out first.
     pub is_minimal: bool,
 }
 
-/// Looks for the smallest schedule that still fails: drops steps (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing
-/// input", 2002: ddmin), then shortens faults, narrows targets, weakens amounts, and brings times forward, until nothing helps any more.
+/// Searches for the smallest schedule that still fails.
 ///
-/// `still_fails` runs a schedule, at most `budget` times; guard with [`super::Space::allows`] inside where smaller must stay within a space.
-/// A run that cannot be told counts as not failing.
+/// It removes steps with ddmin (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002). It
+/// then narrows targets, weakens and shortens faults, and moves steps earlier, and repeats until nothing changes.
+///
+/// `still_fails` runs a schedule and is called at most `budget` times. It should return false for an inconclusive run.
+/// To stay within a fault space, check [`super::FaultSpace::allows`] inside it.
 pub fn minimise(schedule: &Schedule, mut still_fails: impl FnMut(&Schedule) -> bool, budget: u32) -> Minimised {
     let mut search = Search { best: schedule.clone(), tried: BTreeSet::new(), tries: 0, budget };
     loop {
@@ -48,7 +50,7 @@ impl Search {
         self.tries >= self.budget
     }
 
-    /// Keeps the candidate if it fails too.
+    /// Runs a candidate that has not been tried yet. If it fails too, adopts it as the best schedule and returns true.
     fn accepts(&mut self, candidate: Schedule, still_fails: &mut impl FnMut(&Schedule) -> bool) -> bool {
         if self.is_spent() || candidate == self.best || self.tried.contains(&candidate) {
             return false;
@@ -63,7 +65,7 @@ impl Search {
         fails
     }
 
-    /// Leaves out ever smaller runs of steps, halves first.
+    /// Tries to remove consecutive steps, halving the chunk size after each pass.
     fn drop_steps(&mut self, still_fails: &mut impl FnMut(&Schedule) -> bool) {
         let mut size = self.best.steps.len().max(1);
         while size > 0 && !self.is_spent() {
@@ -79,7 +81,7 @@ impl Search {
         }
     }
 
-    /// Tries every smaller form of every step, largest change first, until none is taken.
+    /// Replaces each step with a simpler one for as long as the schedule still fails, trying the largest change first.
     fn simplify(&mut self, still_fails: &mut impl FnMut(&Schedule) -> bool) {
         let mut place = 0;
         while place < self.best.steps.len() && !self.is_spent() {
@@ -90,7 +92,7 @@ impl Search {
             });
             let candidates: Vec<Vec<Step>> = replaced.chain(closer(&self.best.steps, place)).collect();
             let taken = candidates.into_iter().any(|steps| {
-                // Not sorted: a step that would be earlier than its neighbours is not tried.
+                // Skip candidates that would change the order of the steps.
                 let is_ordered = steps.is_sorted_by_key(|step| step.at_ms);
                 is_ordered && self.accepts(Schedule { seed: self.best.seed, steps }, still_fails)
             });
@@ -99,16 +101,17 @@ impl Search {
     }
 }
 
-/// Finer than this no time matters.
+/// Shrunk times are rounded down to a multiple of this, because finer differences do not matter.
 const GRAIN_MS: u64 = 100;
 
-/// Shorter times than this, shortest first; none of them grows back.
+/// Returns candidate times in ascending order. All are strictly below `ms`, so that shrinking terminates.
 fn halves(ms: u64) -> impl Iterator<Item = u64> {
     let coarse = |ms: u64| ms / GRAIN_MS * GRAIN_MS;
     [coarse(ms / 2), coarse(ms / 4 * 3), coarse(ms)].into_iter().filter(move |shorter| *shorter < ms)
 }
 
-/// The step at `place` and all after it sooner after the one before: what matters may be how far they are apart.
+/// Returns variants with a shorter gap before the given step. All later steps move with it, because the failure may
+/// depend on their spacing.
 fn closer(steps: &[Step], place: usize) -> Vec<Vec<Step>> {
     let before = place.checked_sub(1).map_or(0, |place| steps[place].at_ms);
     let gap = steps[place].at_ms - before;
@@ -120,7 +123,7 @@ fn closer(steps: &[Step], place: usize) -> Vec<Vec<Step>> {
     moved.collect()
 }
 
-/// Simpler forms of a step, simplest first. Each is smaller in a way that cannot go round in a circle.
+/// Returns simpler variants of a step, simplest first. Each is strictly smaller, so shrinking cannot cycle.
 fn smaller(step: &Step) -> Vec<Step> {
     let with = |fault: Fault| Step { fault, ..step.clone() };
     let mut found = Vec::new();
@@ -136,7 +139,7 @@ fn smaller(step: &Step) -> Vec<Step> {
     found
 }
 
-/// Parts of a sum, or fewer of a draw.
+/// Returns targets that select fewer members: the parts of a union, or smaller random samples.
 fn narrower(target: &Target) -> Vec<Target> {
     match target {
         Target::Many(targets) if targets.len() > 1 => targets.clone(),
@@ -146,7 +149,7 @@ fn narrower(target: &Target) -> Vec<Target> {
     }
 }
 
-/// Half of the amount, where there is one that can be halved.
+/// Returns the fault with half its amount, or `None` if its amount cannot be halved or would become zero.
 fn weaker(fault: &Fault) -> Option<Fault> {
     let mut weaker = fault.clone();
     match &mut weaker {

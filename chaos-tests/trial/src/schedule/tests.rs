@@ -1,4 +1,4 @@
-//! Schedules: drawn within their space, carried out in time, shrunk to what matters.
+//! Tests for generating, executing and shrinking schedules.
 
 use super::*;
 use crate::fault::Kind;
@@ -12,7 +12,7 @@ fn steps(lines: &[&str]) -> Vec<Step> {
     lines.iter().map(|line| line.parse().unwrap()).collect()
 }
 
-/// Three nodes; it does everything and writes it down.
+/// A backend with three nodes that accepts every fault and records it.
 #[derive(Default)]
 struct Stage {
     done: Vec<String>,
@@ -152,7 +152,7 @@ fn a_failing_schedule_shrinks_to_the_steps_that_matter() {
     let mut noise = space.generate(3).unwrap().steps;
     noise.extend(steps(&["8000ms for 4000ms pause node-1+node-2", "9000ms for 900ms when model staged loss all 40%"]));
     let large = Schedule::new(5, noise);
-    // It fails where node 2 is paused while anybody loses packets.
+    // The run fails if packet loss begins on any member while node 2 is paused.
     let mut tries = 0;
     let fails = |schedule: &Schedule| {
         let scene = Stage::default().scene();

@@ -1,4 +1,4 @@
-//! Availability and latency, for each kind of fault that lasted meanwhile.
+//! Query availability and latency, broken down by the kind of fault that was active.
 
 use super::super::{Span, spans};
 use super::is_failure;
@@ -7,21 +7,21 @@ use crate::history::{History, Operation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Queries while a kind of fault lasted; a query beside two counts for both.
+/// Statistics of the queries that overlapped one kind of fault. A query that overlapped several kinds counts for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClassFigures {
-    /// The fault; `None` for none at all.
+    /// The kind of fault; `None` for queries during which no fault was active.
     pub kind: Option<Kind>,
-    /// Queries through gateways that lived.
+    /// The number of queries, excluding failures that a fault of the gateway excuses.
     pub queries: u64,
-    /// Those without an answer.
+    /// The number of those queries that failed.
     pub failed: u64,
-    /// Answers that said that something was missing.
+    /// The number of responses without full coverage.
     pub degraded: u64,
-    /// Half of the answers took at most this; microseconds.
+    /// The median latency of successful queries, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100.
+    /// The 99th percentile of that latency.
     pub p99_us: u64,
     pub max_us: u64,
 }
@@ -33,7 +33,7 @@ struct Class {
     took_us: Vec<u64>,
 }
 
-/// The figures of every kind of fault of a history, without any first.
+/// Returns query statistics for each kind of fault in a history. The entry for fault-free queries comes first.
 pub fn classes(history: &History) -> Vec<ClassFigures> {
     let spans = spans(history);
     let mut classes: BTreeMap<Option<Kind>, Class> = BTreeMap::new();
@@ -67,7 +67,7 @@ fn kinds(operation: &Operation, spans: &[Span]) -> Vec<Option<Kind>> {
 fn figures(kind: Option<Kind>, mut class: Class) -> ClassFigures {
     class.took_us.sort_unstable();
     let count = class.took_us.len();
-    // Nearest rank: the smallest with so many of 100 at or below it.
+    // Nearest-rank method: the smallest sample that is at least as large as `percent` percent of the samples.
     let percentile =
         |percent: usize| class.took_us.get((count * percent).div_ceil(100).max(1) - 1).copied().unwrap_or(0);
     ClassFigures {

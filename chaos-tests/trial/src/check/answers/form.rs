@@ -1,12 +1,12 @@
-//! Checks a single answer: version, order, length, scores, and equality with the exact answer if that is known.
+//! Checks a single response: version, order, length, scores, and equality with the brute-force result if that is known.
 
 use super::super::Findings;
 use crate::history::{Call, History, Listing, Observed, Operation, Scored, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reference data for checking answers.
+/// Validates responses against reference data from the whole history.
 pub(super) struct Form<'a> {
-    /// Lowest and highest score of a version.
+    /// The lowest and highest score that each model version can produce.
     ranges: BTreeMap<u64, (f32, f32)>,
     /// Items that a user may have seen or blocked at some time.
     touched: BTreeMap<&'a str, BTreeSet<&'a str>>,
@@ -76,14 +76,14 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// An item that the answer's version cannot have scored so.
+    /// Returns an item whose score is outside the range of the response's version, which indicates mixed versions.
     fn mixed<'l>(&self, listing: &'l Listing) -> Option<&'l Scored> {
         let (min, max) = self.ranges.get(&listing.version?)?;
         let is_of_model = |item: &&Scored| item.source != Source::Popular;
         listing.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
     }
 
-    /// A lower bound on the items available to an answer with full coverage; `None` if unknown.
+    /// Returns a lower bound on the items available to a response with full coverage, or `None` if it is unknown.
     fn least(&self, operation: &Operation, listing: &Listing) -> Option<usize> {
         let held = usize::try_from(listing.coverage.as_ref().filter(|_| listing.is_full())?.items).ok()?;
         let (_, excluded) = asked(&operation.call);
@@ -96,7 +96,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// The requested number of items and the exclusions.
+/// Returns the requested number of items and the exclusions.
 fn asked(call: &Call) -> (usize, Option<&BTreeSet<String>>) {
     match call {
         Call::Recommend { n, exclude, .. } => (*n as usize, Some(exclude)),
@@ -105,7 +105,7 @@ fn asked(call: &Call) -> (usize, Option<&BTreeSet<String>>) {
     }
 }
 
-/// Neighbours of one source that stand the wrong way round: score descending, then id ascending.
+/// Returns the first adjacent items of the same source that are not sorted by descending score and then ascending id.
 fn out_of_order(items: &[Scored]) -> Option<(&Scored, &Scored)> {
     let is_wrong = |before: &Scored, after: &Scored| {
         before.source == after.source
@@ -116,7 +116,7 @@ fn out_of_order(items: &[Scored]) -> Option<(&Scored, &Scored)> {
     items.windows(2).find_map(|pair| is_wrong(&pair[0], &pair[1]).then_some((&pair[0], &pair[1])))
 }
 
-/// Describes the first difference from the exact answer, comparing ids and the bits of scores.
+/// Describes the first difference from the brute-force result, comparing ids and the bits of scores.
 fn difference(items: &[Scored], oracle: &[Scored]) -> Option<String> {
     if items.len() != oracle.len() {
         return Some(format!("{} items; by brute force {}", items.len(), oracle.len()));

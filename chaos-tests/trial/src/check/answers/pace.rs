@@ -6,9 +6,9 @@ use crate::history::{History, Operation};
 use crate::workload::CRAWLER;
 use crate::world::Phase;
 
-/// Below this nobody notices: what a machine of two processors does to a query now and then.
+/// Latencies up to this are never a violation, because a machine with two CPUs causes such delays occasionally.
 const UNNOTICED_US: u64 = 40_000;
-/// Fewer answers have no 90th percentile.
+/// The minimum number of responses for a meaningful 90th percentile.
 const ANSWERS_MIN: usize = 50;
 
 pub(super) fn check(history: &History, slower_max: f64, findings: &mut Findings) {
@@ -28,7 +28,7 @@ pub(super) fn check(history: &History, slower_max: f64, findings: &mut Findings)
     }
 }
 
-/// The 90th percentile of what queries of ordinary users took, in microseconds.
+/// Returns the p90 query latency in microseconds, excluding the crawler, or `None` if there are too few responses.
 fn slow(history: &History, from_us: u64, until_us: u64) -> Option<u64> {
     let is_ordinary = |operation: &&Operation| {
         operation.call.is_query() && operation.call.user().is_none_or(|user| !user.ends_with(CRAWLER))

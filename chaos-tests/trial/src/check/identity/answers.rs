@@ -1,5 +1,5 @@
-//! Rules for recommendations: those that are served obey the person's restrictions, and those that are stored follow
-//! merges and erasures. The store may drop an answer, so only one that was once read from it must stay.
+//! Rules for recommendations: responses obey the person's restrictions, and stored recommendations follow merges and
+//! erasures. Storing is best effort, so a recommendation must only persist once a read has returned it.
 
 use super::person::Person;
 use super::records::Observation;
@@ -57,7 +57,8 @@ fn check_may_be_stored<'a>(
             seen.report(findings, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
         }
     }
-    // Answers are written in the background, and one that arrives after an erasure is recognised by its timestamp.
+    // Recommendations are stored in the background. One that arrives after an erasure is recognized by its timestamp,
+    // which is unreliable under clock skew.
     if !person.has_clock_skew
         && let Some(erasure) = person.erasure_of(query, seen.from_us)
     {
@@ -65,7 +66,7 @@ fn check_may_be_stored<'a>(
     }
 }
 
-/// Returns true if an earlier read showed the answer for the same person, and nothing may have removed it since.
+/// Returns true if an earlier read returned the recommendation for this person, and nothing may have removed it since.
 fn must_be_stored(
     person: &Person<'_>,
     query: &IdentityOperation,

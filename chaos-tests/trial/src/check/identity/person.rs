@@ -4,12 +4,12 @@ use crate::fault::Kind;
 use crate::history::{ConsentFlag, History, IdentityCall, IdentityOperation, Observed};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All people of a history.
+/// The identity workload's calls, grouped by person.
 pub(super) struct People<'a> {
     people: Vec<Person<'a>>,
 }
 
-/// A set of ids that merges may have connected, with every call under them. A refused merge connects nothing.
+/// A set of ids that merges may have connected, with every call under them. A rejected merge connects nothing.
 pub(super) struct Person<'a> {
     pub(super) ids: BTreeSet<&'a str>,
     pub(super) operations: Vec<&'a IdentityOperation>,
@@ -17,7 +17,7 @@ pub(super) struct Person<'a> {
     pub(super) has_clock_skew: bool,
 }
 
-/// The account of a merge; `None` for any other call.
+/// Returns the target account of a merge, or `None` for any other call.
 pub(super) fn account_of(operation: &IdentityOperation) -> Option<&str> {
     match &operation.call {
         IdentityCall::Merge { account } => Some(account),
@@ -60,7 +60,7 @@ impl<'a> People<'a> {
     }
 
     /// Returns true if an earlier or concurrent merge of another pair shares an id with `merge`, which may then be
-    /// refused. The other merge need not succeed: two merges in opposite directions may refuse each other.
+    /// rejected. The other merge need not succeed: two merges in opposite directions may both be rejected.
     pub(super) fn is_contested(&self, merge: &IdentityOperation) -> bool {
         let mut operations = self.people.iter().flat_map(|person| &person.operations);
         operations.any(|other| {
@@ -73,17 +73,17 @@ impl<'a> People<'a> {
 }
 
 impl<'a> Person<'a> {
-    /// The calls that equal `call` and may have had an effect.
+    /// Returns the calls that equal `call` and may have had an effect.
     pub(super) fn calls(&self, call: IdentityCall) -> impl Iterator<Item = &'a IdentityOperation> {
         self.operations.iter().copied().filter(move |operation| operation.call == call && operation.may_apply())
     }
 
-    /// The merges that may have had an effect.
+    /// Returns the merges that may have had an effect.
     pub(super) fn merges(&self) -> impl Iterator<Item = &'a IdentityOperation> {
         self.operations.iter().copied().filter(|operation| account_of(operation).is_some() && operation.may_apply())
     }
 
-    /// The calls that may have stored an event.
+    /// Returns the calls that may have stored the given event.
     pub(super) fn sends(&self, event_id: &str) -> impl Iterator<Item = &'a IdentityOperation> {
         self.calls(IdentityCall::Event { event_id: event_id.to_owned() })
     }
@@ -93,14 +93,15 @@ impl<'a> Person<'a> {
         self.calls(IdentityCall::Erase {}).any(|erasure| erasure.may_apply_within(from_us, until_us))
     }
 
-    /// As [`Person::may_be_erased`], for data with a timestamp. A merge drops what is older than an erasure of the
-    /// account, and with a skewed clock that can be anything.
+    /// Works like [`PersonHistory::may_be_erased`], for timestamped data. A merge drops data that is older than an
+    /// erasure of the account, and under clock skew any data can appear older.
     pub(super) fn may_be_erased_by_timestamp(&self, from_us: u64, until_us: u64) -> bool {
         self.may_be_erased(if self.has_clock_skew { 0 } else { from_us }, until_us)
     }
 
-    /// For something that `user` had at `since_us`, the time from which each id must have it too, unless it was erased.
-    /// It crosses an acknowledged merge in either direction, provided that no erasure may have ended the link first.
+    /// Given state that `user` had at `since_us`, returns the time from which each linked id must have it too, unless
+    /// it was erased. State crosses an acknowledged merge in either direction, provided that no erasure may have
+    /// removed the link first.
     fn propagate(&self, user: &'a str, since_us: u64) -> BTreeMap<&'a str, u64> {
         let mut reached = BTreeMap::from([(user, since_us)]);
         // No path between two ids has more links than there are ids.
@@ -127,12 +128,12 @@ impl<'a> Person<'a> {
         reached.get(user).is_some_and(|since_us| *since_us < at_us)
     }
 
-    /// An opt-out that `user` must obey from `at_us` on. An erasure does not lift it.
+    /// Returns an opt-out that applies to `user` from `at_us` on, if there is one. An erasure does not lift it.
     pub(super) fn opt_out_in_force(&self, user: &str, flag: ConsentFlag, at_us: u64) -> Option<&'a IdentityOperation> {
         self.calls(IdentityCall::OptOut { flag }).find(|opt_out| self.has_reached(opt_out, user, at_us))
     }
 
-    /// The blocks that `user` must have throughout the time between `from_us` and `until_us`, by item.
+    /// Returns the blocks that `user` must have throughout the time between `from_us` and `until_us`, by item.
     pub(super) fn blocks_in_force(
         &self,
         user: &str,
@@ -151,7 +152,8 @@ impl<'a> Person<'a> {
         blocks
     }
 
-    /// An erasure that must have removed what `write` stored, and that was acknowledged before `at_us`.
+    /// Returns an erasure that was acknowledged before `at_us` and must have removed what `write` stored, if there is
+    /// one.
     pub(super) fn erasure_of(&self, write: &'a IdentityOperation, at_us: u64) -> Option<&'a IdentityOperation> {
         self.calls(IdentityCall::Erase {})
             .filter(|erasure| erasure.is_acked_before(at_us))

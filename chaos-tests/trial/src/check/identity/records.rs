@@ -117,7 +117,8 @@ fn check_link_is_explained(
     }
 }
 
-/// Checks records that were read at rest or from one snapshot: both ends of a link agree, and no alias has aliases.
+/// Checks records from a quiescent cluster or from one user snapshot: both ends of a link agree, and no alias has
+/// aliases.
 pub(super) fn check_links_agree(states: &BTreeMap<String, UserState>, seen: &Observation, findings: &mut Findings) {
     for (user, state) in states {
         if let Some(account) = &state.merged_into {

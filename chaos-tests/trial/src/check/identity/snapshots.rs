@@ -36,7 +36,7 @@ pub(super) fn check(people: &People<'_>, snapshot: &UserSnapshot, findings: &mut
     }
 }
 
-/// A user's record as a read would return it: an alias has the consent and the blocks of its account.
+/// Returns a user's record as a read would see it: an alias has the consent and the blocks of its account.
 fn resolve_alias(snapshot: &UserSnapshot, user: &str) -> Option<UserState> {
     let mut state = snapshot.users.get(user)?.clone();
     if let Some(account) = state.merged_into.as_ref().and_then(|account| snapshot.users.get(account)) {
@@ -97,7 +97,7 @@ fn check_missing_event(person: &Person<'_>, event_id: &str, seen: &Observation, 
 }
 
 /// Returns true if the sender may have been merged into an account that had `collect` off. The sender's own opt-out
-/// does not count: it keeps the events from before it.
+/// does not count, because it does not remove earlier events.
 fn may_be_refused_by_account(person: &Person<'_>, send: &IdentityOperation) -> bool {
     person.merges().filter(|merge| merge.user == send.user).any(|merge| {
         let mut opt_outs = person.calls(IdentityCall::OptOut { flag: ConsentFlag::Collect });

@@ -1,21 +1,22 @@
-//! The objects of a history and what was done with each.
+//! The sequential specifications of the checked objects, and the extraction of each object's calls from a history.
 
 use super::search::Entry;
 use crate::history::{Answer, Call, Consent, EventOutcome, History, Operation, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A sequential object.
+/// The behaviour of an object when its operations run one at a time.
 pub(super) trait Object {
     type State: Clone + Ord;
     type Action: PartialEq;
     fn start(&self) -> Self::State;
-    /// The state after, or `None` where this cannot happen in it.
+    /// Returns the state after `action`, or `None` if the action's result is impossible in `state`.
     fn step(&self, state: &Self::State, action: &Self::Action) -> Option<Self::State>;
-    /// Whether it never changes the state.
+    /// Returns true if the action never changes the state.
     fn is_read(&self, action: &Self::Action) -> bool;
 }
 
-/// A value that is replaced as a whole; an erasure writes what was there at first, but leaves consent.
+/// A value that each write replaces entirely. An erasure is modelled as a write of the initial value, except for
+/// consent, which it leaves unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Register<V>(std::marker::PhantomData<V>);
 
@@ -53,11 +54,12 @@ pub(super) struct Counter;
 /// An operation on a [`Counter`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Tally {
-    /// An event that was sent once.
+    /// Sends an event that is neither resent nor deleted.
     Once,
-    /// A try of an event that was sent more than once, or taken back; `is_new` where it was called new.
+    /// Sends an event that is also resent or deleted. `is_new` is true if the response reported it as new.
     Try { event: usize, is_new: bool },
-    /// An event was taken back; `is_there`: it was said to be there, or not; `None` where nobody knows.
+    /// Deletes an event. `existed` is whether the response reported that it was stored, or `None` if there was no
+    /// response.
     TakeBack { event: usize, is_there: Option<bool> },
     /// A read that returned this count.
     Read(u64),
@@ -66,7 +68,7 @@ pub(super) enum Tally {
 }
 
 impl Object for Counter {
-    /// The count, and the stored events among those that were resent or taken back.
+    /// The count, and the stored events among those that are resent or deleted.
     type State = (u64, BTreeSet<usize>);
     type Action = Tally;
 
@@ -101,7 +103,7 @@ impl Object for Counter {
     }
 }
 
-/// Everything that was done with one object.
+/// All calls on one object.
 pub(super) enum Question {
     Consent(Vec<Entry<Access<Consent>>>),
     Blocks(Vec<Entry<Access<BTreeSet<String>>>>),
@@ -109,13 +111,13 @@ pub(super) enum Question {
     Count(Vec<Entry<Tally>>),
 }
 
-/// A call that may have happened, as an entry.
+/// Converts an operation that may have taken effect into a call for the search.
 fn entry<A>(operation: &Operation, action: A) -> Entry<A> {
     Entry { id: operation.id, called_us: operation.called_us, returned_us: operation.acked_us(), action }
 }
 
-/// Objects that were read at least once, by name, with all that was done with them. What was surely refused is left out, and so are reads
-/// without an answer.
+/// Returns the name and the calls of each object that was read at least once. Rejected calls and reads without a
+/// response are omitted.
 pub(super) fn questions(history: &History) -> Vec<(String, Question)> {
     let mut users: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in &history.operations {
@@ -142,7 +144,8 @@ pub(super) fn questions(history: &History) -> Vec<(String, Question)> {
     questions
 }
 
-/// An opt-out outlives an erasure, but nobody can read it until the user comes back.
+/// Maps an operation to an access of the consent register. An opt-out survives an erasure but cannot be read until the
+/// user has a record again, so "not found" reveals nothing about a user who is erased in the run.
 fn consent(operation: &Operation, is_erased: bool) -> Option<Entry<Access<Consent>>> {
     let access = match (&operation.call, operation.answer()) {
         (Call::SetConsent { consent, .. }, _) => Access::Write(*consent),
@@ -177,7 +180,8 @@ fn profile(operation: &Operation) -> Option<Entry<Access<BTreeMap<String, String
     Some(entry(operation, access))
 }
 
-/// `None` where nothing was read. An unknown write whose value nobody read is left out: without it every order is as good.
+/// Removes writes with an unknown outcome whose value no read returned, since no linearization needs them. Returns
+/// `None` if there are no reads.
 fn pruned<V: Ord + Clone>(entries: Vec<Entry<Access<V>>>) -> Option<Vec<Entry<Access<V>>>> {
     let read: BTreeSet<V> = entries
         .iter()
@@ -193,7 +197,7 @@ fn pruned<V: Ord + Clone>(entries: Vec<Entry<Access<V>>>) -> Option<Vec<Entry<Ac
     (!read.is_empty()).then(|| entries.into_iter().filter(is_wanted).collect())
 }
 
-/// `None` where nothing was counted.
+/// Returns the calls on a user's event counter, or `None` if the count was never read.
 fn counted(operations: &[&Operation]) -> Option<Vec<Entry<Tally>>> {
     let mut tries: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for operation in operations {

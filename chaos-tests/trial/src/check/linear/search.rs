@@ -1,20 +1,22 @@
-//! The search for an order: just-in-time linearization (Lowe 2017, "Testing for linearizability", section 4; after Wing and Gong 1993),
-//! breadth first, with every configuration kept once.
+//! Searches for a linearization with the just-in-time algorithm (Lowe 2017, "Testing for linearizability", section 4;
+//! after Wing and Gong 1993). The search is breadth first and deduplicates configurations.
 //!
-//! A configuration is the state of the object, the calls in progress that have happened already, and the unknown ones that did. Nothing is
-//! ordered before it must be: when a call returns, every configuration in which it has not happened is extended by orders of what is in
-//! progress that end with it. Unknown calls are in progress for ever; to have used fewer of them is never worse, so configurations that used
-//! more for the same are dropped.
+//! A configuration consists of the object's state and the set of pending calls that have already taken effect. Calls
+//! are linearized as late as possible: when a call returns, each configuration in which it has not taken effect is
+//! extended by every sequence of pending calls that ends with it.
+//!
+//! A call with an unknown outcome stays pending forever. Having used fewer such calls never rules out a linearization,
+//! so a configuration is dropped if another one reaches the same state with a subset of them.
 
 use super::objects::Object;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A call of one object.
+/// A call on one object.
 #[derive(Clone, Debug)]
 pub(super) struct Entry<A> {
     pub(super) id: u64,
     pub(super) called_us: u64,
-    /// `None` where it may happen at any time after its call, or never.
+    /// `None` if the outcome is unknown. The call may then take effect at any later time, or never.
     pub(super) returned_us: Option<u64>,
     pub(super) action: A,
 }
@@ -22,11 +24,11 @@ pub(super) struct Entry<A> {
 /// The result of a linearizability search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// There is an order.
+    /// A valid linearization exists.
     Linear,
-    /// There is none: nothing explains this entry, by its place.
+    /// No linearization exists. Contains the index of the first returning call that cannot be linearized.
     Broken(usize),
-    /// The steps were used up.
+    /// The budget of steps ran out before the search finished.
     GaveUp,
 }
 
@@ -37,7 +39,7 @@ struct Happened {
     unknown: BTreeSet<usize>,
 }
 
-/// Configurations: for each state and set of returning calls the smallest sets of unknown ones.
+/// A set of configurations. For each state and set of returning calls, it holds the minimal sets of unknown calls.
 struct Frontier<S> {
     configurations: BTreeMap<(S, BTreeSet<usize>), Vec<BTreeSet<usize>>>,
 }
@@ -47,7 +49,7 @@ impl<S: Clone + Ord> Frontier<S> {
         Frontier { configurations: BTreeMap::new() }
     }
 
-    /// Adds one unless a better one is there. Whether it was added.
+    /// Adds a configuration unless an existing one subsumes it, and returns whether it was added.
     fn add(&mut self, state: S, happened: Happened) -> bool {
         let kept = self.configurations.entry((state, happened.returning)).or_default();
         if kept.iter().any(|one| one.is_subset(&happened.unknown)) {
@@ -65,9 +67,10 @@ impl<S: Clone + Ord> Frontier<S> {
     }
 }
 
-/// Looks for an order of `entries` that `object` could have. Takes from `steps_left`.
+/// Searches for an order of `entries` that respects real time and is valid for `object`. Each step decrements
+/// `steps_left`.
 pub(super) fn search<O: Object>(object: &O, entries: &[Entry<O::Action>], steps_left: &mut u64) -> Found {
-    // Calls before returns of the same moment: they may have been beside each other.
+    // At equal times, calls sort before returns, because the operations may have overlapped.
     let calls = entries.iter().enumerate().map(|(place, entry)| (entry.called_us, false, place));
     let returns = entries.iter().enumerate().filter_map(|(place, entry)| Some((entry.returned_us?, true, place)));
     let mut moments: Vec<(u64, bool, usize)> = calls.chain(returns).collect();
@@ -100,11 +103,12 @@ pub(super) fn search<O: Object>(object: &O, entries: &[Entry<O::Action>], steps_
     Found::Linear
 }
 
-/// Calls in progress.
+/// The calls that have started and have not returned.
 #[derive(Default)]
 struct Open {
     returning: BTreeSet<usize>,
-    /// Unknown ones; of those that do the same, in one list, the first is used first.
+    /// Calls with an unknown outcome, grouped by equal action. They are interchangeable, so each group is used in
+    /// order.
     unknown: Vec<Vec<usize>>,
 }
 
@@ -121,7 +125,7 @@ impl Open {
         }
     }
 
-    /// The calls that may take effect next.
+    /// Returns the calls that may take effect next.
     fn choices(&self, happened: &Happened) -> Vec<usize> {
         let returning = self.returning.difference(&happened.returning).copied();
         let first_unused = |same: &Vec<usize>| same.iter().find(|place| !happened.unknown.contains(place)).copied();
@@ -129,7 +133,8 @@ impl Open {
     }
 }
 
-/// Every way from a configuration to one in which `place` happened. False where the steps are used up.
+/// Adds to `next` every configuration reachable from `from` by a sequence of pending calls that ends with the returning
+/// call. Returns false if the budget of steps runs out.
 fn extend<O: Object>(
     object: &O,
     entries: &[Entry<O::Action>],

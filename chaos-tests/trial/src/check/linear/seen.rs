@@ -1,11 +1,12 @@
-//! Checks that seen items are not recommended again. They form a grow-only set that answers must exclude.
+//! Checks that seen items are not recommended again. They form a grow-only set that responses must exclude.
 
 use super::super::Findings;
 use super::super::writers::{Write, Writers};
 use crate::history::{Answer, Call, History, Missing, Operation, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Checks it. Users who were erased, or may have opted out by then, are left to the checker of consent.
+/// Reports recommendations of items for which the user has an acked event. Users who were erased or may have opted out
+/// are left to the consent checker.
 pub(in super::super) fn check(history: &History, findings: &mut Findings) {
     let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     let mut consents: BTreeMap<&str, Vec<Write<bool>>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The search against hand-made histories, and against another tester.
+//! Tests the linearizability search on handwritten histories, and compares it with stateright's tester.
 
 use super::super::story::{Story, answer, blocks, consent, end, event, first, kinds};
 use super::objects::{Access, Register};
@@ -167,17 +167,18 @@ fn a_search_that_would_take_too_long_says_so() {
     assert_eq!(search(&Register::default(), &entries, &mut 1_000), Found::GaveUp);
 }
 
-/// A call of a thread: its times, and a write or a read with a value.
+/// A read or write by one thread, with its call and return times.
 #[derive(Clone, Debug)]
 struct Turn {
     thread: usize,
     called: u64,
-    /// `None` for a call that is never answered; its thread calls no more.
+    /// `None` for a call that never returns. Its thread makes no further calls.
     returned: Option<u64>,
     access: Access<u64>,
 }
 
-/// Turns of three threads on a register of three values. Times are all different, so that both testers see one order of events.
+/// Generates calls of three threads on a register with three possible values. All times are distinct, so that both
+/// testers see the same order of events.
 fn turns() -> impl Strategy<Value = Vec<Turn>> {
     let one = (0..3usize, any::<bool>(), 0..3u64, 1..9u64, 1..9u64, 0..10u8);
     prop::collection::vec(one, 1..9).prop_map(|drawn| {
@@ -188,7 +189,7 @@ fn turns() -> impl Strategy<Value = Vec<Turn>> {
             if is_over[thread] {
                 continue;
             }
-            // The place makes times of different turns different.
+            // Adding the call's index makes all times distinct.
             let called = (now[thread] + pause) * 100 + place as u64 * 2;
             let returned = (now[thread] + pause + length) * 100 + place as u64 * 2 + 1;
             now[thread] += pause + length + 1;

@@ -1,5 +1,5 @@
-//! Checks convergence after the faults end: every shard has all its replicas, and all have caught up. Applies at the
-//! end of a run that had time to converge, if the world reports replica progress.
+//! Checks convergence after the faults end: every shard has all its replicas, and all have caught up. This applies at
+//! the end of a run that had time to converge, if the backend reports replica progress.
 
 use super::super::Findings;
 use crate::fault::Kind;
@@ -16,12 +16,12 @@ struct Place {
     applied: u64,
 }
 
-/// From a commit until every replica has it and was looked at again.
+/// The time allowed for a committed entry to reach every replica and for the backend to observe that.
 const ON_ITS_WAY_US: u64 = 500_000;
 
 pub(super) fn check(history: &History, findings: &mut Findings) {
     let audit = history.began_us(Phase::Audit).unwrap_or(u64::MAX);
-    // What was committed in the last moment may be on its way still.
+    // Entries that were committed just before the audit may still be replicating.
     let (places, earlier) = (places(history, audit), places(history, audit.saturating_sub(ON_ITS_WAY_US)));
     let gone = gone(history);
     let living = (1..=history.header.nodes).map(Member::node).filter(|node| !gone.contains(node)).count();
@@ -30,7 +30,8 @@ pub(super) fn check(history: &History, findings: &mut Findings) {
         let there: Vec<Member> = voters.iter().copied().filter(|voter| !gone.contains(voter)).collect();
         let known: Vec<(Member, Place)> =
             there.iter().filter_map(|member| Some((*member, *places.get(&(group, *member))?))).collect();
-        // The lab tells memberships alone, and as they are planned: there the dead are all that can be missed.
+        // The local backend reports only planned memberships and no replica progress, so there only replicas on
+        // permanently killed nodes can be detected as missing.
         if known.is_empty() && gone.is_empty() {
             continue;
         }
@@ -50,8 +51,8 @@ pub(super) fn check(history: &History, findings: &mut Findings) {
     }
 }
 
-/// Each replica's last observed progress before `end`. The cut-off is needed because the audit's reads go through the
-/// log too.
+/// Returns each replica's last observed progress before `end`. The cut-off is needed because the audit's reads go
+/// through the log too.
 fn places(history: &History, end: u64) -> BTreeMap<(Group, Member), Place> {
     let mut places: BTreeMap<(Group, Member), Place> = BTreeMap::new();
     for sighting in history.observed.iter().filter(|sighting| sighting.at_us < end) {
@@ -67,7 +68,7 @@ fn places(history: &History, end: u64) -> BTreeMap<(Group, Member), Place> {
     places
 }
 
-/// The voters of the newest membership of each group.
+/// Returns the voters of each group's newest membership.
 fn voters(history: &History) -> BTreeMap<Group, &BTreeSet<Member>> {
     let mut newest: BTreeMap<Group, ((u64, u64), &BTreeSet<Member>)> = BTreeMap::new();
     for sighting in &history.observed {
@@ -82,7 +83,7 @@ fn voters(history: &History) -> BTreeMap<Group, &BTreeSet<Member>> {
     newest.into_iter().map(|(group, (_, voters))| (group, voters)).collect()
 }
 
-/// Nodes that do not come back.
+/// Returns the nodes that were killed permanently.
 fn gone(history: &History) -> BTreeSet<Member> {
     let marks = history.faults.iter().filter(|mark| mark.fault.kind() == Kind::KillForGood);
     let hit = marks.filter_map(|mark| match &mark.applied {

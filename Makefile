@@ -78,7 +78,7 @@ soak: programs ## 30 minutes of steady load: memory, descriptors and disk of eve
 	target/release/docent-soak $(ARGS)
 
 test-upgrade: ## Upgrade a cluster of another commit's docent of the same format to this one, under load. PREV=REF (default HEAD~1)
-	format() { sed -n 's/^pub const VERSION: u8 = \([0-9]*\);$$/\1/p'; }
+	format() { sed -n 's/^pub const FORMAT_VERSION: u8 = \([0-9]*\);$$/\1/p'; }
 	codec=cluster/types/src/codec.rs
 	ours=$$(format <"$$codec") theirs=$$(git show "$(PREV):$$codec" | format)
 	if [ "$$ours" != "$$theirs" ]; then

@@ -71,7 +71,7 @@ class Sceptic:
             results = answer["results"] if status == 200 else [{"outcome": "unknown"}] * len(events)
             kept = [event[0] for event, result in zip(events, results) if result["outcome"] in ("accepted", "duplicate")]
             if kept:
-                shards = {event[1]: r["position"].split("@")[0] for event, r in zip(events, results) if r.get("position")}
+                shards = {event[1]: r["log_position"].split("@")[0] for event, r in zip(events, results) if r.get("log_position")}
                 self.note(acked=kept, shards=shards)
             events, turn = [event for event in events if event[0] not in kept], turn + 1
             time.sleep(PAUSE_S if events else 0)
@@ -132,7 +132,7 @@ class Sceptic:
     def export(self, version, *kinds):
         nodes = ",".join(self.nodes[node] for node in self.living())
         for kind in kinds:
-            what = ["events"] if kind == "events" else ["vectors", "--of", kind]
+            what = ["events"] if kind == "events" else ["vectors", "--keyspace", kind]
             command = [self.docent, "export", *what, "--node", nodes, "--out", f"{self.directory}/{kind}-{version}.jsonl"]
             subprocess.run(command, check=True, stderr=subprocess.DEVNULL)
 

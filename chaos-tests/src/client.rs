@@ -6,38 +6,38 @@ use std::time::Duration;
 
 /// A blocking HTTP client for one node. The generic request methods return error statuses instead of failing.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct NodeClient {
     base: String,
     agent: ureq::Agent,
 }
 
 /// The number of idle connections that a client keeps open for reuse.
-const CONNECTIONS_KEPT: usize = 256;
+const MAX_IDLE_CONNECTIONS: usize = 256;
 
 /// An HTTP status code and the response body. A body that is not JSON is returned as a JSON string.
-pub type Reply = (u16, Value);
+pub type HttpResponse = (u16, Value);
 
-impl Client {
+impl NodeClient {
     /// Creates a client for `addr` (`host:port`) whose timeout is longer than any deadline of a node.
-    pub fn new(addr: &str) -> Client {
-        Client::with_timeout(addr, Duration::from_secs(30))
+    pub fn new(addr: &str) -> NodeClient {
+        NodeClient::with_timeout(addr, Duration::from_secs(30))
     }
 
     /// Creates a client whose requests fail after `timeout`. A request that timed out may still have been applied.
-    pub fn with_timeout(addr: &str, timeout: Duration) -> Client {
+    pub fn with_timeout(addr: &str, timeout: Duration) -> NodeClient {
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
             // Keep as many connections as a load test uses. Opening one per request would exhaust the machine's ports.
-            .max_idle_connections(CONNECTIONS_KEPT)
-            .max_idle_connections_per_host(CONNECTIONS_KEPT)
+            .max_idle_connections(MAX_IDLE_CONNECTIONS)
+            .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
             .build();
-        Client { base: format!("http://{addr}"), agent: config.into() }
+        NodeClient { base: format!("http://{addr}"), agent: config.into() }
     }
 
-    pub fn get(&self, path: &str) -> Result<Reply> {
+    pub fn get(&self, path: &str) -> Result<HttpResponse> {
         let response = self.agent.get(format!("{}{path}", self.base)).call()?;
-        read(response)
+        read_response(response)
     }
 
     /// Fetches the Prometheus metrics page.
@@ -54,29 +54,29 @@ impl Client {
         value.map_or(Ok(0.0), |value| value.parse().with_context(|| format!("{name} is {value}")))
     }
 
-    pub fn delete(&self, path: &str) -> Result<Reply> {
-        read(self.agent.delete(format!("{}{path}", self.base)).call()?)
+    pub fn delete(&self, path: &str) -> Result<HttpResponse> {
+        read_response(self.agent.delete(format!("{}{path}", self.base)).call()?)
     }
 
     /// Sends a `POST` request with a JSON body.
-    pub fn post(&self, path: &str, body: &Value) -> Result<Reply> {
-        read(self.agent.post(format!("{}{path}", self.base)).send_json(body)?)
+    pub fn post(&self, path: &str, body: &Value) -> Result<HttpResponse> {
+        read_response(self.agent.post(format!("{}{path}", self.base)).send_json(body)?)
     }
 
     /// Sends a `POST` request with arbitrary bytes, labeled as JSON.
-    pub fn post_raw(&self, path: &str, body: &[u8]) -> Result<Reply> {
+    pub fn post_raw(&self, path: &str, body: &[u8]) -> Result<HttpResponse> {
         let request = self.agent.post(format!("{}{path}", self.base)).header("content-type", "application/json");
-        read(request.send(body)?)
+        read_response(request.send(body)?)
     }
 
     /// Sends a `PUT` request with a JSON body.
-    pub fn put(&self, path: &str, body: &Value) -> Result<Reply> {
-        read(self.agent.put(format!("{}{path}", self.base)).send_json(body)?)
+    pub fn put(&self, path: &str, body: &Value) -> Result<HttpResponse> {
+        read_response(self.agent.put(format!("{}{path}", self.base)).send_json(body)?)
     }
 
     /// Sends a `PATCH` request with a JSON body.
-    pub fn patch(&self, path: &str, body: &Value) -> Result<Reply> {
-        read(self.agent.patch(format!("{}{path}", self.base)).send_json(body)?)
+    pub fn patch(&self, path: &str, body: &Value) -> Result<HttpResponse> {
+        read_response(self.agent.patch(format!("{}{path}", self.base)).send_json(body)?)
     }
 
     /// Fetches a resource and returns its `ETag`.
@@ -87,8 +87,8 @@ impl Client {
     }
 
     /// Sends a `PUT` request that succeeds only if the resource still has the given `ETag`.
-    pub fn put_if(&self, path: &str, etag: &str, body: &Value) -> Result<Reply> {
-        read(self.agent.put(format!("{}{path}", self.base)).header("if-match", etag).send_json(body)?)
+    pub fn put_if_match(&self, path: &str, etag: &str, body: &Value) -> Result<HttpResponse> {
+        read_response(self.agent.put(format!("{}{path}", self.base)).header("if-match", etag).send_json(body)?)
     }
 
     /// Returns true if the node reports on `/readyz` that every shard has a leader.
@@ -122,7 +122,7 @@ impl Client {
     }
 }
 
-fn read(mut response: ureq::http::Response<ureq::Body>) -> Result<Reply> {
+fn read_response(mut response: ureq::http::Response<ureq::Body>) -> Result<HttpResponse> {
     let status = response.status().as_u16();
     let text = response.body_mut().with_config().limit(256 << 20).read_to_string()?;
     let value = serde_json::from_str(&text).unwrap_or(Value::String(text));
@@ -130,7 +130,7 @@ fn read(mut response: ureq::http::Response<ureq::Body>) -> Result<Reply> {
 }
 
 /// Returns the item ids in a response, best first.
-pub fn ids(answer: &Value) -> Vec<String> {
+pub fn item_ids(answer: &Value) -> Vec<String> {
     let items = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().map(|item| item["id"].as_str().unwrap_or_default().to_owned()).collect()
 }

@@ -1,7 +1,7 @@
 //! Loads a dataset and its metadata into a cluster, trains on it and queries it, using only the CLI and the HTTP API.
 
-use crate::client::{self, Client};
-use crate::lab::Lab;
+use crate::client::{self, NodeClient};
+use crate::test_cluster::TestCluster;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 /// The query deadline. It is shorter than the client's timeout and far longer than any query takes.
 const DEADLINE_MS: u32 = 25_000;
 /// Time limit for counts and versions to reach every node.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERIES_PER_BATCH: usize = 25;
 /// Keeps a request with the longest attributes below 8 MiB.
 const OBJECTS_PER_PUT: usize = 1_000;
 
 /// An event of type `like`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct CorpusEvent {
     pub user: u32,
     pub item: u32,
     pub time_ms: i64,
     pub context: Vec<(&'static str, String)>,
 }
 
-impl Event {
+impl CorpusEvent {
     /// Returns the event's context as a JSON object.
     pub fn context(&self) -> Value {
         self.context.iter().cloned().collect()
@@ -43,7 +43,7 @@ impl Event {
 
 /// Item and user metadata: the `PUT` request body for each id, and the schema type of each attribute.
 #[derive(Clone, Debug, Default)]
-pub struct Metadata {
+pub struct CorpusMetadata {
     pub items: BTreeMap<u32, Value>,
     pub users: BTreeMap<u32, Value>,
     pub item_attributes: &'static [(&'static str, &'static str)],
@@ -51,93 +51,94 @@ pub struct Metadata {
 }
 
 /// Returns a reproducible pseudo-random number derived from `purpose` and `key`.
-pub fn draw(purpose: &str, key: impl std::fmt::Debug) -> u32 {
+pub fn seeded_random(purpose: &str, key: impl std::fmt::Debug) -> u32 {
     let [a, b, c, d, ..] = *blake3::hash(format!("{purpose} {key:?}").as_bytes()).as_bytes();
     u32::from_le_bytes([a, b, c, d])
 }
 
 /// A test cluster that has a dataset loaded.
 #[derive(Debug)]
-pub struct Cluster {
-    pub lab: Lab,
-    clients: Vec<Client>,
+pub struct CorpusCluster {
+    pub cluster: TestCluster,
+    clients: Vec<NodeClient>,
     /// The model version that every response must come from.
     version: u64,
     /// The event counts that a sample of items will report once the popularity counts are up to date.
-    uncounted: BTreeMap<u32, usize>,
+    pending_event_counts: BTreeMap<u32, usize>,
 }
 
 /// The outcome of `docent train`.
 #[derive(Debug)]
-pub struct Trained {
-    pub family: String,
+pub struct TrainingSummary {
+    pub algorithm: String,
     pub seconds: f64,
     /// The command's progress lines and summary.
     pub output: String,
 }
 
-impl Cluster {
+impl CorpusCluster {
     /// Imports the events, and the metadata of only those users and items that occur in them, so that no other item can
     /// be recommended.
-    pub fn load(lab: Lab, events: &[Event], metadata: &Metadata) -> Result<Cluster> {
+    pub fn load(lab: TestCluster, events: &[CorpusEvent], metadata: &CorpusMetadata) -> Result<CorpusCluster> {
         let clients = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
         let watched = events.iter().rev().step_by(50).take(200);
         let mut uncounted: BTreeMap<u32, usize> = watched.map(|event| (event.item, 0)).collect();
         for event in events {
             uncounted.entry(event.item).and_modify(|count| *count += 1);
         }
-        let cluster = Cluster { lab, clients, version: 0, uncounted };
-        let mut schema = body(cluster.clients[0].get("/v1/schema")?)?;
+        let cluster = CorpusCluster { cluster: lab, clients, version: 0, pending_event_counts: uncounted };
+        let mut schema = success_body(cluster.clients[0].get("/v1/schema")?)?;
         schema["item_attributes"] = metadata.item_attributes.iter().copied().collect();
         schema["user_attributes"] = metadata.user_attributes.iter().copied().collect();
-        body(cluster.clients[0].put("/v1/schema", &schema)?)?;
-        cluster.put("item", &metadata.items, &events.iter().map(|event| event.item).collect())?;
-        cluster.put("user", &metadata.users, &events.iter().map(|event| event.user).collect())?;
-        cluster.send(events)?;
+        success_body(cluster.clients[0].put("/v1/schema", &schema)?)?;
+        cluster.put_entities("item", &metadata.items, &events.iter().map(|event| event.item).collect())?;
+        cluster.put_entities("user", &metadata.users, &events.iter().map(|event| event.user).collect())?;
+        cluster.import_events(events)?;
         Ok(cluster)
     }
 
     /// Uploads the entities in `ids` that have an entry in `bodies`. `kind` is `item` or `user`.
-    pub fn put(&self, kind: &str, bodies: &BTreeMap<u32, Value>, ids: &BTreeSet<u32>) -> Result<()> {
+    pub fn put_entities(&self, kind: &str, bodies: &BTreeMap<u32, Value>, ids: &BTreeSet<u32>) -> Result<()> {
         let named = |id: &u32| {
             let mut object = bodies.get(id)?.clone();
             object[format!("{kind}_id")] = json!(id.to_string());
             Some(object)
         };
         for objects in ids.iter().filter_map(named).collect::<Vec<_>>().chunks(OBJECTS_PER_PUT) {
-            body(self.clients[0].put(&format!("/v1/{kind}s"), &json!({ format!("{kind}s"): objects }))?)?;
+            success_body(self.clients[0].put(&format!("/v1/{kind}s"), &json!({ format!("{kind}s"): objects }))?)?;
         }
         Ok(())
     }
 
     /// Imports events, and fails unless all of them are stored.
-    pub fn send(&self, events: &[Event]) -> Result<()> {
+    pub fn import_events(&self, events: &[CorpusEvent]) -> Result<()> {
         if events.is_empty() {
             return Ok(());
         }
-        let path = self.lab.dir().join("events.jsonl").display().to_string();
+        let path = self.cluster.dir().join("events.jsonl").display().to_string();
         let mut file = BufWriter::new(std::fs::File::create(&path)?);
-        for event @ Event { user, item, time_ms, .. } in events {
+        for event @ CorpusEvent { user, item, time_ms, .. } in events {
             write!(file, r#"{{"user_id":"{user}","item_id":"{item}","type":"like","timestamp":{time_ms},"#)?;
             writeln!(file, r#""context":{}}}"#, event.context())?;
         }
         file.flush()?;
-        let said: Value = serde_json::from_str(&self.lab.docent(&["--output", "json", "import", "jsonl", &path])?)?;
+        let said: Value =
+            serde_json::from_str(&self.cluster.run_cli(&["--output", "json", "import", "jsonl", &path])?)?;
         let kept: u64 = ["accepted", "duplicate"].iter().filter_map(|key| said["sources"][0][key].as_u64()).sum();
         ensure!(kept == events.len() as u64, "{kept} of {} events were kept: {said}", events.len());
         Ok(())
     }
 
     /// Trains a model, then waits until the popularity counts are up to date and every node serves the new version.
-    pub fn train(&mut self, flags: &str) -> Result<Trained> {
+    pub fn train(&mut self, flags: &str) -> Result<TrainingSummary> {
         let command: Vec<&str> = ["train", "--wait", "--force"].into_iter().chain(flags.split_whitespace()).collect();
         let start = Instant::now();
-        let ended = self.lab.docent_output(&command)?;
+        let ended = self.cluster.run_cli_unchecked(&command)?;
         let seconds = start.elapsed().as_secs_f64();
         let output = String::from_utf8([ended.stderr, ended.stdout].concat())?;
         ensure!(ended.status.success(), "docent {}: {output}", command.join(" "));
         let (version, family) = eventually(|| {
-            let listed = body(self.clients[0].get("/v1/models")?)?;
+            let listed = success_body(self.clients[0].get("/v1/models")?)?;
             let live = listed["models"].as_array().into_iter().flatten().find(|model| model["state"] == "live");
             let live = live.context("no version is live")?;
             let version = live["version"].as_u64().filter(|version| *version > self.version);
@@ -145,9 +146,9 @@ impl Cluster {
             Ok((version.context("the new version is not live")?, family.to_owned()))
         })?;
         self.version = version;
-        for (item, events) in std::mem::take(&mut self.uncounted) {
+        for (item, events) in std::mem::take(&mut self.pending_event_counts) {
             eventually(|| {
-                let counted = body(self.clients[0].get(&format!("/v1/items/{item}"))?)?["events"].take();
+                let counted = success_body(self.clients[0].get(&format!("/v1/items/{item}"))?)?["events"].take();
                 ensure!(counted == events, "{counted} of item {item}'s {events} events are counted");
                 Ok(())
             })?;
@@ -155,34 +156,45 @@ impl Cluster {
         eventually(|| {
             let mut lists = BTreeSet::new();
             for client in &self.clients {
-                self.checked(&client.recommend("nobody", 1)?)?;
-                lists.insert(items(&body(client.get("/v1/popular?n=200")?)?)?);
+                self.validated_items(&client.recommend("nobody", 1)?)?;
+                lists.insert(undegraded_items(&success_body(client.get("/v1/popular?n=200")?)?)?);
             }
             ensure!(lists.len() == 1, "the nodes disagree on popularity");
             Ok(())
         })?;
-        Ok(Trained { family, seconds, output })
+        Ok(TrainingSummary { algorithm: family, seconds, output })
     }
 
     /// Returns the first `n` items of the list `name`, which is `popular` or `onboarding`.
-    pub fn list(&self, name: &str, n: usize) -> Result<Vec<u32>> {
-        retried(|| items(&body(self.clients[0].get(&format!("/v1/{name}?n={n}&deadline_ms={DEADLINE_MS}"))?)?))
+    pub fn fetch_list(&self, name: &str, n: usize) -> Result<Vec<u32>> {
+        retry_briefly(|| {
+            undegraded_items(&success_body(
+                self.clients[0].get(&format!("/v1/{name}?n={n}&deadline_ms={DEADLINE_MS}"))?,
+            )?)
+        })
     }
 
     /// Exports the top `n` recommendations for every user known to the model.
-    pub fn export(&self, n: usize) -> Result<BTreeMap<u32, Vec<u32>>> {
-        let path = self.lab.dir().join("top");
-        self.lab.docent(&["export", "recommendations", "-n", &n.to_string(), "--out", &path.display().to_string()])?;
-        crate::lists::read(&path)?.iter().map(|(user, list)| Ok((user.parse()?, numbers(list)?))).collect()
+    pub fn export_recommendations(&self, n: usize) -> Result<BTreeMap<u32, Vec<u32>>> {
+        let path = self.cluster.dir().join("top");
+        self.cluster.run_cli(&[
+            "export",
+            "recommendations",
+            "-n",
+            &n.to_string(),
+            "--out",
+            &path.display().to_string(),
+        ])?;
+        crate::item_lists::read(&path)?.iter().map(|(user, list)| Ok((user.parse()?, parse_item_ids(list)?))).collect()
     }
 
     /// Sends `(user, request)` pairs from two threads and returns the lists in request order. Prints the first few
     /// distinct warnings.
-    pub fn ask(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
-        let work = |requests: &[(u32, Value)], client: &Client| {
+    pub fn recommend_all(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
+        let work = |requests: &[(u32, Value)], client: &NodeClient| {
             let (mut lists, mut warnings) = (Vec::new(), BTreeSet::new());
             for batch in requests.chunks(QUERIES_PER_BATCH) {
-                lists.extend(retried(|| self.batch(client, batch, &mut warnings))?);
+                lists.extend(retry_briefly(|| self.recommend_batch(client, batch, &mut warnings))?);
             }
             anyhow::Ok((lists, warnings))
         };
@@ -196,61 +208,66 @@ impl Cluster {
         Ok([first.0, second.0].concat())
     }
 
-    fn batch(&self, client: &Client, batch: &[(u32, Value)], warnings: &mut BTreeSet<String>) -> Result<Vec<Vec<u32>>> {
+    fn recommend_batch(
+        &self,
+        client: &NodeClient,
+        batch: &[(u32, Value)],
+        warnings: &mut BTreeSet<String>,
+    ) -> Result<Vec<Vec<u32>>> {
         let query = |(user, mut request): (u32, Value)| {
             request["user_id"] = json!(user.to_string());
             request["deadline_ms"] = json!(DEADLINE_MS);
             request
         };
         let queries: Vec<Value> = batch.iter().cloned().map(query).collect();
-        let said = body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
+        let said = success_body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
         let list = |result: &Value| {
             let answer = result.get("answer").with_context(|| format!("a query failed: {result}"))?;
             warnings.extend(answer["warnings"].as_array().into_iter().flatten().map(Value::to_string));
-            self.checked(answer)
+            self.validated_items(answer)
         };
         (0..batch.len()).map(|at| &said["results"][at]).map(list).collect()
     }
 
     /// Returns the items in a response. Fails if the response is degraded or is not from the latest trained version.
-    pub fn checked(&self, answer: &Value) -> Result<Vec<u32>> {
+    pub fn validated_items(&self, answer: &Value) -> Result<Vec<u32>> {
         let version = &answer["model"]["version"];
         ensure!(*version == self.version, "version {version} answered instead of {}", self.version);
-        items(answer)
+        undegraded_items(answer)
     }
 }
 
-impl Drop for Cluster {
+impl Drop for CorpusCluster {
     fn drop(&mut self) {
-        self.lab.complaints().iter().for_each(|line| println!("  in a log: {line}"));
+        self.cluster.logged_problems().iter().for_each(|line| println!("  in a log: {line}"));
     }
 }
 
-fn items(answer: &Value) -> Result<Vec<u32>> {
+fn undegraded_items(answer: &Value) -> Result<Vec<u32>> {
     ensure!(answer["coverage"]["degraded"] == json!([]), "a degraded answer: {}", answer["coverage"]);
-    numbers(&client::ids(answer))
+    parse_item_ids(&client::item_ids(answer))
 }
 
-fn numbers(ids: &[String]) -> Result<Vec<u32>> {
+fn parse_item_ids(ids: &[String]) -> Result<Vec<u32>> {
     ensure!(ids.iter().collect::<BTreeSet<_>>().len() == ids.len(), "a list repeats an item: {ids:?}");
     ids.iter().map(|id| id.parse().with_context(|| format!("unknown item {id:?}"))).collect()
 }
 
-fn body((status, body): client::Reply) -> Result<Value> {
+fn success_body((status, body): client::HttpResponse) -> Result<Value> {
     ensure!((200..300).contains(&status), "status {status}: {body}");
     Ok(body)
 }
 
 fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    within(PATIENCE, attempt)
+    retry_until_timeout(PROPAGATION_TIMEOUT, attempt)
 }
 
 /// Retries `attempt` for long enough to outlast an election or a stale replica on a busy machine.
-fn retried<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    within(Duration::from_secs(5), attempt)
+fn retry_briefly<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    retry_until_timeout(Duration::from_secs(5), attempt)
 }
 
-fn within<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+fn retry_until_timeout<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
         let outcome = attempt();
@@ -268,7 +285,8 @@ mod tests {
     #[test]
     fn the_clock_of_an_event_is_utc() {
         // 2023-11-14T22:13:20Z
-        let event = Event { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };
+        let event =
+            CorpusEvent { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };
         assert_eq!(event.context_with_clock(), json!({ "device": "tv", "hour": "22", "weekday": "tuesday" }));
     }
 }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 /// A named code block in a Markdown document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct CodeBlock {
     /// The name given in the block's comment; `skip` if the block is not run.
     pub name: String,
     pub text: String,
 }
 
 /// Returns the workspace's root directory.
-pub fn root() -> PathBuf {
+pub fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
 }
 
@@ -21,8 +21,8 @@ pub fn root() -> PathBuf {
 ///
 /// # Errors
 /// Fails if the document cannot be read, or if a shell, Python or TOML block has no name and would go untested.
-pub fn blocks(document: &str) -> Result<Vec<Block>> {
-    let text = std::fs::read_to_string(root().join(document))?;
+pub fn code_blocks(document: &str) -> Result<Vec<CodeBlock>> {
+    let text = std::fs::read_to_string(workspace_root().join(document))?;
     let (mut found, mut before) = (Vec::new(), "");
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
@@ -31,7 +31,7 @@ pub fn blocks(document: &str) -> Result<Vec<Block>> {
                 lines.by_ref().take_while(|line| *line != "```").fold(String::new(), |text, line| text + line + "\n");
             let name = before.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"));
             match name {
-                Some(name) => found.push(Block { name: name.to_owned(), text }),
+                Some(name) => found.push(CodeBlock { name: name.to_owned(), text }),
                 None => ensure!(
                     !["sh", "bash", "python", "toml"].contains(&language),
                     "a {language} block of {document} has no name:\n{text}"
@@ -47,7 +47,7 @@ pub fn blocks(document: &str) -> Result<Vec<Block>> {
 ///
 /// # Errors
 /// Fails if the document has no block with that name.
-pub fn block(document: &str, name: &str) -> Result<String> {
-    let block = blocks(document)?.into_iter().find(|block| block.name == name);
+pub fn code_block(document: &str, name: &str) -> Result<String> {
+    let block = code_blocks(document)?.into_iter().find(|block| block.name == name);
     Ok(block.with_context(|| format!("{document} has no block {name}"))?.text)
 }

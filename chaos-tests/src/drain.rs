@@ -4,12 +4,12 @@
 //! user shard has a dedicated writer, and every node's Raft gauges are polled throughout. All times are in seconds
 //! since the drill started.
 
-use crate::client::Client;
-use crate::gateways::Gateways;
-use crate::lab::Lab;
+use crate::acked_events::AckedEvents;
+use crate::client::NodeClient;
+use crate::gateway_pool::GatewayPool;
 use crate::leaders;
-use crate::ledger::Ledger;
-use crate::spread::Spread;
+use crate::percentiles::Percentiles;
+use crate::test_cluster::TestCluster;
 use crate::traffic;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -22,24 +22,24 @@ use std::time::{Duration, Instant};
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between polls of a node's gauges. A leaderless period is overestimated by at most two such pauses plus two
 /// response times.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The margins around a leadership transfer, in seconds: before the old leader was last seen, and after the new one was
 /// first seen.
-const AROUND: (f64, f64) = (0.25, 0.75);
+const TRANSFER_WINDOW_MARGINS_S: (f64, f64) = (0.25, 0.75);
 /// How long to wait for the replicas to be rebalanced.
-const EVEN_MAX: Duration = Duration::from_secs(120);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Observations of one shard.
 #[derive(Clone, Debug, Default)]
-struct Track {
+struct ShardTimeline {
     /// Ack time and latency of each write, in seconds.
     acks: Vec<(f64, f64)>,
     /// Observations of a leader, each with its term and the start and end of the poll.
-    sightings: Vec<Sighting>,
+    leader_observations: Vec<LeaderObservation>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sighting {
+struct LeaderObservation {
     from: f64,
     until: f64,
     term: u64,
@@ -47,147 +47,158 @@ struct Sighting {
 
 /// One leadership transfer of a shard.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HandOver {
+pub struct ObservedTransfer {
     /// The shard's name, such as `users/3`.
     pub shard: String,
     /// The time the new leader was first seen, in seconds.
-    pub at: f64,
+    pub at_s: f64,
     /// Seconds between the last observation of the old leader and the first of the new one, or 0 if they overlap.
-    pub unled: f64,
+    pub leaderless_s: f64,
     /// The longest gap between acknowledged writes around the transfer. `None` for item shards, which have no writer.
-    pub unwritten: Option<f64>,
+    pub write_gap_s: Option<f64>,
 }
 
 /// The result of draining one node and bringing it back.
 #[derive(Clone, Debug)]
-pub struct Round {
+pub struct DrainRound {
     /// The node that was drained.
     pub node: u64,
     /// The number of shards that the node led.
-    pub led: usize,
+    pub led_shard_count: usize,
     /// The number of replicas that were moved off the node.
-    pub moved: u64,
+    pub moved_replica_count: u64,
     /// Seconds taken by `docent nodes drain --wait`, and seconds taken by the rebalancing afterwards.
-    pub took: (f64, f64),
+    pub durations_s: (f64, f64),
 }
 
 /// Collects observations from the writers and the gauges.
 #[derive(Debug, Default)]
-pub struct Watch {
-    tracks: Mutex<BTreeMap<String, Track>>,
-    ledger: Mutex<Ledger>,
-    refused: Mutex<Vec<String>>,
-    is_over: AtomicBool,
+pub struct DrainMonitor {
+    timelines: Mutex<BTreeMap<String, ShardTimeline>>,
+    acked_events: Mutex<AckedEvents>,
+    failed_writes: Mutex<Vec<String>>,
+    is_stopped: AtomicBool,
 }
 
 /// Results over all rounds.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
+pub struct DrainResults {
     /// Every observed change of leader.
-    pub hand_overs: Vec<HandOver>,
+    pub transfers: Vec<ObservedTransfer>,
     /// The longest gap between acknowledged writes in each second without a transfer. This is the machine's own noise.
-    pub calm: Spread,
+    pub baseline_gaps: Percentiles,
     /// A description of each write that was not acknowledged on its first attempt.
-    pub refused: Vec<String>,
+    pub failed_writes: Vec<String>,
     /// The number of acknowledged writes.
-    pub written: usize,
+    pub acked_write_count: usize,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Watch {
+impl DrainMonitor {
     /// Writes to every given shard and polls every node's gauges until [`DrainMonitor::stop`] is called.
-    pub fn run(&self, gateways: &Gateways, homes: &BTreeMap<String, Vec<usize>>) {
+    pub fn run(&self, gateways: &GatewayPool, homes: &BTreeMap<String, Vec<usize>>) {
         let began = Instant::now();
         std::thread::scope(|scope| {
             for (place, (shard, users)) in homes.iter().enumerate() {
-                scope.spawn(move || self.write(gateways, (place, shard), users, began));
+                scope.spawn(move || self.run_writer(gateways, (place, shard), users, began));
             }
-            for gateway in gateways.living() {
-                scope.spawn(move || self.look(&gateway.addr, began));
+            for gateway in gateways.alive() {
+                scope.spawn(move || self.poll_leaders(&gateway.addr, began));
             }
         });
     }
 
     /// Makes [`DrainMonitor::run`] return.
     pub fn stop(&self) {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.is_stopped.store(true, Ordering::SeqCst);
     }
 
     /// Writes one event at a time, rotating through the gateways. Each event has a unique id and is not retried.
-    fn write(&self, gateways: &Gateways, (place, shard): (usize, &str), users: &[usize], began: Instant) {
+    fn run_writer(&self, gateways: &GatewayPool, (place, shard): (usize, &str), users: &[usize], began: Instant) {
         let mut number = place;
-        while !self.is_over.load(Ordering::SeqCst) {
+        while !self.is_stopped.load(Ordering::SeqCst) {
             number += 1;
             let event = traffic::event(&format!("probe-{place}-{number}"), users[number % users.len()], number % 100);
             let sent = began.elapsed().as_secs_f64();
             let Ok(gateway) = gateways.pick(number) else { return };
             let outcome = gateway.client.ingest(std::slice::from_ref(&event));
-            let is_acked = locked(&self.ledger).note_all(&[event], outcome.as_ref().ok().map(Vec::as_slice));
+            let is_acked = lock_ignoring_poison(&self.acked_events)
+                .record_batch(&[event], outcome.as_ref().ok().map(Vec::as_slice));
             let now = began.elapsed().as_secs_f64();
             match is_acked {
-                true => locked(&self.tracks).entry(shard.to_owned()).or_default().acks.push((now, now - sent)),
-                false => locked(&self.refused).push(format!("{shard} through node {}: {outcome:?}", gateway.index + 1)),
+                true => lock_ignoring_poison(&self.timelines)
+                    .entry(shard.to_owned())
+                    .or_default()
+                    .acks
+                    .push((now, now - sent)),
+                false => lock_ignoring_poison(&self.failed_writes)
+                    .push(format!("{shard} through node {}: {outcome:?}", gateway.index + 1)),
             }
             std::thread::sleep(WRITE_PAUSE); // a writer's pace
         }
     }
 
-    fn look(&self, addr: &str, began: Instant) {
-        let client = Client::with_timeout(addr, Duration::from_secs(5));
-        while !self.is_over.load(Ordering::SeqCst) {
+    fn poll_leaders(&self, addr: &str, began: Instant) {
+        let client = NodeClient::with_timeout(addr, Duration::from_secs(5));
+        while !self.is_stopped.load(Ordering::SeqCst) {
             let from = began.elapsed().as_secs_f64();
-            if let Ok(replicas) = leaders::replicas(&client) {
+            if let Ok(replicas) = leaders::fetch_replica_gauges(&client) {
                 let until = began.elapsed().as_secs_f64();
-                let mut tracks = locked(&self.tracks);
+                let mut tracks = lock_ignoring_poison(&self.timelines);
                 for (group, replica) in replicas.iter().filter(|(_, replica)| replica.is_leader) {
-                    let sighting = Sighting { from, until, term: replica.term };
-                    tracks.entry(leaders::shard(*group)).or_default().sightings.push(sighting);
+                    let sighting = LeaderObservation { from, until, term: replica.term };
+                    tracks.entry(leaders::shard_name(*group)).or_default().leader_observations.push(sighting);
                 }
             }
-            std::thread::sleep(LOOK_PAUSE); // between looks at another process
+            std::thread::sleep(POLL_INTERVAL); // between looks at another process
         }
     }
 
     /// Returns the measurements and the record of acknowledged events.
-    pub fn findings(self) -> (Findings, Ledger) {
-        let tracks = self.tracks.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let mut findings = Findings {
-            refused: self.refused.into_inner().unwrap_or_else(PoisonError::into_inner),
-            written: tracks.values().map(|track| track.acks.len()).sum(),
-            ..Findings::default()
+    pub fn into_results(self) -> (DrainResults, AckedEvents) {
+        let tracks = self.timelines.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut findings = DrainResults {
+            failed_writes: self.failed_writes.into_inner().unwrap_or_else(PoisonError::into_inner),
+            acked_write_count: tracks.values().map(|track| track.acks.len()).sum(),
+            ..DrainResults::default()
         };
         let mut calm = Vec::new();
         for (shard, track) in &tracks {
-            let hand_overs = track.hand_overs(shard);
-            calm.extend(track.calm(&hand_overs));
-            findings.hand_overs.extend(hand_overs);
+            let hand_overs = track.transfers(shard);
+            calm.extend(track.baseline_gaps(&hand_overs));
+            findings.transfers.extend(hand_overs);
         }
-        findings.calm = Spread::of(calm);
-        (findings, self.ledger.into_inner().unwrap_or_else(PoisonError::into_inner))
+        findings.baseline_gaps = Percentiles::new(calm);
+        (findings, self.acked_events.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Track {
-    fn hand_overs(&self, shard: &str) -> Vec<HandOver> {
+impl ShardTimeline {
+    fn transfers(&self, shard: &str) -> Vec<ObservedTransfer> {
         let mut terms: BTreeMap<u64, (f64, f64)> = BTreeMap::new();
-        for Sighting { from, until, term } in &self.sightings {
+        for LeaderObservation { from, until, term } in &self.leader_observations {
             let (first, last) = terms.entry(*term).or_insert((*until, *from));
             (*first, *last) = (first.min(*until), last.max(*from));
         }
         let spans: Vec<(f64, f64)> = terms.into_values().collect();
         let hand_over = |pair: &[(f64, f64)]| {
             let ((_, last), (first, _)) = (pair[0], pair[1]);
-            let window = (last.min(first) - AROUND.0, first + AROUND.1);
-            HandOver { shard: shard.to_owned(), at: first, unled: (first - last).max(0.0), unwritten: self.gap(window) }
+            let window = (last.min(first) - TRANSFER_WINDOW_MARGINS_S.0, first + TRANSFER_WINDOW_MARGINS_S.1);
+            ObservedTransfer {
+                shard: shard.to_owned(),
+                at_s: first,
+                leaderless_s: (first - last).max(0.0),
+                write_gap_s: self.longest_ack_gap(window),
+            }
         };
         spans.windows(2).map(hand_over).collect()
     }
 
     /// Returns the longest gap between consecutive acknowledgements that overlaps the given time window.
-    fn gap(&self, (from, until): (f64, f64)) -> Option<f64> {
+    fn longest_ack_gap(&self, (from, until): (f64, f64)) -> Option<f64> {
         let pairs = self.acks.windows(2).map(|pair| (pair[0].0, pair[1].0));
         let gaps =
             pairs.filter(|(before, after)| *after > from && *before < until).map(|(before, after)| after - before);
@@ -195,47 +206,55 @@ impl Track {
     }
 
     /// Returns the longest gap between acknowledgements for each second that is not close to a transfer.
-    fn calm(&self, hand_overs: &[HandOver]) -> Vec<f64> {
+    fn baseline_gaps(&self, hand_overs: &[ObservedTransfer]) -> Vec<f64> {
         let end = self.acks.last().map_or(0.0, |(at, _)| *at) as u64;
-        let is_calm = |second: &u64| hand_overs.iter().all(|hand_over| (hand_over.at - *second as f64).abs() > 3.0);
-        (2..end).filter(is_calm).filter_map(|second| self.gap((second as f64, second as f64 + 1.0))).collect()
+        let is_calm = |second: &u64| hand_overs.iter().all(|hand_over| (hand_over.at_s - *second as f64).abs() > 3.0);
+        (2..end)
+            .filter(is_calm)
+            .filter_map(|second| self.longest_ack_gap((second as f64, second as f64 + 1.0)))
+            .collect()
     }
 }
 
 /// A drill that repeatedly drains a node of a cluster under load.
 #[derive(Debug)]
-pub struct Drill<'a> {
-    pub lab: &'a Lab,
+pub struct DrainDrill<'a> {
+    pub cluster: &'a TestCluster,
 }
 
-impl Drill<'_> {
+impl DrainDrill<'_> {
     /// Uses the CLI to drain the node that leads the most shards, resumes it, and waits until the cluster is balanced.
-    pub fn round(&self) -> Result<Round> {
-        let state = self.cluster()?;
-        let (node, led) = most_leading(&state).context("no node leads")?;
+    pub fn run_round(&self) -> Result<DrainRound> {
+        let state = self.cluster_status()?;
+        let (node, led) = node_leading_most_shards(&state).context("no node leads")?;
         let moved = replicas_on(&state, node);
         let began = Instant::now();
         let id = node.to_string();
-        self.lab.docent(&["nodes", "drain", &id, "--wait", "--wait-timeout", "300"])?;
+        self.cluster.run_cli(&["nodes", "drain", &id, "--wait", "--wait-timeout", "300"])?;
         let drained = began.elapsed().as_secs_f64();
-        let left = replicas_on(&self.cluster()?, node);
+        let left = replicas_on(&self.cluster_status()?, node);
         ensure!(left == 0, "node {node} was drained and has {left} replicas");
-        self.lab.docent(&["nodes", "resume", &id])?;
-        self.wait_even()?;
-        Ok(Round { node, led, moved, took: (drained, began.elapsed().as_secs_f64() - drained) })
+        self.cluster.run_cli(&["nodes", "resume", &id])?;
+        self.wait_until_balanced()?;
+        Ok(DrainRound {
+            node,
+            led_shard_count: led,
+            moved_replica_count: moved,
+            durations_s: (drained, began.elapsed().as_secs_f64() - drained),
+        })
     }
 
-    fn cluster(&self) -> Result<Value> {
-        let (status, state) = self.lab.client(0).get("/v1/cluster")?;
+    fn cluster_status(&self) -> Result<Value> {
+        let (status, state) = self.cluster.client(0).get("/v1/cluster")?;
         ensure!(status == 200, "/v1/cluster answered {status}: {state}");
         Ok(state)
     }
 
     /// Waits until no replica move is in progress and the nodes' replica counts differ by at most one.
-    pub fn wait_even(&self) -> Result<()> {
+    pub fn wait_until_balanced(&self) -> Result<()> {
         let start = Instant::now();
         loop {
-            let state = self.cluster()?;
+            let state = self.cluster_status()?;
             let nodes = state["nodes"].as_array().context("no nodes")?;
             let loads: Vec<u64> =
                 nodes.iter().filter_map(|n| n["id"].as_u64()).map(|id| replicas_on(&state, id)).collect();
@@ -244,7 +263,7 @@ impl Drill<'_> {
             if spread <= 1 && !is_moving {
                 return Ok(());
             }
-            ensure!(start.elapsed() < EVEN_MAX, "the load is not even after {EVEN_MAX:?}: {loads:?}");
+            ensure!(start.elapsed() < REBALANCE_TIMEOUT, "the load is not even after {REBALANCE_TIMEOUT:?}: {loads:?}");
             std::thread::sleep(Duration::from_millis(200)); // between polls of another process
         }
     }
@@ -259,7 +278,7 @@ fn replicas_on(state: &Value, node: u64) -> u64 {
     shards(state).filter(has).count() as u64
 }
 
-fn most_leading(state: &Value) -> Option<(u64, usize)> {
+fn node_leading_most_shards(state: &Value) -> Option<(u64, usize)> {
     let mut led: BTreeMap<u64, usize> = BTreeMap::new();
     for leader in shards(state).filter_map(|shard| shard["leader"].as_u64()).filter(|leader| *leader > 0) {
         *led.entry(leader).or_default() += 1;
@@ -267,43 +286,50 @@ fn most_leading(state: &Value) -> Option<(u64, usize)> {
     led.into_iter().max_by_key(|(_, count)| *count)
 }
 
-impl Findings {
+impl DrainResults {
     /// Prints the measurements and returns the violations.
     ///
     /// `bound` is the allowed p99 time without a leader, in seconds. It is checked both against the gauges and against
     /// how much longer than usual a shard's writer had to wait.
-    pub fn tell(&self, bound: f64) -> Vec<String> {
-        let unled = Spread::of(self.hand_overs.iter().map(|hand_over| hand_over.unled));
-        let unwritten = Spread::of(self.hand_overs.iter().filter_map(|hand_over| hand_over.unwritten));
-        println!("\n{} times a shard got another leader; seconds:", self.hand_overs.len());
+    pub fn print_and_check(&self, bound: f64) -> Vec<String> {
+        let unled = Percentiles::new(self.transfers.iter().map(|hand_over| hand_over.leaderless_s));
+        let unwritten = Percentiles::new(self.transfers.iter().filter_map(|hand_over| hand_over.write_gap_s));
+        println!("\n{} times a shard got another leader; seconds:", self.transfers.len());
         println!("  no leader seen in any node's gauges    {unled}");
         println!("  between two acked writes of the shard  {unwritten}");
-        println!("  ... in seconds without a hand-over     {}", self.calm);
-        let mut slowest: Vec<&HandOver> = self.hand_overs.iter().collect();
-        slowest.sort_by(|a, b| b.unwritten.unwrap_or(b.unled).total_cmp(&a.unwritten.unwrap_or(a.unled)));
-        for HandOver { shard, at, unled, unwritten } in slowest.iter().take(3) {
+        println!("  ... in seconds without a hand-over     {}", self.baseline_gaps);
+        let mut slowest: Vec<&ObservedTransfer> = self.transfers.iter().collect();
+        slowest.sort_by(|a, b| {
+            b.write_gap_s.unwrap_or(b.leaderless_s).total_cmp(&a.write_gap_s.unwrap_or(a.leaderless_s))
+        });
+        for ObservedTransfer { shard, at_s: at, leaderless_s: unled, write_gap_s: unwritten } in slowest.iter().take(3)
+        {
             println!(
                 "  slowest: {shard} at {at:.1} s: {unled:.3} s unled, {:.3} s unwritten",
                 unwritten.unwrap_or(f64::NAN)
             );
         }
-        println!("writers of the shards: {} acked, {} refused or unknown", self.written, self.refused.len());
+        println!(
+            "writers of the shards: {} acked, {} refused or unknown",
+            self.acked_write_count,
+            self.failed_writes.len()
+        );
         let mut wrong = Vec::new();
-        if self.hand_overs.is_empty() {
+        if self.transfers.is_empty() {
             wrong.push("no shard was handed over".to_owned());
         }
-        if let Some(refused) = self.refused.first() {
-            wrong.push(format!("{} writes of the writers failed, such as {refused}", self.refused.len()));
+        if let Some(refused) = self.failed_writes.first() {
+            wrong.push(format!("{} writes of the writers failed, such as {refused}", self.failed_writes.len()));
         }
-        if unled.at(0.99) > bound {
-            wrong.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.at(0.99)));
+        if unled.quantile(0.99) > bound {
+            wrong.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.quantile(0.99)));
         }
         // On a busy machine writers stall even without a transfer, so that delay is not blamed on transfers.
-        let usual = self.calm.at(0.99);
-        if unwritten.at(0.99) > bound + usual {
+        let usual = self.baseline_gaps.quantile(0.99);
+        if unwritten.quantile(0.99) > bound + usual {
             wrong.push(format!(
                 "p99 without an acked write is {:.3} s, more than {bound:.3} s over the {usual:.3} s without a hand-over",
-                unwritten.at(0.99)
+                unwritten.quantile(0.99)
             ));
         }
         wrong
@@ -316,16 +342,22 @@ mod tests {
 
     #[test]
     fn the_time_without_a_leader_lies_between_two_terms() {
-        let seen = |from: f64, term| Sighting { from, until: from + 0.01, term };
+        let seen = |from: f64, term| LeaderObservation { from, until: from + 0.01, term };
         let acks = [0.0, 0.5, 0.9, 1.3, 1.4].map(|at| (at, 0.01)).to_vec();
-        let track = Track { acks, sightings: vec![seen(0.1, 1), seen(1.2, 2), seen(1.0, 1), seen(1.3, 2)] };
-        let hand_overs = track.hand_overs("users/0");
+        let track =
+            ShardTimeline { acks, leader_observations: vec![seen(0.1, 1), seen(1.2, 2), seen(1.0, 1), seen(1.3, 2)] };
+        let hand_overs = track.transfers("users/0");
         assert_eq!(hand_overs.len(), 1);
-        assert!((hand_overs[0].unled - 0.21).abs() < 1e-9 && (hand_overs[0].unwritten.unwrap() - 0.4).abs() < 1e-9);
+        assert!(
+            (hand_overs[0].leaderless_s - 0.21).abs() < 1e-9 && (hand_overs[0].write_gap_s.unwrap() - 0.4).abs() < 1e-9
+        );
         // The old leader is still observed after the new one, so the shard was never leaderless.
-        let both = Track { sightings: vec![seen(1.0, 1), seen(1.2, 2), seen(1.4, 1)], ..Track::default() };
-        assert_eq!(both.hand_overs("users/0")[0].unled, 0.0);
-        assert_eq!(both.hand_overs("users/0")[0].unwritten, None);
+        let both = ShardTimeline {
+            leader_observations: vec![seen(1.0, 1), seen(1.2, 2), seen(1.4, 1)],
+            ..ShardTimeline::default()
+        };
+        assert_eq!(both.transfers("users/0")[0].leaderless_s, 0.0);
+        assert_eq!(both.transfers("users/0")[0].write_gap_s, None);
     }
 
     #[test]
@@ -333,7 +365,7 @@ mod tests {
         let state = serde_json::json!({ "shards": [
             { "leader": 101, "nodes": [101, 102] }, { "leader": 102, "nodes": [102] }, { "leader": 102, "nodes": [102, 101] }
         ] });
-        assert_eq!(most_leading(&state), Some((102, 2)));
+        assert_eq!(node_leading_most_shards(&state), Some((102, 2)));
         assert_eq!((replicas_on(&state, 101), replicas_on(&state, 103)), (2, 0));
     }
 }

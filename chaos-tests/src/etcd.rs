@@ -1,8 +1,8 @@
 //! Runs a three-member etcd cluster (Debian's `etcd-server`) on loopback, as the baseline for the failover benchmark.
 
-use crate::client::Client;
-use crate::lab::ports::PortReservations;
-use crate::timers::Etcd as Timers;
+use crate::client::NodeClient;
+use crate::election_timers::EtcdTimers as Timers;
+use crate::test_cluster::ports::PortReservations;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 #[derive(Debug)]
-struct Member {
+struct EtcdMember {
     name: String,
     arguments: Vec<String>,
     log: PathBuf,
@@ -21,8 +21,8 @@ struct Member {
 
 /// A running etcd cluster. Dropping it kills the members and deletes their files.
 #[derive(Debug)]
-pub struct Etcd {
-    members: Vec<Member>,
+pub struct EtcdCluster {
+    members: Vec<EtcdMember>,
     _dir: tempfile::TempDir,
     _ports: PortReservations,
 }
@@ -37,9 +37,9 @@ pub fn version() -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Starts three members with the given timers and on-disk data directories, and waits until they accept writes.
-    pub fn start(timers: Timers) -> Result<Etcd> {
+    pub fn start(timers: Timers) -> Result<EtcdCluster> {
         let dir = tempfile::Builder::new().prefix("docent-etcd-").tempdir()?;
         let mut reservations = PortReservations::default();
         let ports = reservations.reserve_many(6)?;
@@ -62,10 +62,10 @@ impl Etcd {
             ];
             let arguments = flags.iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
             let log = dir.path().join(format!("{name}.log"));
-            Member { name, arguments, log, client_addr: format!("127.0.0.1:{}", ports[1]), child: None }
+            EtcdMember { name, arguments, log, client_addr: format!("127.0.0.1:{}", ports[1]), child: None }
         });
-        let mut etcd = Etcd { members: members.collect(), _dir: dir, _ports: reservations };
-        etcd.members.iter_mut().try_for_each(Member::start)?;
+        let mut etcd = EtcdCluster { members: members.collect(), _dir: dir, _ports: reservations };
+        etcd.members.iter_mut().try_for_each(EtcdMember::start)?;
         etcd.wait_ready(Duration::from_secs(60))?;
         Ok(etcd)
     }
@@ -74,7 +74,7 @@ impl Etcd {
     pub fn wait_ready(&self, within: Duration) -> Result<()> {
         let start = Instant::now();
         for member in &self.members {
-            while !put(&Client::new(&member.client_addr)) {
+            while !put_probe_key(&NodeClient::new(&member.client_addr)) {
                 let tail = std::fs::read_to_string(&member.log).unwrap_or_default();
                 let tail = &tail[tail.len().saturating_sub(2_000)..];
                 ensure!(start.elapsed() < within, "etcd's {} is not ready after {within:?}:\n{tail}", member.name);
@@ -89,15 +89,15 @@ impl Etcd {
     /// # Errors
     /// Fails if no member reports that it is the leader.
     pub fn leader(&self) -> Result<usize> {
-        let leads = |member: &Member| {
-            let (_, said) = Client::new(&member.client_addr).post("/v3/maintenance/status", &json!({})).ok()?;
+        let leads = |member: &EtcdMember| {
+            let (_, said) = NodeClient::new(&member.client_addr).post("/v3/maintenance/status", &json!({})).ok()?;
             Some(said["leader"].as_str()? == said["header"]["member_id"].as_str()?)
         };
         self.members.iter().position(|member| leads(member) == Some(true)).context("no etcd member leads")
     }
 
     /// Returns the client addresses of all members except the one at index `dead`.
-    pub fn survivors(&self, dead: usize) -> Vec<String> {
+    pub fn survivor_addresses(&self, dead: usize) -> Vec<String> {
         let others = self.members.iter().enumerate().filter(|(i, _)| *i != dead);
         others.map(|(_, member)| member.client_addr.clone()).collect()
     }
@@ -120,13 +120,13 @@ impl Etcd {
 }
 
 /// Writes one key through a member and returns whether the write was acknowledged.
-pub fn put(client: &Client) -> bool {
+pub fn put_probe_key(client: &NodeClient) -> bool {
     // etcd's JSON gateway requires base64. These values decode to "probe" and "v".
     let body = json!({ "key": "cHJvYmU=", "value": "dg==" });
     client.post("/v3/kv/put", &body).is_ok_and(|(status, said)| status == 200 && said["header"].is_object())
 }
 
-impl Member {
+impl EtcdMember {
     fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
         // As with Docent's members, the kernel kills etcd when this process exits, even if it crashes.
@@ -145,7 +145,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for EtcdMember {
     fn drop(&mut self) {
         // An error is ignored, because the process may already have exited.
         let _gone = self.kill();

@@ -1,28 +1,28 @@
 //! Starts and polls training jobs through the HTTP API, as an operator would.
 
-use crate::client::Client;
-use crate::lab::{Lab, cpu_seconds};
+use crate::client::NodeClient;
+use crate::test_cluster::{TestCluster, cpu_seconds};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
 /// Queues a training job and returns its id.
-pub fn start(client: &Client, settings: &Value) -> Result<u64> {
+pub fn start(client: &NodeClient, settings: &Value) -> Result<u64> {
     let (status, body) = client.post("/v1/jobs", settings)?;
     ensure!((200..300).contains(&status), "{status}: {body}");
     body["id"].as_u64().with_context(|| format!("a job without an id: {body}"))
 }
 
 /// Returns a job's entry in `/v1/jobs`.
-pub fn job(client: &Client, id: u64) -> Result<Value> {
+pub fn fetch_job(client: &NodeClient, id: u64) -> Result<Value> {
     let (_, body) = client.get("/v1/jobs")?;
     let jobs = body["jobs"].as_array().context("no jobs")?;
     jobs.iter().find(|job| job["id"] == id).cloned().with_context(|| format!("no job {id}: {body}"))
 }
 
 /// Polls a job until the predicate accepts it, and returns the job. Failed polls are retried until the timeout.
-pub fn wait(
-    client: &Client,
+pub fn wait_until(
+    client: &NodeClient,
     id: u64,
     what: &str,
     within: Duration,
@@ -30,7 +30,7 @@ pub fn wait(
 ) -> Result<Value> {
     let start = Instant::now();
     loop {
-        let found = job(client, id);
+        let found = fetch_job(client, id);
         if let Some(job) = found.as_ref().ok().filter(|job| is_there(job)) {
             return Ok(job.clone());
         }
@@ -42,22 +42,22 @@ pub fn wait(
 }
 
 /// Waits for a job to finish and returns it. Fails if the job did not succeed.
-pub fn finished(client: &Client, id: u64, within: Duration) -> Result<Value> {
+pub fn wait_for_success(client: &NodeClient, id: u64, within: Duration) -> Result<Value> {
     let is_over = |job: &Value| ["succeeded", "failed", "cancelled"].iter().any(|state| job["state"] == *state);
-    let job = wait(client, id, "over", within, is_over)?;
+    let job = wait_until(client, id, "over", within, is_over)?;
     ensure!(job["state"] == "succeeded", "{job}");
     Ok(job)
 }
 
 /// Returns true if the job is running and has completed the given fraction of its epochs, and at least one.
-pub fn has_done(job: &Value, share: f64) -> bool {
+pub fn has_reached_fraction(job: &Value, share: f64) -> bool {
     let count = |name: &str| job["progress"][name].as_f64().unwrap_or(0.0);
     job["state"] == "running" && count("epoch") >= (count("epochs") * share).floor().max(1.0)
 }
 
 /// Returns when a finished job completed its shuffle, and how long each epoch of its last model took, in seconds.
-pub fn passes(job: &Value) -> Result<(f64, Vec<f64>)> {
-    let course = job["course"].as_array().context("a job without a course")?;
+pub fn epoch_durations(job: &Value) -> Result<(f64, Vec<f64>)> {
+    let course = job["progress_history"].as_array().context("a job without a course")?;
     let seconds = |step: &Value| step["seconds"].as_f64().unwrap_or(0.0);
     let linked = course.iter().rfind(|step| step["phase"] == "link").map(seconds);
     let linked = linked.context("a job that was not linked")?;
@@ -67,14 +67,14 @@ pub fn passes(job: &Value) -> Result<(f64, Vec<f64>)> {
 }
 
 /// Formats the end time of each phase of a finished job on one line.
-pub fn course(job: &Value) -> String {
-    let steps = job["course"].as_array().into_iter().flatten();
+pub fn format_progress_history(job: &Value) -> String {
+    let steps = job["progress_history"].as_array().into_iter().flatten();
     let step = |step: &Value| Some(format!("{} {:.2}", step["phase"].as_str()?, step["seconds"].as_f64()?));
     steps.filter_map(step).collect::<Vec<String>>().join(", ")
 }
 
 /// Returns the BLAKE3 hash of every part of a model version: the item parts in slot order, then the global part.
-pub fn part_hashes(client: &Client, version: u64) -> Result<Vec<(u64, String)>> {
+pub fn part_hashes(client: &NodeClient, version: u64) -> Result<Vec<(u64, String)>> {
     let (_, body) = client.get("/v1/models")?;
     let models = body["models"].as_array().context("no models")?;
     let model = models.iter().find(|model| model["version"] == version);
@@ -89,7 +89,7 @@ pub fn part_hashes(client: &Client, version: u64) -> Result<Vec<(u64, String)>> 
 }
 
 /// Maps a node id to the node's index in the test cluster.
-pub fn place(lab: &Lab, client: &Client, node: u64) -> Result<usize> {
+pub fn node_index(lab: &TestCluster, client: &NodeClient, node: u64) -> Result<usize> {
     let (_, cluster) = client.get("/v1/cluster")?;
     let nodes = cluster["nodes"].as_array().context("no nodes")?;
     let addr = nodes.iter().find(|member| member["id"] == node).map(|member| member["query_addr"].clone());
@@ -98,7 +98,7 @@ pub fn place(lab: &Lab, client: &Client, node: u64) -> Result<usize> {
 }
 
 /// Returns the CPU seconds that each node has used since it started, or 0 for a node that is not running.
-pub fn nodes_cpu(lab: &Lab) -> Result<Vec<f64>> {
+pub fn node_cpu_seconds(lab: &TestCluster) -> Result<Vec<f64>> {
     lab.nodes.iter().map(|node| node.pid().map_or(Ok(0.0), cpu_seconds)).collect()
 }
 
@@ -106,7 +106,7 @@ pub fn nodes_cpu(lab: &Lab) -> Result<Vec<f64>> {
 ///
 /// After an import, nodes still publish counts and compact tables, and after a job they load the new version. That work
 /// would otherwise be attributed to the next measurement.
-pub fn settle(lab: &Lab) -> Result<()> {
+pub fn wait_until_idle(lab: &TestCluster) -> Result<()> {
     /// Length of one CPU usage sample.
     const WINDOW: Duration = Duration::from_secs(2);
     /// The nodes count as idle when together they use less than this fraction of one core.
@@ -115,9 +115,9 @@ pub fn settle(lab: &Lab) -> Result<()> {
     const GUARD: Duration = Duration::from_secs(1_200);
     let start = Instant::now();
     loop {
-        let before: f64 = nodes_cpu(lab)?.iter().sum();
+        let before: f64 = node_cpu_seconds(lab)?.iter().sum();
         std::thread::sleep(WINDOW); // a measured span of time
-        let spent = nodes_cpu(lab)?.iter().sum::<f64>() - before;
+        let spent = node_cpu_seconds(lab)?.iter().sum::<f64>() - before;
         if spent < WINDOW.as_secs_f64() * IDLE {
             return Ok(());
         }

@@ -23,34 +23,34 @@
 //! | [`mutation_test`] | a check that the tests catch every planted bug |
 #![allow(clippy::disallowed_methods, reason = "the lab drives and measures real processes in real time")]
 
+pub mod acked_events;
 pub mod client;
 pub mod corpus;
-pub mod cost;
-pub mod data;
+pub mod cpu_usage;
 pub mod datasets;
+pub mod disk_faults;
 pub mod docs;
 pub mod drain;
 pub mod drill;
+pub mod election_timers;
 pub mod etcd;
+pub mod evaluators;
 pub mod failover;
-pub mod faults;
-pub mod gateways;
+pub mod gateway_pool;
+pub mod item_lists;
 pub mod jobs;
-pub mod judge;
-pub mod lab;
 pub mod leaders;
-pub mod ledger;
-pub mod lists;
 pub mod load;
 pub mod logs;
-pub mod prove;
+pub mod mutation_test;
+pub mod percentiles;
 pub mod report;
 pub mod run;
 pub mod scenarios;
+pub mod shared_data;
 pub mod soak;
-pub mod spread;
-pub mod timers;
+pub mod test_cluster;
 pub mod traffic;
-pub mod tuned;
+pub mod tuned_settings;
 pub mod visitors;
 pub mod workload;

@@ -1,37 +1,37 @@
 //! An open-loop load generator. Requests are sent on a fixed schedule, whether or not earlier ones have completed, and
 //! any time that a request waits to be sent counts as latency.
 
-use crate::spread::Spread;
+use crate::percentiles::Percentiles;
 use anyhow::{Context, Result, ensure};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The default limit on requests in flight. It sustains 100 requests per second when each takes a second.
-const WORKERS: usize = 100;
+const MAX_CONCURRENT_REQUESTS: usize = 100;
 
 /// The result of a load run.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct LoadResult {
     /// The latencies of the successful requests, in ascending order.
     pub latencies: Vec<Duration>,
     /// Error messages, unordered.
     pub failures: Vec<String>,
     /// The longest delay between a request's scheduled time and its sending. It is included in that request's latency.
-    pub late_max: Duration,
+    pub max_send_delay: Duration,
 }
 
-impl Outcome {
+impl LoadResult {
     /// Returns the latency at the given quantile (0 to 1), in milliseconds.
     pub fn percentile_ms(&self, share: f64) -> f64 {
-        Spread::of(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).at(share)
+        Percentiles::new(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).quantile(share)
     }
 }
 
 /// Calls `send` with 0, 1, ... at `rate` calls per second for the given duration. Latency is measured from the time at
 /// which a request was scheduled.
-pub fn open_loop(rate: f64, time: Duration, send: impl Fn(usize) -> Result<()> + Sync) -> Result<Outcome> {
+pub fn open_loop(rate: f64, time: Duration, send: impl Fn(usize) -> Result<()> + Sync) -> Result<LoadResult> {
     let total = (rate * time.as_secs_f64()) as usize;
-    open_loop_while(rate, WORKERS, |number| number < total, send)
+    open_loop_while(rate, MAX_CONCURRENT_REQUESTS, |number| number < total, send)
 }
 
 /// Works like [`open_loop`], but continues for as long as the predicate accepts the next request number. At most
@@ -41,45 +41,45 @@ pub fn open_loop_while(
     workers: usize,
     is_wanted: impl Fn(usize) -> bool + Sync,
     send: impl Fn(usize) -> Result<()> + Sync,
-) -> Result<Outcome> {
+) -> Result<LoadResult> {
     ensure!(rate > 0.0 && rate <= 100_000.0, "a rate of {rate}/s: must be above 0 and at most 100,000");
     let (next, start) = (AtomicUsize::new(0), Instant::now() + Duration::from_millis(50));
     let due = || {
         let number = next.fetch_add(1, Ordering::Relaxed);
         is_wanted(number).then(|| (number, start + Duration::from_secs_f64(number as f64 / rate)))
     };
-    drive(workers, due, send)
+    send_on_schedule(workers, due, send)
 }
 
 /// Sends the requests that `next` yields, each a number and a scheduled time, until it returns `None`. At most
 /// `workers` requests are in flight.
-pub fn drive(
+pub fn send_on_schedule(
     workers: usize,
     next: impl Fn() -> Option<(usize, Instant)> + Sync,
     send: impl Fn(usize) -> Result<()> + Sync,
-) -> Result<Outcome> {
+) -> Result<LoadResult> {
     let work = || {
-        let mut mine = Outcome::default();
+        let mut mine = LoadResult::default();
         loop {
             let Some((number, due)) = next() else { return mine };
             std::thread::sleep(due.saturating_duration_since(Instant::now())); // until it is due: an open loop
-            mine.late_max = mine.late_max.max(due.elapsed());
+            mine.max_send_delay = mine.max_send_delay.max(due.elapsed());
             match send(number) {
                 Ok(()) => mine.latencies.push(due.elapsed()),
                 Err(error) => mine.failures.push(format!("{error:#}")),
             }
         }
     };
-    let parts: Vec<Option<Outcome>> = std::thread::scope(|scope| {
+    let parts: Vec<Option<LoadResult>> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
         workers.into_iter().map(|worker| worker.join().ok()).collect()
     });
-    let mut all = Outcome::default();
+    let mut all = LoadResult::default();
     for part in parts {
         let part = part.context("a worker of the load driver panicked")?;
         all.latencies.extend(part.latencies);
         all.failures.extend(part.failures);
-        all.late_max = all.late_max.max(part.late_max);
+        all.max_send_delay = all.max_send_delay.max(part.max_send_delay);
     }
     all.latencies.sort_unstable();
     Ok(all)
@@ -100,6 +100,6 @@ mod tests {
         let outcome = outcome.unwrap();
         assert_eq!((sent.into_inner(), outcome.latencies.len(), outcome.failures.len()), (200, 180, 20));
         assert!(outcome.percentile_ms(0.99) >= outcome.percentile_ms(0.5));
-        assert!(Outcome::default().percentile_ms(0.5).is_nan());
+        assert!(LoadResult::default().percentile_ms(0.5).is_nan());
     }
 }

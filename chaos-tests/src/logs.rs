@@ -1,47 +1,47 @@
 //! Tails the members' log files, so that every warning, error and panic is recorded in the run's history.
 
-use docent_trial::Member;
-use docent_trial::history::{Level, Observed};
+use docent_trial::MemberName;
+use docent_trial::history::{LogLevel, Observation};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 /// An incremental reader of one member's local log file.
 #[derive(Debug)]
-pub struct Log {
+pub struct LogReader {
     path: PathBuf,
     /// The number of bytes read so far.
-    read: u64,
+    offset: u64,
     /// The start of a line whose newline has not been written yet.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
-impl Log {
+impl LogReader {
     /// Creates a reader that starts at the beginning of the file.
-    pub fn new(path: PathBuf) -> Log {
-        Log { path, read: 0, rest: Vec::new() }
+    pub fn new(path: PathBuf) -> LogReader {
+        LogReader { path, offset: 0, partial_line: Vec::new() }
     }
 
     /// Creates a reader that starts at the current end of the file, skipping lines from before this run.
-    pub fn at_end(path: PathBuf) -> Log {
+    pub fn from_end(path: PathBuf) -> LogReader {
         let read = std::fs::metadata(&path).map_or(0, |meta| meta.len());
-        Log { path, read, rest: Vec::new() }
+        LogReader { path, offset: read, partial_line: Vec::new() }
     }
 
     /// Returns the complete lines written since the last call, or no lines if the file cannot be read.
-    pub fn new_lines(&mut self) -> Vec<String> {
+    pub fn read_new_lines(&mut self) -> Vec<String> {
         let Ok(mut file) = File::open(&self.path) else { return Vec::new() };
-        if file.metadata().is_ok_and(|meta| meta.len() < self.read) {
-            (self.read, self.rest) = (0, Vec::new()); // it was rotated
+        if file.metadata().is_ok_and(|meta| meta.len() < self.offset) {
+            (self.offset, self.partial_line) = (0, Vec::new()); // it was rotated
         }
         let mut bytes = Vec::new();
-        if file.seek(SeekFrom::Start(self.read)).and_then(|_| file.read_to_end(&mut bytes)).is_err() {
+        if file.seek(SeekFrom::Start(self.offset)).and_then(|_| file.read_to_end(&mut bytes)).is_err() {
             return Vec::new();
         }
-        self.read += bytes.len() as u64;
-        self.rest.extend(bytes);
-        let end = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let whole: Vec<u8> = self.rest.drain(..end).collect();
+        self.offset += bytes.len() as u64;
+        self.partial_line.extend(bytes);
+        let end = self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let whole: Vec<u8> = self.partial_line.drain(..end).collect();
         String::from_utf8_lossy(&whole).lines().map(str::to_owned).collect()
     }
 
@@ -58,21 +58,21 @@ pub fn tail(path: &Path, lines: usize) -> String {
 }
 
 /// Converts a warning, error or panic line into an observation. Returns `None` for any other line.
-pub fn observed(member: Member, line: String) -> Option<Observed> {
+pub fn parse_problem_line(member: MemberName, line: String) -> Option<Observation> {
     let level = if line.contains("panicked at") {
-        Level::Panic
+        LogLevel::Panic
     } else if line.contains(" ERROR ") {
-        Level::Error
+        LogLevel::Error
     } else if line.contains(" WARN ") {
-        Level::Warn
+        LogLevel::Warn
     } else {
         return None;
     };
-    Some(Observed::Log { member, level, line })
+    Some(Observation::Log { member, level, line })
 }
 
 /// Returns true if the log line announces that its coordinator has become the leader.
-pub fn tells_leader_of_coordinators(line: &str) -> bool {
+pub fn announces_coordinator_leader(line: &str) -> bool {
     line.contains("this coordinator leads")
 }
 
@@ -87,19 +87,19 @@ mod tests {
         let path = dir.path().join("log");
         let mut file = File::create(&path).unwrap();
         file.write_all(b"one\ntw").unwrap();
-        let mut log = Log::new(path.clone());
-        assert_eq!(log.new_lines(), ["one"]);
+        let mut log = LogReader::new(path.clone());
+        assert_eq!(log.read_new_lines(), ["one"]);
         file.write_all(b"o\n").unwrap();
-        assert_eq!((log.new_lines(), log.new_lines()), (vec!["two".to_owned()], vec![]));
+        assert_eq!((log.read_new_lines(), log.read_new_lines()), (vec!["two".to_owned()], vec![]));
         std::fs::write(&path, "3\n").unwrap();
-        assert_eq!((log.new_lines(), tail(log.path(), 1)), (vec!["3".to_owned()], "3".to_owned()));
+        assert_eq!((log.read_new_lines(), tail(log.path(), 1)), (vec!["3".to_owned()], "3".to_owned()));
     }
 
     #[test]
     fn a_complaint_is_a_record_and_other_lines_are_not() {
-        let of = |line: &str| observed(Member::node(1), line.to_owned());
-        assert!(matches!(of("t  WARN x: y"), Some(Observed::Log { level: Level::Warn, .. })));
-        assert!(matches!(of("thread 'a' panicked at b"), Some(Observed::Log { level: Level::Panic, .. })));
+        let of = |line: &str| parse_problem_line(MemberName::node(1), line.to_owned());
+        assert!(matches!(of("t  WARN x: y"), Some(Observation::Log { level: LogLevel::Warn, .. })));
+        assert!(matches!(of("thread 'a' panicked at b"), Some(Observation::Log { level: LogLevel::Panic, .. })));
         assert!(of("t  INFO x: y").is_none());
     }
 }

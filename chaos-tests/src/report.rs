@@ -13,20 +13,20 @@
 //! | [`page`] | the surrounding HTML page |
 
 mod chart;
+mod chart_data;
 mod figure;
 mod page;
-mod story;
 
-use crate::run::Trial;
+use crate::run::ChaosRun;
 use anyhow::Result;
 
 /// Returns the HTML report of a run.
 ///
 /// # Errors
 /// Fails if a chart cannot be drawn.
-pub fn page(trial: &Trial) -> Result<String> {
-    let story = story::Story::of(trial);
-    let charts = chart::Charts::draw(&story)?;
+pub fn render_page(trial: &ChaosRun) -> Result<String> {
+    let story = chart_data::ChartData::from_run(trial);
+    let charts = chart::ReportCharts::draw(&story)?;
     Ok(page::render(trial, &story, &charts).into_string())
 }
 

@@ -1,7 +1,7 @@
 //! Loads chaos scenarios, either the built-in ones from `chaos-tests/scenarios` or a file that the user supplies.
 
 use anyhow::{Context, Result, bail};
-use docent_trial::{Scenario, WorldKind};
+use docent_trial::{BackendKind, ChaosScenario};
 use std::path::Path;
 
 /// The contents of the built-in scenario files, embedded at build time.
@@ -11,10 +11,11 @@ const FILES: &[&str] = include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
 ///
 /// # Errors
 /// Fails if a built-in scenario is invalid, which is a bug in this build.
-pub fn all() -> Result<Vec<Scenario>> {
-    let read =
-        |text: &&str| Scenario::from_toml(text).with_context(|| text.lines().next().unwrap_or_default().to_owned());
-    let mut all: Vec<Scenario> = FILES.iter().map(read).collect::<Result<_>>()?;
+pub fn all() -> Result<Vec<ChaosScenario>> {
+    let read = |text: &&str| {
+        ChaosScenario::from_toml(text).with_context(|| text.lines().next().unwrap_or_default().to_owned())
+    };
+    let mut all: Vec<ChaosScenario> = FILES.iter().map(read).collect::<Result<_>>()?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }
@@ -23,18 +24,18 @@ pub fn all() -> Result<Vec<Scenario>> {
 ///
 /// # Errors
 /// Fails if neither exists, or if the file is invalid. In that case the error names the offending field.
-pub fn find(name_or_file: &str) -> Result<Scenario> {
+pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
     if let Some(scenario) = all()?.into_iter().find(|scenario| scenario.name == name_or_file) {
         return Ok(scenario);
     }
     let path = Path::new(name_or_file);
     if path.is_file() {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        return Scenario::from_toml(&text).with_context(|| format!("the scenario file {}", path.display()));
+        return ChaosScenario::from_toml(&text).with_context(|| format!("the scenario file {}", path.display()));
     }
     match docent_trial::matrix::find(name_or_file) {
         Some(row) => {
-            let why = row.lacks.unwrap_or("nobody wrote it yet");
+            let why = row.missing_feature.unwrap_or("nobody wrote it yet");
             bail!("scenario {name_or_file} is missing ({why}); `docent-chaos list` shows those that are there")
         }
         None => bail!(
@@ -47,9 +48,9 @@ pub fn find(name_or_file: &str) -> Result<Scenario> {
 ///
 /// # Errors
 /// Fails if a built-in scenario is invalid.
-pub fn built() -> Result<Vec<(String, WorldKind)>> {
-    let worlds = |scenario: Scenario| {
-        let Scenario { name, worlds, .. } = scenario;
+pub fn available() -> Result<Vec<(String, BackendKind)>> {
+    let worlds = |scenario: ChaosScenario| {
+        let ChaosScenario { name, worlds, .. } = scenario;
         worlds.into_iter().map(move |world| (name.clone(), world))
     };
     Ok(all()?.into_iter().flat_map(worlds).collect())

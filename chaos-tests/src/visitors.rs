@@ -1,11 +1,11 @@
 //! A steady load of anonymous visitors who browse, get recommendations and then log in, which merges them into a user of
 //! [`crate::traffic`].
 
-use crate::gateways::Gateways;
-use crate::lab::Lab;
-use crate::ledger::Ledger;
-use crate::load::{Outcome, open_loop_while};
-use crate::traffic::Load;
+use crate::acked_events::AckedEvents;
+use crate::gateway_pool::GatewayPool;
+use crate::load::{LoadResult, open_loop_while};
+use crate::test_cluster::TestCluster;
+use crate::traffic::TrafficSpec;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -13,26 +13,32 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 /// The limit on visits in progress at the same time.
-const WORKERS: usize = 64;
+const MAX_CONCURRENT_VISITS: usize = 64;
 /// Events that a visitor sends before the merge. One more follows under the alias.
 const EVENTS_BEFORE_MERGE: usize = 3;
 
 /// Generates the visitors' requests.
 #[derive(Debug)]
-pub struct Visitors<'a> {
-    gateways: &'a Gateways,
-    load: Load,
+pub struct VisitorLoad<'a> {
+    gateways: &'a GatewayPool,
+    load: TrafficSpec,
     /// The visitors' events, under the ids with which they were sent.
-    ledger: Mutex<Ledger>,
+    acked_events: Mutex<AckedEvents>,
     /// The user that each event must be stored under, for the visits that succeeded.
     owners: Mutex<BTreeMap<String, String>>,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl<'a> Visitors<'a> {
+impl<'a> VisitorLoad<'a> {
     /// Creates a generator whose visitors like the items of the given traffic and are merged into its users.
-    pub fn new(gateways: &'a Gateways, load: Load) -> Visitors<'a> {
-        Visitors { gateways, load, ledger: Mutex::default(), owners: Mutex::default(), is_over: AtomicBool::new(false) }
+    pub fn new(gateways: &'a GatewayPool, load: TrafficSpec) -> VisitorLoad<'a> {
+        VisitorLoad {
+            gateways,
+            load,
+            acked_events: Mutex::default(),
+            owners: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+        }
     }
 
     /// Starts `rate` visits per second until [`VisitorLoad::stop`] is called. Each reported latency covers a whole
@@ -40,22 +46,27 @@ impl<'a> Visitors<'a> {
     ///
     /// # Errors
     /// Fails if the rate is not positive.
-    pub fn run(&self, rate: f64) -> Result<Outcome> {
-        open_loop_while(rate, WORKERS, |_| !self.is_over.load(Ordering::SeqCst), |number| self.visit(number))
+    pub fn run(&self, rate: f64) -> Result<LoadResult> {
+        open_loop_while(
+            rate,
+            MAX_CONCURRENT_VISITS,
+            |_| !self.is_stopped.load(Ordering::SeqCst),
+            |number| self.visit(number),
+        )
     }
 
     /// Starts no further visits.
     pub fn stop(&self) {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.is_stopped.store(true, Ordering::SeqCst);
     }
 
     fn visit(&self, number: usize) -> Result<()> {
         let visitor = format!("visitor-{number}");
-        let user = format!("u{}", number.wrapping_mul(7_919) % self.load.users);
+        let user = format!("u{}", number.wrapping_mul(7_919) % self.load.user_count);
         let event_ids: Vec<String> = (0..=EVENTS_BEFORE_MERGE).map(|index| format!("{visitor}-{index}")).collect();
         let mut events = Vec::new();
         for (index, event_id) in event_ids.iter().enumerate() {
-            let item = format!("i{}", (number * 31 + index * 10) % self.load.items);
+            let item = format!("i{}", (number * 31 + index * 10) % self.load.item_count);
             // A merge changes the event's id and keeps its session, so the session identifies the event.
             events.push(json!({
                 "event_id": event_id, "session_id": event_id, "user_id": visitor, "item_id": item, "type": "like",
@@ -63,7 +74,7 @@ impl<'a> Visitors<'a> {
         }
         let (before_merge, after_merge) = events.split_at(EVENTS_BEFORE_MERGE);
         self.send(number, before_merge)?;
-        self.gateways.pick(number + 1)?.client.recommend(&visitor, self.load.n as u32)?;
+        self.gateways.pick(number + 1)?.client.recommend(&visitor, self.load.page_size as u32)?;
         let gateway = self.gateways.pick(number + 2)?;
         let (status, body) = gateway.client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": visitor }))?;
         ensure!(status == 200, "the merge of {visitor} into {user} answered {status}: {body}");
@@ -75,8 +86,8 @@ impl<'a> Visitors<'a> {
 
     fn send(&self, gateway: usize, events: &[Value]) -> Result<()> {
         let outcomes = self.gateways.pick(gateway)?.client.ingest(events);
-        let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
-        let are_acked = ledger.note_all(events, outcomes.as_deref().ok());
+        let mut ledger = self.acked_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let are_acked = ledger.record_batch(events, outcomes.as_deref().ok());
         ensure!(are_acked, "a visitor's events were not acknowledged: {outcomes:?}");
         Ok(())
     }
@@ -85,11 +96,11 @@ impl<'a> Visitors<'a> {
     ///
     /// # Errors
     /// Fails with a list of the first events that were lost, duplicated, misplaced or never sent.
-    pub fn audit(&self, lab: &Lab) -> Result<()> {
+    pub fn audit(&self, lab: &TestCluster) -> Result<()> {
         let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         let mut violations = Vec::new();
         let mut exported = Vec::new();
-        for line in lab.docent(&["export", "events"])?.lines().filter(|line| line.contains("visitor-")) {
+        for line in lab.run_cli(&["export", "events"])?.lines().filter(|line| line.contains("visitor-")) {
             let event: Value = serde_json::from_str(line)?;
             let sent_as = event["session_id"].as_str().with_context(|| format!("an event lost its session: {line}"))?;
             if owners.get(sent_as).is_some_and(|owner| event["user_id"] != *owner) {
@@ -97,10 +108,15 @@ impl<'a> Visitors<'a> {
             }
             exported.push(json!({ "event_id": sent_as }));
         }
-        let ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
+        let ledger = self.acked_events.lock().unwrap_or_else(PoisonError::into_inner);
         violations.extend(ledger.violations(exported.into_iter()));
         let first = &violations[..violations.len().min(10)];
-        ensure!(violations.is_empty(), "{} of the visitors' {} events: {first:#?}", violations.len(), ledger.acked());
+        ensure!(
+            violations.is_empty(),
+            "{} of the visitors' {} events: {first:#?}",
+            violations.len(),
+            ledger.acked_count()
+        );
         Ok(())
     }
 }

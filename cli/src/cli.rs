@@ -1,14 +1,14 @@
 //! Flags, dispatch, and the last step of every command: its message and exit code.
 
-use crate::client::Cluster;
+use crate::client::ClusterClient;
 use crate::commands::{
     backup, demo, evaluate, export, features, generate, import, imports, items, member, models, placement, recommend,
     recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
-use crate::failure::{Exit, Failure, Result};
+use crate::error::{CliError, ExitStatusCode, Result};
 use crate::json;
 use crate::local_path;
-use crate::show::{self, Output};
+use crate::output::{self, OutputFormat};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -33,14 +33,14 @@ const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
 )]
 pub struct Cli {
     #[command(flatten)]
-    shared: Shared,
+    shared: GlobalFlags,
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 /// Flags of every command that talks to a cluster.
 #[derive(Clone, Debug, Args)]
-pub struct Shared {
+pub struct GlobalFlags {
     /// Query address of a node; several (repeated, or separated by commas) are tried in turn
     #[arg(
         id = "node",
@@ -54,58 +54,58 @@ pub struct Shared {
     pub nodes: Vec<String>,
     /// Output format
     #[arg(long, global = true, env = "DOCENT_OUTPUT", value_enum, default_value_t)]
-    pub output: Output,
+    pub output: OutputFormat,
     /// Timeout for each request
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 30.0)]
     pub timeout: f64,
 }
 
-impl Shared {
+impl GlobalFlags {
     /// The cluster that the flags name.
-    pub fn cluster(&self) -> Result<Cluster> {
+    pub fn cluster_client(&self) -> Result<ClusterClient> {
         let timeout = Duration::try_from_secs_f64(self.timeout).ok().filter(|timeout| !timeout.is_zero());
         let timeout = timeout
-            .ok_or_else(|| Failure::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout)))?;
-        Cluster::new(&self.nodes, timeout)
+            .ok_or_else(|| CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout)))?;
+        ClusterClient::new(&self.nodes, timeout)
     }
 
     /// Whether a script reads the output.
     pub fn is_json(&self) -> bool {
-        self.output == Output::Json
+        self.output == OutputFormat::Json
     }
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     /// Run a local cluster of separate processes in the foreground
-    Up(up::Args),
+    Up(up::UpArgs),
     /// Run an end-to-end demo: start a cluster, import, train, recommend, stop
-    Demo(demo::Args),
+    Demo(demo::DemoArgs),
     /// Run one coordinator
-    Coordinator(member::Args),
+    Coordinator(member::MemberArgs),
     /// Run one node
-    Node(member::Args),
+    Node(member::MemberArgs),
     /// Create the cluster secret
     #[command(subcommand)]
-    Secret(secret::Secret),
+    Secret(secret::SecretCommand),
     /// Create join tokens for nodes
     #[command(subcommand)]
-    Token(secret::Token),
+    Token(secret::TokenCommand),
     /// Show members, shards, the live model and readiness
-    Status(status::Args),
+    Status(status::StatusArgs),
     /// List, drain, resume or remove nodes
     #[command(subcommand)]
-    Nodes(placement::Nodes),
+    Nodes(placement::NodesCommand),
     /// List shards and move their replicas
     #[command(subcommand)]
-    Shards(placement::Shards),
+    Shards(placement::ShardsCommand),
     /// Inspect shards that permanently lost quorum, and recover them from a surviving replica
-    Recover(recover::Args),
+    Recover(recover::RecoverArgs),
     /// Compare the replicas of every shard by digest
-    Verify(verify::Args),
+    Verify(verify::VerifyArgs),
     /// Create, list, show or restore backups
     #[command(subcommand)]
-    Backup(backup::Backup),
+    Backup(backup::BackupCommand),
     /// Recommend items to a user
     Recommend(recommend::RecommendArgs),
     /// List items similar to an item
@@ -118,10 +118,10 @@ enum Command {
     Explain(recommend::ExplainArgs),
     /// Inspect the inputs of the ranker
     #[command(subcommand)]
-    Features(features::Command),
+    Features(features::FeaturesCommand),
     /// Store filters, boosts, pins and caps under a name
     #[command(subcommand)]
-    Scenario(scenario::Scenario),
+    Scenario(scenario::ScenarioCommand),
     /// Train a model and make it live
     Train(train::TrainArgs),
     /// Evaluate a model version, or trial settings, on held-out data
@@ -130,116 +130,118 @@ enum Command {
     Jobs,
     /// Search for the best hyperparameters on held-out data
     #[command(subcommand)]
-    Tune(tune::Tune),
+    Tune(tune::TuneCommand),
     /// Write an HTML report on a training job and the quality of its model
     Report(report::ReportArgs),
     /// Cancel a training job
     Cancel(train::CancelArgs),
     /// Schedule training at an interval or after a number of new events
     #[command(subcommand)]
-    Schedule(schedule::Schedule),
+    Schedule(schedule::ScheduleCommand),
     /// Show or change the schema of event types and attributes
     #[command(subcommand)]
-    Schema(schema::Schema),
+    Schema(schema::SchemaCommand),
     /// List, activate or roll back model versions, or split the users between two
     Models {
         #[command(subcommand)]
-        command: Option<models::Models>,
+        command: Option<models::ModelsCommand>,
     },
     /// Manage users: profile, events, consent, blocked items, erasure
     #[command(subcommand)]
-    Users(users::Users),
+    Users(users::UsersCommand),
     /// Show, take down, restore or delete items
     #[command(subcommand)]
-    Items(items::Items),
+    Items(items::ItemsCommand),
     /// Export events, items, users, vectors or recommendations
-    Export(export::Args),
+    Export(export::ExportArgs),
     /// Import events, items or users
-    Import(import::Args),
+    Import(import::ImportArgs),
     /// List past imports or undo one
     #[command(subcommand)]
-    Imports(imports::Imports),
+    Imports(imports::ImportsCommand),
     /// Generate a synthetic data set
-    Generate(generate::Args),
+    Generate(generate::GenerateArgs),
 }
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let matches = local_path::refuse_urls(Cli::command()).get_matches();
+    let matches = local_path::reject_urls(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.shared.is_json();
-    match start(cli) {
+    match run_in_runtime(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             match is_json {
-                true => show::note(json::write::error(&failure.error).to_string()),
-                false => show::note(format!("error: {failure}")),
+                true => output::print_note(json::write::error(&failure.error).to_string()),
+                false => output::print_note(format!("error: {failure}")),
             }
-            ExitCode::from(failure.exit as u8)
+            ExitCode::from(failure.exit_code as u8)
         }
     }
 }
 
-fn start(cli: Cli) -> Result<()> {
-    if matches!(cli.command, Command::Coordinator(_) | Command::Node(_)) {
+fn run_in_runtime(cli: Cli) -> Result<()> {
+    if matches!(cli.command, CliCommand::Coordinator(_) | CliCommand::Node(_)) {
         // Before there are other threads: the kernel ties the request to the thread that makes it.
-        crate::local::children::follow_parent()?;
+        crate::local::children::exit_with_parent()?;
     }
-    let is_server =
-        matches!(cli.command, Command::Up(_) | Command::Demo(_) | Command::Coordinator(_) | Command::Node(_));
+    let is_server = matches!(
+        cli.command,
+        CliCommand::Up(_) | CliCommand::Demo(_) | CliCommand::Coordinator(_) | CliCommand::Node(_)
+    );
     if cfg!(unoptimised) && is_server {
-        show::note(format!("docent {VERSION}"));
+        output::print_note(format!("docent {VERSION}"));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(run(cli));
+    let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}")))?;
+    let outcome = runtime.block_on(dispatch(cli));
     // A reader thread may wait for a disk; nothing that it would still do matters.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
-async fn run(cli: Cli) -> Result<()> {
+async fn dispatch(cli: Cli) -> Result<()> {
     let shared = &cli.shared;
     match cli.command {
-        Command::Up(args) => up::run(shared, &args).await,
-        Command::Demo(args) => demo::run(&args).await,
-        Command::Coordinator(args) => member::coordinator(&args).await,
-        Command::Node(args) => member::node(&args).await,
-        Command::Secret(command) => secret::secret(&command),
-        Command::Token(command) => secret::token(shared, &command),
-        Command::Status(args) => status::run(shared, &args).await,
-        Command::Nodes(command) => placement::nodes(shared, &command).await,
-        Command::Shards(command) => placement::shards(shared, &command).await,
-        Command::Recover(args) => recover::run(shared, &args).await,
-        Command::Verify(args) => verify::run(shared, &args).await,
-        Command::Backup(command) => backup::run(shared, &command).await,
-        Command::Recommend(args) => recommend::recommend(shared, &args).await,
-        Command::Explain(args) => recommend::explain(shared, &args).await,
-        Command::Features(command) => features::run(shared, &command).await,
-        Command::Scenario(command) => scenario::run(shared, &command).await,
-        Command::Similar(args) => recommend::similar(shared, &args).await,
-        Command::Popular(args) => recommend::popular(shared, &args).await,
-        Command::Onboarding(args) => recommend::onboarding(shared, &args).await,
-        Command::Train(args) => train::train(shared, &args).await,
-        Command::Evaluate(args) => evaluate::run(shared, &args).await,
-        Command::Jobs => train::jobs(shared).await,
-        Command::Tune(command) => tune::run(shared, &command).await,
-        Command::Report(args) => report::run(shared, &args).await,
-        Command::Cancel(args) => train::cancel(shared, &args).await,
-        Command::Schedule(command) => schedule::run(shared, &command).await,
-        Command::Schema(command) => schema::run(shared, &command).await,
-        Command::Models { command } => models::run(shared, &command.unwrap_or(models::Models::List)).await,
-        Command::Users(command) => users::run(shared, &command).await,
-        Command::Items(command) => items::run(shared, &command).await,
-        Command::Export(args) => export::run(shared, &args).await,
-        Command::Import(args) => import::run(shared, &args).await,
-        Command::Imports(command) => imports::run(shared, &command).await,
-        Command::Generate(args) => generate::run(&args),
+        CliCommand::Up(args) => up::run(shared, &args).await,
+        CliCommand::Demo(args) => demo::run(&args).await,
+        CliCommand::Coordinator(args) => member::run_coordinator(&args).await,
+        CliCommand::Node(args) => member::run_node(&args).await,
+        CliCommand::Secret(command) => secret::run_secret(&command),
+        CliCommand::Token(command) => secret::run_token(shared, &command),
+        CliCommand::Status(args) => status::run(shared, &args).await,
+        CliCommand::Nodes(command) => placement::run_nodes(shared, &command).await,
+        CliCommand::Shards(command) => placement::run_shards(shared, &command).await,
+        CliCommand::Recover(args) => recover::run(shared, &args).await,
+        CliCommand::Verify(args) => verify::run(shared, &args).await,
+        CliCommand::Backup(command) => backup::run(shared, &command).await,
+        CliCommand::Recommend(args) => recommend::run_recommend(shared, &args).await,
+        CliCommand::Explain(args) => recommend::run_explain(shared, &args).await,
+        CliCommand::Features(command) => features::run(shared, &command).await,
+        CliCommand::Scenario(command) => scenario::run(shared, &command).await,
+        CliCommand::Similar(args) => recommend::run_similar(shared, &args).await,
+        CliCommand::Popular(args) => recommend::run_popular(shared, &args).await,
+        CliCommand::Onboarding(args) => recommend::run_onboarding(shared, &args).await,
+        CliCommand::Train(args) => train::run_train(shared, &args).await,
+        CliCommand::Evaluate(args) => evaluate::run(shared, &args).await,
+        CliCommand::Jobs => train::run_jobs(shared).await,
+        CliCommand::Tune(command) => tune::run(shared, &command).await,
+        CliCommand::Report(args) => report::run(shared, &args).await,
+        CliCommand::Cancel(args) => train::run_cancel(shared, &args).await,
+        CliCommand::Schedule(command) => schedule::run(shared, &command).await,
+        CliCommand::Schema(command) => schema::run(shared, &command).await,
+        CliCommand::Models { command } => models::run(shared, &command.unwrap_or(models::ModelsCommand::List)).await,
+        CliCommand::Users(command) => users::run(shared, &command).await,
+        CliCommand::Items(command) => items::run(shared, &command).await,
+        CliCommand::Export(args) => export::run(shared, &args).await,
+        CliCommand::Import(args) => import::run(shared, &args).await,
+        CliCommand::Imports(command) => imports::run(shared, &command).await,
+        CliCommand::Generate(args) => generate::run(&args),
     }
 }
 
 // clap ends a process of wrong usage by itself, with the code that we promise.
-const _: () = assert!(Exit::Usage as u8 == 2);
+const _: () = assert!(ExitStatusCode::Usage as u8 == 2);
 
 #[cfg(test)]
 mod tests {

@@ -9,11 +9,11 @@ use std::any::TypeId;
 use std::path::PathBuf;
 
 /// Makes every path argument of a command and of its subcommands refuse URLs, so that a new one cannot be forgotten.
-pub(crate) fn refuse_urls(command: Command) -> Command {
-    command.mut_args(refuse_urls_in_argument).mut_subcommands(refuse_urls)
+pub(crate) fn reject_urls(command: Command) -> Command {
+    command.mut_args(reject_urls_in_argument).mut_subcommands(reject_urls)
 }
 
-fn refuse_urls_in_argument(argument: Arg) -> Arg {
+fn reject_urls_in_argument(argument: Arg) -> Arg {
     if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
         argument.value_parser(PathBufValueParser::new().try_map(local_path))
     } else {

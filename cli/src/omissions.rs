@@ -2,16 +2,16 @@
 //!
 //! All of it refers to model versions, which are trained again from the data.
 
-use crate::client::{self, Client, Cluster, Repeat};
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::train;
-use crate::failure::Result;
+use crate::error::Result;
 use docent_proto::v1;
-use docent_types::schema::form::Form;
+use docent_types::schema::spec::SchemaSpec;
 
 /// Returns one sentence for each thing that is left out, with what to do about it.
-pub async fn describe(cluster: &Cluster, schema: &Form) -> Result<Vec<String>> {
+pub async fn describe(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Vec<String>> {
     let mut omissions = Vec::new();
-    for model in train::all_models(cluster).await.map_err(client::failure)? {
+    for model in train::fetch_models(cluster).await.map_err(client::to_cli_error)? {
         let version = model.version;
         if model.state == "live" {
             omissions.push(format!(
@@ -23,8 +23,8 @@ pub async fn describe(cluster: &Cluster, schema: &Form) -> Result<Vec<String>> {
             omissions.push(format!("model version {version} was staged and is not included"));
         }
     }
-    let call = |mut client: Client| async move { client.list_studies(v1::ListStudiesRequest {}).await };
-    for study in cluster.call(Repeat::Safe, call).await.map_err(client::failure)?.studies {
+    let call = |mut client: GrpcClient| async move { client.list_studies(v1::ListStudiesRequest {}).await };
+    for study in cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?.studies {
         omissions.push(format!(
             "study {} is not included; `docent tune show` on the old cluster prints its trials",
             study.name

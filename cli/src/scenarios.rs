@@ -1,10 +1,10 @@
 //! Scenarios as a TOML file with a table for each, and their way from and to a cluster.
 
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::failure::{Failure, Result};
-use docent_api::steering::Scenario;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
+use crate::error::{CliError, Result};
+use docent_api::rules::Scenario;
 use docent_proto::v1;
-use docent_types::steering;
+use docent_types::rules;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -12,23 +12,23 @@ use std::path::Path;
 const SCENARIOS_PER_REQUEST: usize = 20;
 
 /// Scenarios by name.
-pub type Scenarios = BTreeMap<String, Scenario>;
+pub type ScenariosByName = BTreeMap<String, Scenario>;
 
 /// A cluster's scenarios.
-pub async fn fetch(cluster: &Cluster) -> Result<Scenarios> {
-    let call = |mut client: Client| async move { client.list_scenarios(v1::ListScenariosRequest {}).await };
-    received(cluster.call(Repeat::Safe, call).await.map_err(client::failure)?)
+pub async fn fetch(cluster: &ClusterClient) -> Result<ScenariosByName> {
+    let call = |mut client: GrpcClient| async move { client.list_scenarios(v1::ListScenariosRequest {}).await };
+    from_response(cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?)
 }
 
 /// Makes all changes or none, and gives the scenarios as they are then.
-pub async fn change(cluster: &Cluster, request: &v1::ChangeScenariosRequest) -> Result<Scenarios> {
-    let call = |mut client: Client| async move { client.change_scenarios(request.clone()).await };
-    received(cluster.call(Repeat::Safe, call).await.map_err(client::failure)?)
+pub async fn change(cluster: &ClusterClient, request: &v1::ChangeScenariosRequest) -> Result<ScenariosByName> {
+    let call = |mut client: GrpcClient| async move { client.change_scenarios(request.clone()).await };
+    from_response(cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?)
 }
 
-fn received(all: v1::Scenarios) -> Result<Scenarios> {
+fn from_response(all: v1::Scenarios) -> Result<ScenariosByName> {
     let one = |(name, scenario): (String, v1::Scenario)| {
-        Ok((name, steering::Scenario { revision: scenario.revision, steering: scenario.try_into()? }.into()))
+        Ok((name, rules::Scenario { revision: scenario.revision, rules: scenario.try_into()? }.into()))
     };
     all.scenarios.into_iter().map(one).collect()
 }
@@ -38,24 +38,24 @@ fn received(all: v1::Scenarios) -> Result<Scenarios> {
 /// # Errors
 /// Bad TOML or an unknown key, with its line.
 pub fn parse(file: &Path, text: &str) -> Result<v1::ChangeScenariosRequest> {
-    let scenarios: Scenarios = toml::from_str(text).map_err(|error| {
+    let scenarios: ScenariosByName = toml::from_str(text).map_err(|error| {
         let line =
             1 + error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
-        Failure::usage(format!("{}:{line}: {}", file.display(), error.message().trim()))
-            .advise("write a table such as [home] for each scenario, as in docs/steering.md; nothing was changed")
+        CliError::usage(format!("{}:{line}: {}", file.display(), error.message().trim()))
+            .with_hint("write a table such as [home] for each scenario, as in docs/steering.md; nothing was changed")
     })?;
-    let sent = |scenario: Scenario| steering::Scenario { revision: 0, steering: scenario.into() }.into();
+    let sent = |scenario: Scenario| rules::Scenario { revision: 0, rules: scenario.into() }.into();
     let set = scenarios.into_iter().map(|(name, scenario)| (name, sent(scenario))).collect();
     Ok(v1::ChangeScenariosRequest { set, ..Default::default() })
 }
 
 /// Scenarios in the form that [`parse`] reads.
-pub fn text(scenarios: &Scenarios) -> Result<String> {
-    toml::to_string(scenarios).map_err(|error| Failure::failed(format!("cannot write the scenarios: {error}")))
+pub fn to_toml(scenarios: &ScenariosByName) -> Result<String> {
+    toml::to_string(scenarios).map_err(|error| CliError::failed(format!("cannot write the scenarios: {error}")))
 }
 
 /// Sets the scenarios of an export or a backup.
-pub async fn restore(cluster: &Cluster, file: &Path, text: &str) -> Result<()> {
+pub async fn restore(cluster: &ClusterClient, file: &Path, text: &str) -> Result<()> {
     let scenarios: Vec<_> = parse(file, text)?.set.into_iter().collect();
     for chunk in scenarios.chunks(SCENARIOS_PER_REQUEST) {
         let set = chunk.iter().cloned().collect();

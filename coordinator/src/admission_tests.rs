@@ -1,52 +1,56 @@
 //! One case a rule.
 
 use super::*;
-use docent_raft::{MemberStatus, Role};
-use docent_rpc::Identity;
-use docent_runtime::Background;
-use docent_runtime::net::Tcp;
+use docent_raft::{RaftMemberStatus, RaftRole};
+use docent_rpc::ProcessIdentity;
+use docent_runtime::BackgroundRuntime;
+use docent_runtime::net::TcpNetwork;
 use std::sync::Arc;
 
-fn council(me: u64) -> Council {
+fn coordinator_peers(me: u64) -> CoordinatorPeers {
     let members = (1..=3).map(|id| (NodeId(id), format!("c{id}:1"))).collect();
-    Council {
-        me: NodeId(me),
+    CoordinatorPeers {
+        local_id: NodeId(me),
         members,
-        peers: Peers::new(Arc::new(Identity::default()), Arc::new(Tcp), Background::default()),
+        client: GrpcPeerClient::new(
+            Arc::new(ProcessIdentity::default()),
+            Arc::new(TcpNetwork),
+            BackgroundRuntime::default(),
+        ),
     }
 }
 
-fn reply(replica: u64, has_log: bool) -> Option<GreetReply> {
-    Some(GreetReply { replica, has_log, of_you: None })
+fn reply(replica: u64, has_log: bool) -> Option<HandshakeResponse> {
+    Some(HandshakeResponse { replica, has_log, peer_record: None })
 }
 
 /// Replica 101 of coordinator 1 leads 101, 202 and 303; `learners` are of coordinator 3.
-fn led(learners: &[u64]) -> Status {
-    let member = |replica: u64, is_voter| MemberStatus {
-        member: Member { replica, node: replica % 100, addr: String::new() },
+fn leader_status(learners: &[u64]) -> GroupStatus {
+    let member = |replica: u64, is_voter| RaftMemberStatus {
+        member: RaftMember { replica, node: replica % 100, addr: String::new() },
         is_voter,
     };
     let members = [101, 202, 303].map(|replica| member(replica, true)).into_iter();
-    Status {
+    GroupStatus {
         replica: 101,
-        role: Role::Leader,
-        last_log: Some(500),
-        committed: Some(500),
-        durable: Some(500),
+        role: RaftRole::Leader,
+        last_index: Some(500),
+        commit_index: Some(500),
+        durable_index: Some(500),
         membership_index: Some(10),
         members: members.chain(learners.iter().map(|&replica| member(replica, false))).collect(),
-        matched: [(202, Some(500)), (303, Some(400))].into(),
+        matched_indexes: [(202, Some(500)), (303, Some(400))].into(),
         voters: [101, 202, 303].into(),
-        ..Status::default()
+        ..GroupStatus::default()
     }
 }
 
 #[test]
 fn a_group_is_born_by_the_first_and_only_where_nobody_has_a_log() {
-    let empty = Status { replica: 101, ..Status::default() };
-    let born = |me: u64, status: &Status, others: [Option<GreetReply>; 2]| {
+    let empty = GroupStatus { replica: 101, ..GroupStatus::default() };
+    let born = |me: u64, status: &GroupStatus, others: [Option<HandshakeResponse>; 2]| {
         let nodes = (1..=3).filter(|id| *id != me).map(NodeId);
-        council(me).founders(status, &nodes.zip(others).collect::<Vec<_>>())
+        coordinator_peers(me).bootstrap_members(status, &nodes.zip(others).collect::<Vec<_>>())
     };
     let replicas = born(1, &empty, [reply(202, false), reply(303, false)]).unwrap();
     assert_eq!(
@@ -56,33 +60,33 @@ fn a_group_is_born_by_the_first_and_only_where_nobody_has_a_log() {
     assert_eq!(born(1, &empty, [reply(202, false), None]), None, "the silent one may have the catalog");
     assert_eq!(born(1, &empty, [reply(202, false), reply(303, true)]), None);
     assert_eq!(born(2, &empty, [reply(101, false), reply(303, false)]), None, "one gives birth");
-    assert_eq!(born(1, &led(&[]), [reply(202, false), reply(303, false)]), None);
+    assert_eq!(born(1, &leader_status(&[]), [reply(202, false), reply(303, false)]), None);
 }
 
 #[test]
 fn a_newcomer_is_filled_before_it_gets_the_vote_of_its_predecessor() {
-    assert_eq!(next(&led(&[]), 3, 403), Step::Add);
-    let mut status = led(&[403]);
-    assert_eq!(next(&status, 3, 403), Step::Wait, "it has nothing yet");
-    status.matched.insert(403, Some(480));
-    assert_eq!(next(&status, 3, 403), Step::Swap([101, 202, 403].into()));
-    assert_eq!(next(&status, 3, 503), Step::Drop(403), "that directory is gone too");
-    assert_eq!(next(&status, 2, 202), Step::Wait);
-    assert_eq!(next(&Status { role: Role::Follower, ..status }, 3, 403), Step::Wait);
+    assert_eq!(next_join_step(&leader_status(&[]), 3, 403), JoinStep::AddLearner);
+    let mut status = leader_status(&[403]);
+    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "it has nothing yet");
+    status.matched_indexes.insert(403, Some(480));
+    assert_eq!(next_join_step(&status, 3, 403), JoinStep::ChangeVoters([101, 202, 403].into()));
+    assert_eq!(next_join_step(&status, 3, 503), JoinStep::RemoveLearner(403), "that directory is gone too");
+    assert_eq!(next_join_step(&status, 2, 202), JoinStep::Wait);
+    assert_eq!(next_join_step(&GroupStatus { role: RaftRole::Follower, ..status }, 3, 403), JoinStep::Wait);
 }
 
 #[test]
 fn an_old_copy_and_a_replaced_coordinator_are_told_from_one_that_was_away() {
-    let status = led(&[]);
-    let verdict = |replica, last| outdated(known(&status, replica).unwrap(), last);
+    let status = leader_status(&[]);
+    let verdict = |replica, last| staleness_reason(peer_record(&status, replica).unwrap(), last);
     assert_eq!(verdict(303, 400), None, "it lacks what came since");
     assert!(verdict(303, 399).unwrap().contains("old copy"));
     assert!(verdict(203, 900).unwrap().contains("replaced"));
-    assert_eq!(known(&Status { role: Role::Follower, ..led(&[]) }, 303), None);
+    assert_eq!(peer_record(&GroupStatus { role: RaftRole::Follower, ..leader_status(&[]) }, 303), None);
 }
 
 #[test]
 fn an_id_tells_whose_it_is_and_fits_32_bits() {
-    assert_eq!(draw(3, [0; 4]), 103);
-    assert!(draw(99, [0xff; 4]) < 1 << 32 && draw(99, [0xff; 4]) % 100 == 99);
+    assert_eq!(new_replica_id(3, [0; 4]), 103);
+    assert!(new_replica_id(99, [0xff; 4]) < 1 << 32 && new_replica_id(99, [0xff; 4]) % 100 == 99);
 }

@@ -1,46 +1,48 @@
 //! One running coordinator: the composition of everything here.
 
-use crate::admission::Council;
-use crate::data_dir::DataDir;
-use crate::handler::Handler;
-use crate::insight::Insight;
-use crate::machine::CatalogMachine;
-use crate::proposer::Proposer;
-use crate::reconcile::{Reconcile, beat};
-use crate::secret::Secret;
-use crate::settings::Settings;
-use crate::watching::Watching;
+use crate::coordinator_join::CoordinatorPeers;
+use crate::data_dir::CoordinatorDataDir;
+use crate::handler::CoordinatorHandler;
+use crate::leader_view::LeaderView;
+use crate::metadata_watch::MetadataWatchHandler;
+use crate::proposer::CommandProposer;
+use crate::reconciler::{ClusterReconciler, send_heartbeats};
+use crate::secret::ClusterSecret;
+use crate::settings::CoordinatorSettings;
+use crate::state_machine::MetadataStateMachine;
 use docent_journal::Journal;
-use docent_proto::internal::Service;
-use docent_raft::{Group, Host, Machine};
-use docent_rpc::{Identity, Peers, RaftTransport, Server, guests};
-use docent_runtime::telemetry::Metrics;
-use docent_runtime::{Background, Clock, OnExit, Platform, Port, Supervisor, Threads, entropy};
-use docent_types::catalog::Catalog;
-use docent_types::{ClusterId, Error, Kind, Result};
+use docent_proto::internal::ServiceId;
+use docent_raft::{MultiRaft, RaftGroup, StateMachine};
+use docent_rpc::{GrpcPeerClient, ProcessIdentity, RaftTransport, RpcServer, admission};
+use docent_runtime::telemetry::MetricsExporter;
+use docent_runtime::{
+    BackgroundRuntime, BlockingExecutor, Clock, LimitedListener, OnExit, Platform, Supervisor, entropy,
+};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{ClusterId, Error, ErrorKind, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// The coordinators' raft group; shards have higher ones (`ShardId::group`).
-pub const GROUP: u64 = 0;
+pub const METADATA_GROUP: u64 = 0;
 /// Beats a time-out, so that two lost ones do no harm.
-const BEATS_PER_TIMEOUT: u32 = 4;
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// The time allowed for leadership transfer at shutdown.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running coordinator.
 pub struct Coordinator {
-    settings: Settings,
+    settings: CoordinatorSettings,
     cluster: ClusterId,
     supervisor: Supervisor,
-    threads: Threads,
-    council: Council,
-    host: Host,
-    group: Group,
-    machine: Arc<CatalogMachine>,
+    threads: BlockingExecutor,
+    coordinator_peers: CoordinatorPeers,
+    multi_raft: MultiRaft,
+    group: RaftGroup,
+    state_machine: Arc<MetadataStateMachine>,
     journal: Journal,
-    _dir: DataDir,
+    _dir: CoordinatorDataDir,
 }
 
 impl std::fmt::Debug for Coordinator {
@@ -59,10 +61,10 @@ impl Coordinator {
     /// # Errors
     /// Bad settings, secret or data directory, a port in use, storage that cannot be read: each names the setting or the path.
     pub async fn start(
-        settings: Settings,
+        settings: CoordinatorSettings,
         platform: Platform,
         supervisor: Supervisor,
-        metrics: Option<Metrics>,
+        metrics: Option<MetricsExporter>,
     ) -> Result<Coordinator> {
         settings.validate()?;
         // The port first: one in use must fail before anything is written.
@@ -75,11 +77,12 @@ impl Coordinator {
             };
             Error::invalid("listen", message)
         })?;
-        let port = Port::new("internal", listener, guests::limits(platform.descriptors));
-        let secret = Secret::read(&settings.secret_file)?;
-        let coordinator = Coordinator::open(settings, secret.cluster(), &platform, &supervisor).await?;
+        let port = LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
+        let secret = ClusterSecret::read(&settings.secret_file)?;
+        let coordinator = Coordinator::open(settings, secret.cluster_id(), &platform, &supervisor).await?;
         coordinator.serve(port, secret, platform.clock, metrics)?;
-        let attend = coordinator.council.clone().attend(coordinator.group.clone(), supervisor.clone());
+        let attend =
+            coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
         supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, attend);
         Ok(coordinator)
     }
@@ -89,105 +92,144 @@ impl Coordinator {
     ///
     /// # Errors
     /// `Conflict` where there is nothing to go on from, or enough of the others run.
-    pub async fn recover(settings: Settings, platform: Platform, supervisor: Supervisor) -> Result<u64> {
+    pub async fn recover(settings: CoordinatorSettings, platform: Platform, supervisor: Supervisor) -> Result<u64> {
         settings.validate()?;
-        let cluster = Secret::read(&settings.secret_file)?.cluster();
-        let (disk, host, council) = Coordinator::prepare(&settings, cluster, &platform, &supervisor).await?;
-        let last = host.logs().into_iter().find(|(group, _)| *group == GROUP).map(|(_, last)| last);
+        let cluster = ClusterSecret::read(&settings.secret_file)?.cluster_id();
+        let (disk, host, council) =
+            Coordinator::open_storage_and_raft(&settings, cluster, &platform, &supervisor).await?;
+        let last =
+            host.last_log_indexes().into_iter().find(|(group, _)| *group == METADATA_GROUP).map(|(_, last)| last);
         let last = last.ok_or_else(|| {
             let dir = settings.data_dir.display();
-            Error::new(Kind::Conflict, format!("{dir} has no catalog: recover from a coordinator that still has one"))
+            Error::new(
+                ErrorKind::Conflict,
+                format!("{dir} has no catalog: recover from a coordinator that still has one"),
+            )
         })?;
-        council.check_lost(disk.replica).await?;
-        let me = council.member(settings.node(), disk.replica);
+        council.check_majority_is_lost(disk.replica_id).await?;
+        let me = council.raft_member(settings.node_id(), disk.replica_id);
         let me = me.ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
-        let alone = host.force_sole_voter(GROUP, &me, last).await;
+        let alone = host.force_sole_voter(METADATA_GROUP, &me, last).await;
         disk.journal.close();
-        alone.map_err(|error| internal("make this coordinator the only one", error))
+        alone.map_err(|error| internal_error("make this coordinator the only one", error))
     }
 
     /// From disk to a host without groups.
-    async fn prepare(
-        settings: &Settings,
+    async fn open_storage_and_raft(
+        settings: &CoordinatorSettings,
         cluster: ClusterId,
         platform: &Platform,
         supervisor: &Supervisor,
-    ) -> Result<(Storage, Host, Council)> {
+    ) -> Result<(CoordinatorStorage, MultiRaft, CoordinatorPeers)> {
         let (owned, ground, tasks) = (settings.clone(), platform.clone(), supervisor.clone());
-        let opened = platform.threads.blocking(move || storage(&owned, cluster, &ground, &tasks)).await;
-        let disk = opened.map_err(|error| internal("open the data directory", error))??;
-        let identity = Arc::new(Identity::default());
+        let opened = platform.threads.run_blocking(move || open_storage(&owned, cluster, &ground, &tasks)).await;
+        let disk = opened.map_err(|error| internal_error("open the data directory", error))??;
+        let identity = Arc::new(ProcessIdentity::default());
         identity.set_cluster(cluster)?;
-        identity.set_node(settings.node())?;
-        settings.members().iter().for_each(|(node, addr)| identity.learn(*node, addr));
-        let peers = Peers::new(identity, platform.net.clone(), Background::default());
+        identity.set_node(settings.node_id())?;
+        settings.members().iter().for_each(|(node, addr)| identity.set_address(*node, addr));
+        let peers = GrpcPeerClient::new(identity, platform.net.clone(), BackgroundRuntime::default());
         let transport = Arc::new(RaftTransport::new(peers.clone(), supervisor.clone()));
         let raft = settings.raft.clone();
-        let host = Host::new(disk.journal.clone(), platform, disk.dir.snapshots(), transport, supervisor.clone(), raft);
-        let host = host.map_err(|error| internal("start raft", error))?;
-        Ok((disk, host, Council { me: settings.node(), members: settings.members(), peers }))
+        let host = MultiRaft::new(
+            disk.journal.clone(),
+            platform,
+            disk.dir.snapshot_dir(),
+            transport,
+            supervisor.clone(),
+            raft,
+        );
+        let host = host.map_err(|error| internal_error("start raft", error))?;
+        Ok((disk, host, CoordinatorPeers { local_id: settings.node_id(), members: settings.members(), client: peers }))
     }
 
     /// From disk to an open raft group, nothing served yet.
     async fn open(
-        settings: Settings,
+        settings: CoordinatorSettings,
         cluster: ClusterId,
         platform: &Platform,
         supervisor: &Supervisor,
     ) -> Result<Coordinator> {
-        let (mut disk, host, council) = Coordinator::prepare(&settings, cluster, platform, supervisor).await?;
-        if let Some((_, last)) = host.logs().into_iter().find(|(group, _)| *group == GROUP)
-            && let Some(why) = council.outdated(disk.replica, last).await
+        let (mut disk, host, council) =
+            Coordinator::open_storage_and_raft(&settings, cluster, platform, supervisor).await?;
+        if let Some((_, last)) = host.last_log_indexes().into_iter().find(|(group, _)| *group == METADATA_GROUP)
+            && let Some(why) = council.stale_data_dir_reason(disk.replica_id, last).await
         {
             tracing::error!(dir = %settings.data_dir.display(), "{why}; it begins anew, and the others fill it");
-            disk.begin_anew(&host, platform, settings.id).await?;
+            disk.reset_replica(&host, platform, settings.id).await?;
         }
-        let mut group = host.open(GROUP, disk.replica, disk.machine.clone()).await;
-        if let Err(docent_raft::Error::WrongReplica { ours, .. }) = group {
+        let mut group = host.open_group(METADATA_GROUP, disk.replica_id, disk.state_machine.clone()).await;
+        if let Err(docent_raft::GroupError::WrongReplica { ours, .. }) = group {
             // It ended while it began anew.
-            host.destroy(GROUP, ours)
+            host.delete_replica(METADATA_GROUP, ours)
                 .await
-                .map_err(|error| internal("remove an old log of the coordinators", error))?;
-            group = host.open(GROUP, disk.replica, disk.machine.clone()).await;
+                .map_err(|error| internal_error("remove an old log of the coordinators", error))?;
+            group = host.open_group(METADATA_GROUP, disk.replica_id, disk.state_machine.clone()).await;
         }
-        let group = group.map_err(|error| internal("open the coordinators' raft group", error))?;
+        let group = group.map_err(|error| internal_error("open the coordinators' raft group", error))?;
         let (supervisor, threads) = (supervisor.clone(), platform.threads);
-        let Storage { dir, journal, machine, .. } = disk;
-        Ok(Coordinator { settings, cluster, supervisor, threads, council, host, group, machine, journal, _dir: dir })
+        let CoordinatorStorage { dir, journal, state_machine: machine, .. } = disk;
+        Ok(Coordinator {
+            settings,
+            cluster,
+            supervisor,
+            threads,
+            coordinator_peers: council,
+            multi_raft: host,
+            group,
+            state_machine: machine,
+            journal,
+            _dir: dir,
+        })
     }
 
-    fn serve(&self, port: Port, secret: Secret, clock: Arc<dyn Clock>, metrics: Option<Metrics>) -> Result<()> {
-        let proposer = Proposer::new(self.group.clone());
-        let insight = Arc::new(Insight::new(self.machine.clone(), clock.monotonic()));
-        let drawn_key = entropy::bytes().map_err(|error| internal("draw a placement key", error))?;
-        let policy = Arc::new(self.settings.policy(self.cluster, drawn_key)?);
-        let requests = Arc::new(Handler {
+    fn serve(
+        &self,
+        port: LimitedListener,
+        secret: ClusterSecret,
+        clock: Arc<dyn Clock>,
+        metrics: Option<MetricsExporter>,
+    ) -> Result<()> {
+        let proposer = CommandProposer::new(self.group.clone());
+        let insight = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
+        let drawn_key = entropy::bytes().map_err(|error| internal_error("draw a placement key", error))?;
+        let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
+        let requests = Arc::new(CoordinatorHandler {
             policy: policy.clone(),
             proposer: proposer.clone(),
-            insight: insight.clone(),
+            leader_view: insight.clone(),
             secret,
             clock: clock.clone(),
         });
-        let handlers: Vec<(Service, Arc<dyn docent_rpc::Handler>)> =
-            vec![(Service::Coordinator, requests), (Service::Catalog, Arc::new(Watching::new(self.catalog())))];
+        let handlers: Vec<(ServiceId, Arc<dyn docent_rpc::RpcHandler>)> = vec![
+            (ServiceId::Coordinator, requests),
+            (ServiceId::MetadataWatch, Arc::new(MetadataWatchHandler::new(self.watch_metadata()))),
+        ];
         for (service, handler) in &handlers {
-            self.council.peers.serve_locally(*service, handler.clone());
+            self.coordinator_peers.client.serve_locally(*service, handler.clone());
         }
-        let identity = self.council.peers.identity().clone();
-        let render = metrics.map(|metrics| Arc::new(move || metrics.render()) as docent_rpc::Render);
-        Server::new(self.supervisor.clone(), identity, handlers, Some(self.host.clone())).serve(
+        let identity = self.coordinator_peers.client.identity().clone();
+        let render = metrics.map(|metrics| Arc::new(move || metrics.render()) as docent_rpc::MetricsRenderer);
+        RpcServer::new(self.supervisor.clone(), identity, handlers, Some(self.multi_raft.clone())).serve(
             port,
-            &Background::default(),
+            &BackgroundRuntime::default(),
             render,
         );
 
-        let (me, beats) = (policy.me, policy.node_timeout / BEATS_PER_TIMEOUT);
+        let (me, beats) = (policy.local_id, policy.node_timeout / HEARTBEATS_PER_TIMEOUT);
         let interval = Duration::from_millis(self.settings.reconcile_interval_ms);
-        let catalog = self.catalog();
-        let reconcile = Reconcile { policy, proposer: proposer.clone(), insight, catalog, clock, interval };
+        let catalog = self.watch_metadata();
+        let reconcile = ClusterReconciler {
+            policy,
+            proposer: proposer.clone(),
+            leader_view: insight,
+            metadata: catalog,
+            clock,
+            interval,
+        };
         let supervisor = &self.supervisor;
         supervisor.spawn("coordinator plan", OnExit::Fatal, reconcile.run(supervisor.clone()));
-        let beat = beat(me, proposer, self.council.peers.clone(), beats, supervisor.clone());
+        let beat = send_heartbeats(me, proposer, self.coordinator_peers.client.clone(), beats, supervisor.clone());
         supervisor.spawn("coordinator heartbeat", OnExit::Fatal, beat);
         Ok(())
     }
@@ -198,24 +240,24 @@ impl Coordinator {
     }
 
     /// The catalog as applied here, and its changes.
-    pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
-        self.machine.watch()
+    pub fn watch_metadata(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
+        self.state_machine.watch()
     }
 
     /// The coordinators' raft group.
-    pub fn group(&self) -> &Group {
+    pub fn group(&self) -> &RaftGroup {
         &self.group
     }
 
     /// Hands leadership over, ends every task of the supervisor, and leaves a data directory that opens without replay. `false` if
     /// some task did not end within `within`; nothing is lost by that.
     pub async fn shutdown(self, within: Duration) -> bool {
-        self.hand_over().await;
+        self.transfer_leadership().await;
         // The group first: its last writes need the journal's task, where that is one.
-        let closed = tokio::time::timeout(within, self.host.shutdown()).await.is_ok();
+        let closed = tokio::time::timeout(within, self.multi_raft.shutdown()).await.is_ok();
         let is_orderly = self.supervisor.shutdown(within).await && closed;
-        let (machine, journal, dir) = (self.machine, self.journal, self._dir);
-        let closed = self.threads.blocking(move || {
+        let (machine, journal, dir) = (self.state_machine, self.journal, self._dir);
+        let closed = self.threads.run_blocking(move || {
             if let Err(error) = machine.flush() {
                 tracing::warn!(%error, "the catalog's file could not be written; the next start replays the journal");
             }
@@ -226,14 +268,14 @@ impl Coordinator {
     }
 
     /// An election less for the others to wait for. Best effort: without it they hold one.
-    async fn hand_over(&self) {
+    async fn transfer_leadership(&self) {
         let status = self.group.status();
         if !status.is_leader() {
             return;
         }
-        let others = status.matched.iter().filter(|(replica, _)| status.voters.contains(replica));
+        let others = status.matched_indexes.iter().filter(|(replica, _)| status.voters.contains(replica));
         if let Some((to, _)) = others.max_by_key(|(_, matched)| **matched)
-            && let Err(error) = self.group.transfer_leader(*to, HAND_OVER_WITHIN).await
+            && let Err(error) = self.group.transfer_leadership(*to, LEADERSHIP_TRANSFER_TIMEOUT).await
         {
             tracing::debug!(%error, "leadership was not handed over");
         }
@@ -241,48 +283,53 @@ impl Coordinator {
 }
 
 /// The opened contents of the data directory.
-struct Storage {
-    dir: DataDir,
+struct CoordinatorStorage {
+    dir: CoordinatorDataDir,
     journal: Journal,
-    machine: Arc<CatalogMachine>,
+    state_machine: Arc<MetadataStateMachine>,
     /// The id of the replica whose log it is.
-    replica: u64,
+    replica_id: u64,
 }
 
-impl Storage {
+impl CoordinatorStorage {
     /// Forgets the catalog and its log. What takes their place is another replica, which the others fill.
-    async fn begin_anew(&mut self, host: &Host, platform: &Platform, coordinator: u64) -> Result<()> {
-        let last = self.replica;
-        self.replica = self.dir.renew(platform.disk.as_ref(), coordinator)?;
-        let destroyed = host.destroy(GROUP, last).await;
-        destroyed.map_err(|error| internal("remove an old log of the coordinators", error))?;
-        self.machine = Arc::new(CatalogMachine::open(platform.disk.clone(), self.dir.catalog_file())?);
+    async fn reset_replica(&mut self, host: &MultiRaft, platform: &Platform, coordinator: u64) -> Result<()> {
+        let last = self.replica_id;
+        self.replica_id = self.dir.reset_replica_id(platform.disk.as_ref(), coordinator)?;
+        let destroyed = host.delete_replica(METADATA_GROUP, last).await;
+        destroyed.map_err(|error| internal_error("remove an old log of the coordinators", error))?;
+        self.state_machine = Arc::new(MetadataStateMachine::open(platform.disk.clone(), self.dir.metadata_file())?);
         Ok(())
     }
 }
 
 /// Everything that blocks on the disk.
-fn storage(settings: &Settings, cluster: ClusterId, platform: &Platform, supervisor: &Supervisor) -> Result<Storage> {
-    let dir = DataDir::open(platform.disk.as_ref(), &settings.data_dir, cluster, settings.id)?;
-    let replica = dir.replica(platform.disk.as_ref(), settings.id)?;
-    let machine = CatalogMachine::open(platform.disk.clone(), dir.catalog_file())?;
-    let options = docent_journal::Options {
+fn open_storage(
+    settings: &CoordinatorSettings,
+    cluster: ClusterId,
+    platform: &Platform,
+    supervisor: &Supervisor,
+) -> Result<CoordinatorStorage> {
+    let dir = CoordinatorDataDir::open(platform.disk.as_ref(), &settings.data_dir, cluster, settings.id)?;
+    let replica = dir.load_or_create_replica_id(platform.disk.as_ref(), settings.id)?;
+    let machine = MetadataStateMachine::open(platform.disk.clone(), dir.metadata_file())?;
+    let options = docent_journal::JournalOptions {
         segment_bytes_max: settings.journal.segment_bytes_max,
         cache_bytes_max: settings.journal.cache_bytes_max,
-        ..docent_journal::Options::new(dir.journal())
+        ..docent_journal::JournalOptions::new(dir.journal_dir())
     };
     let journal = Journal::start(options, platform.disk.clone(), platform, supervisor)
-        .map_err(|error| internal("open the journal", error))?;
-    Ok(Storage { dir, journal, machine: Arc::new(machine), replica })
+        .map_err(|error| internal_error("open the journal", error))?;
+    Ok(CoordinatorStorage { dir, journal, state_machine: Arc::new(machine), replica_id: replica })
 }
 
 /// The whole chain of causes, because nobody asks this error for its source any more.
-fn internal(action: &str, error: impl std::error::Error) -> Error {
+fn internal_error(action: &str, error: impl std::error::Error) -> Error {
     let mut message = format!("cannot {action}: {error}");
     let mut source = error.source();
     while let Some(cause) = source {
         message.push_str(&format!(": {cause}"));
         source = cause.source();
     }
-    Error::new(Kind::Internal, message)
+    Error::new(ErrorKind::Internal, message)
 }

@@ -1,61 +1,68 @@
 //! A coordinator's data directory: whose it is, and that only one process has it.
 
-use crate::{admission, state_file};
+use crate::{coordinator_join, state_file};
 use docent_runtime::disk::{Disk, DiskLock};
 use docent_runtime::entropy;
-use docent_types::{ClusterId, Error, Kind, Result};
+use docent_types::{ClusterId, Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// An open data directory; closed when it is dropped.
-pub(crate) struct DataDir {
+pub(crate) struct CoordinatorDataDir {
     path: PathBuf,
     _lock: Box<dyn DiskLock>,
 }
 
 /// The directory's owner, written at the first start.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Owner {
+struct DataDirOwner {
     cluster: ClusterId,
     coordinator: u64,
 }
 
-impl DataDir {
+impl CoordinatorDataDir {
     /// Opens or creates the directory of this coordinator of this cluster, its owner's alone; refuses one in use and one of another owner.
-    pub(crate) fn open(disk: &dyn Disk, path: &Path, cluster: ClusterId, coordinator: u64) -> Result<DataDir> {
-        let failed = |error: io::Error| refuse(Kind::Invalid, format!("data directory {}: {error}", path.display()));
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        path: &Path,
+        cluster: ClusterId,
+        coordinator: u64,
+    ) -> Result<CoordinatorDataDir> {
+        let failed = |error: io::Error| {
+            data_dir_error(ErrorKind::Invalid, format!("data directory {}: {error}", path.display()))
+        };
         disk.create_private_dir(path).map_err(failed)?;
         let lock = disk.lock(&path.join("lock")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
                 let message =
                     format!("data directory {} is in use by another process; stop that one first", path.display());
-                refuse(Kind::Conflict, message)
+                data_dir_error(ErrorKind::Conflict, message)
             }
             _ => failed(error),
         })?;
-        let dir = DataDir { path: path.to_owned(), _lock: lock };
-        dir.claim(disk, Owner { cluster, coordinator })?;
+        let dir = CoordinatorDataDir { path: path.to_owned(), _lock: lock };
+        dir.claim(disk, DataDirOwner { cluster, coordinator })?;
         Ok(dir)
     }
 
-    fn claim(&self, disk: &dyn Disk, ours: Owner) -> Result<()> {
+    fn claim(&self, disk: &dyn Disk, ours: DataDirOwner) -> Result<()> {
         let file = self.path.join("coordinator.bin");
-        let theirs = state_file::read::<Owner>(disk, &file, "the data directory's owner")?;
+        let theirs = state_file::read::<DataDirOwner>(disk, &file, "the data directory's owner")?;
         let shown = self.path.display();
         match theirs {
             None => state_file::write(disk, &file, &ours),
             Some(theirs) if theirs == ours => Ok(()),
-            Some(Owner { cluster, .. }) if cluster != ours.cluster => Err(refuse(
-                Kind::Conflict,
+            Some(DataDirOwner { cluster, .. }) if cluster != ours.cluster => Err(data_dir_error(
+                ErrorKind::Conflict,
                 format!(
                     "data directory {shown} belongs to cluster {cluster}, the secret file to cluster {}; \
                      give each cluster its own data_dir and secret_file",
                     ours.cluster
                 ),
             )),
-            Some(Owner { coordinator, .. }) => Err(refuse(
-                Kind::Conflict,
+            Some(DataDirOwner { coordinator, .. }) => Err(data_dir_error(
+                ErrorKind::Conflict,
                 format!(
                     "data directory {shown} belongs to coordinator {coordinator}, this is coordinator {}; \
                      correct id or data_dir",
@@ -67,42 +74,43 @@ impl DataDir {
 
     /// The replica whose log lies here. Its id lies beside the log: a log that is gone takes its id with it, and what is left of the catalog
     /// goes too.
-    pub(crate) fn replica(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
+    pub(crate) fn load_or_create_replica_id(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
         let known = state_file::read::<u64>(disk, &self.replica_file(), "the id of the coordinator's replica")?;
-        known.map_or_else(|| self.renew(disk, coordinator), Ok)
+        known.map_or_else(|| self.reset_replica_id(disk, coordinator), Ok)
     }
 
     /// Begins the life of another replica here.
-    pub(crate) fn renew(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
-        let failed = |error: io::Error| refuse(Kind::Internal, format!("{}: {error}", self.path.display()));
-        match disk.remove(&self.catalog_file()) {
+    pub(crate) fn reset_replica_id(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
+        let failed =
+            |error: io::Error| data_dir_error(ErrorKind::Internal, format!("{}: {error}", self.path.display()));
+        match disk.remove(&self.metadata_file()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => disk.sync_dir(&self.path).map_err(failed)?,
         }
-        let replica = admission::draw(coordinator, entropy::bytes().map_err(failed)?);
-        disk.create_dir_all(&self.journal()).map_err(failed)?;
+        let replica = coordinator_join::new_replica_id(coordinator, entropy::bytes().map_err(failed)?);
+        disk.create_dir_all(&self.journal_dir()).map_err(failed)?;
         state_file::write(disk, &self.replica_file(), &replica)?;
         Ok(replica)
     }
 
     fn replica_file(&self) -> PathBuf {
-        self.journal().join("replica.bin")
+        self.journal_dir().join("replica.bin")
     }
 
-    pub(crate) fn catalog_file(&self) -> PathBuf {
+    pub(crate) fn metadata_file(&self) -> PathBuf {
         self.path.join("catalog.bin")
     }
 
-    pub(crate) fn journal(&self) -> PathBuf {
+    pub(crate) fn journal_dir(&self) -> PathBuf {
         self.path.join("journal")
     }
 
-    pub(crate) fn snapshots(&self) -> PathBuf {
+    pub(crate) fn snapshot_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 }
 
-fn refuse(kind: Kind, message: String) -> Error {
+fn data_dir_error(kind: ErrorKind, message: String) -> Error {
     Error { field: Some("data_dir".to_owned()), ..Error::new(kind, message) }
 }
 
@@ -116,8 +124,8 @@ mod tests {
     fn a_directory_has_one_owner_and_one_user() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b");
-        let open = |cluster, id| DataDir::open(&RealDisk, &path, ClusterId(cluster), id).map(drop);
-        let held = DataDir::open(&RealDisk, &path, ClusterId(1), 1).unwrap();
+        let open = |cluster, id| CoordinatorDataDir::open(&RealDisk, &path, ClusterId(cluster), id).map(drop);
+        let held = CoordinatorDataDir::open(&RealDisk, &path, ClusterId(1), 1).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
         assert!(open(1, 1).unwrap_err().message.contains("in use"));
         drop(held);
@@ -134,7 +142,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");
         std::fs::write(&path, "").unwrap();
-        let error = DataDir::open(&RealDisk, &path.join("below"), ClusterId(1), 1).err().unwrap();
+        let error = CoordinatorDataDir::open(&RealDisk, &path.join("below"), ClusterId(1), 1).err().unwrap();
         assert!(error.message.contains("file/below"), "{error}");
     }
 }

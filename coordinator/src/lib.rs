@@ -23,24 +23,24 @@
 //!
 //! Member ids: coordinators have 1 to 99 (their position in the settings), nodes count up from 101 and are never given twice.
 
-mod admission;
-pub mod catalog;
 pub mod coordinator;
+mod coordinator_join;
 mod data_dir;
 pub mod handler;
-pub mod health;
-mod insight;
-pub mod machine;
+mod leader_view;
+pub mod liveness;
+pub mod metadata;
+pub mod metadata_watch;
 mod moves;
-pub mod plan;
+pub mod planner;
 mod problems;
 pub mod proposer;
-mod reconcile;
+mod reconciler;
 pub mod secret;
 pub mod settings;
 mod state_file;
-pub mod watching;
+pub mod state_machine;
 
 pub use coordinator::Coordinator;
-pub use secret::{Secret, Token};
-pub use settings::Settings;
+pub use secret::{ClusterSecret, JoinToken};
+pub use settings::CoordinatorSettings;

@@ -1,29 +1,29 @@
 //! Puts commands into the coordinator's log and says what became of them.
 
-use crate::catalog::{Answer, Command, Outcome};
-use docent_raft::{Group, Member, ProposeError};
-use docent_types::{Error, Kind, NodeId, Result, codec};
+use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome};
+use docent_raft::{ProposeError, RaftGroup, RaftMember};
+use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use std::time::Duration;
 
 /// A handle on the log. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Proposer {
-    group: Group,
+pub struct CommandProposer {
+    group: RaftGroup,
 }
 
-impl Proposer {
+impl CommandProposer {
     /// Proposes to `group`.
-    pub fn new(group: Group) -> Proposer {
-        Proposer { group }
+    pub fn new(group: RaftGroup) -> CommandProposer {
+        CommandProposer { group }
     }
 
-    /// Waits until the command is applied here. `Kind::Unknown` means that it may yet be.
-    pub async fn propose(&self, command: &Command, within: Duration) -> Result<Answer> {
+    /// Waits until the command is applied here. `ErrorKind::Unknown` means that it may yet be.
+    pub async fn propose(&self, command: &CoordinatorCommand, within: Duration) -> Result<CommandOutput> {
         let outcome = match self.group.propose(codec::encode(command), within).await {
             Ok(committed) => {
-                codec::decode::<Outcome>("a catalog answer", &committed.response).and_then(|outcome| outcome)
+                codec::decode::<CoordinatorOutcome>("a catalog answer", &committed.response).and_then(|outcome| outcome)
             }
-            Err(error) => Err(refused(error)),
+            Err(error) => Err(from_propose_error(error)),
         };
         let kind = outcome.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
         metrics::counter!("docent_coordinator_proposals_total", "outcome" => kind).increment(1);
@@ -31,25 +31,25 @@ impl Proposer {
     }
 
     /// `NotLeader` with a hint unless this coordinator leads, as far as it knows.
-    pub fn lead(&self) -> Result<()> {
+    pub fn check_leader(&self) -> Result<()> {
         let status = self.group.status();
         if status.is_leader() { Ok(()) } else { Err(not_leader(status.leader)) }
     }
 
-    pub fn group(&self) -> &Group {
+    pub fn group(&self) -> &RaftGroup {
         &self.group
     }
 }
 
-fn not_leader(hint: Option<Member>) -> Error {
+fn not_leader(hint: Option<RaftMember>) -> Error {
     let message = match &hint {
         Some(leader) => format!("this coordinator is not the leader; coordinator {} is", leader.node),
         None => "the coordinators have no leader now; try again in a moment".to_owned(),
     };
-    Error::new(Kind::NotLeader, message).with_hint(hint.map(|leader| NodeId(leader.node)))
+    Error::new(ErrorKind::NotLeader, message).with_hint(hint.map(|leader| NodeId(leader.node)))
 }
 
-fn refused(error: ProposeError) -> Error {
+fn from_propose_error(error: ProposeError) -> Error {
     match error {
         ProposeError::NotLeader { hint, .. } => not_leader(hint),
         ProposeError::Overloaded { retry_after_ms, .. } => {
@@ -57,10 +57,12 @@ fn refused(error: ProposeError) -> Error {
             Error::overloaded(message, u32::try_from(retry_after_ms).unwrap_or(u32::MAX))
         }
         ProposeError::TooLarge { bytes, bytes_max, .. } => Error::new(
-            Kind::Invalid,
+            ErrorKind::Invalid,
             format!("the change has {bytes} bytes; the coordinator takes at most {bytes_max}"),
         ),
         // Everything else may have been, or may yet be, committed; that is never reported as a failure.
-        error => Error::new(Kind::Unknown, format!("the coordinator cannot say whether the change happened: {error}")),
+        error => {
+            Error::new(ErrorKind::Unknown, format!("the coordinator cannot say whether the change happened: {error}"))
+        }
     }
 }

@@ -1,13 +1,13 @@
 //! A shard's state out, for a backup, and what a shard is while one goes in.
 
-use crate::machine::applied_index;
-use crate::shards::Hosted;
-use docent_proto::internal::shard::{ExportPage, Standing, StateDigest, StateEnd};
-use docent_rpc::caller::Chunks;
+use crate::local_replica::LocalReplica;
+use crate::state_machine::applied_index;
+use docent_proto::internal::shard::{BackupTrailer, ExportPage, RestoreStatus, StateDigest};
+use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
-use docent_shard::digest::Digester;
+use docent_shard::digest::DigestBuilder;
 use docent_shard::restore;
-use docent_shard::view::View;
+use docent_shard::view::StateView;
 use docent_store::ShardView;
 use docent_types::{Error, Result, ShardId, codec};
 use futures::StreamExt;
@@ -22,73 +22,81 @@ const RETRY_AFTER_MS: u32 = 1_000;
 
 /// The error for a write to a shard under restore. The write went through the log, so no other replica would answer
 /// differently.
-pub fn restoring(shard: ShardId) -> Error {
+pub fn restoring_error(shard: ShardId) -> Error {
     let message = format!("shard {shard} is being restored from a backup and answers when all of it is in");
     Error::unavailable_for(message, RETRY_AFTER_MS)
 }
 
 /// Refuses to read a shard of which a part is missing.
-pub fn check_whole(hosted: &Hosted) -> Result<()> {
-    if hosted.is_alive.load(Ordering::Relaxed) {
+pub fn ensure_not_restoring(hosted: &LocalReplica) -> Result<()> {
+    if hosted.is_complete.load(Ordering::Relaxed) {
         return Ok(());
     }
     let view = hosted.store.view().map_err(Error::from)?;
-    match restore::standing(&view, hosted.id.keyspace)? {
+    match restore::restore_status(&view, hosted.shard_id.keyspace)? {
         // Another replica may be further.
-        restore::Standing::Restoring(..) => return Err(Error { retry_after_ms: None, ..restoring(hosted.id) }),
-        restore::Standing::Empty => {}
-        restore::Standing::Restored(_) | restore::Standing::Live => hosted.is_alive.store(true, Ordering::Relaxed),
+        restore::StoredRestoreStatus::Restoring(..) => {
+            return Err(Error { retry_after_ms: None, ..restoring_error(hosted.shard_id) });
+        }
+        restore::StoredRestoreStatus::Empty => {}
+        restore::StoredRestoreStatus::Restored(_) | restore::StoredRestoreStatus::Live => {
+            hosted.is_complete.store(true, Ordering::Relaxed)
+        }
     }
     Ok(())
 }
 
 /// The offset from this shard's log indexes to the stamps of its records.
-pub fn stamp_base(view: &dyn View, shard: ShardId) -> Result<u64> {
-    Ok(restore::lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.base))
+pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
+    Ok(restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base))
 }
 
 /// Reads the shard's restore status on the leader.
-pub async fn standing(hosted: &Hosted, deadline: Deadline) -> Result<Standing> {
-    let read = |view: &dyn View| restore::standing(view, hosted.id.keyspace);
-    let (standing, _) = hosted.read_leader(deadline, read).await?;
+pub async fn read_restore_status(hosted: &LocalReplica, deadline: Deadline) -> Result<RestoreStatus> {
+    let read = |view: &dyn StateView| restore::restore_status(view, hosted.shard_id.keyspace);
+    let (standing, _) = hosted.read_at_leader(deadline, read).await?;
     Ok(match standing {
-        restore::Standing::Empty => Standing::Empty,
-        restore::Standing::Restoring(backup, next) => Standing::Restoring(backup, next),
-        restore::Standing::Restored(backup) => Standing::Restored(backup),
-        restore::Standing::Live => Standing::Live,
+        restore::StoredRestoreStatus::Empty => RestoreStatus::Empty,
+        restore::StoredRestoreStatus::Restoring(backup, next) => RestoreStatus::Restoring(backup, next),
+        restore::StoredRestoreStatus::Restored(backup) => RestoreStatus::Restored(backup),
+        restore::StoredRestoreStatus::Live => RestoreStatus::Live,
     })
 }
 
 /// The progress of streaming a shard's state.
-enum At {
-    After(Option<Vec<u8>>, Digester),
-    Last(Digester),
+enum BackupCursor {
+    After(Option<Vec<u8>>, DigestBuilder),
+    Trailer(DigestBuilder),
     End,
 }
 
 /// The whole state of a shard, as `view` shows it.
-pub fn state_pages(hosted: &Hosted, view: Arc<ShardView>) -> Result<Chunks> {
+pub fn state_pages(hosted: &LocalReplica, view: Arc<ShardView>) -> Result<ChunkStream> {
     let position = applied_index(view.applied().map_err(Error::from)?)?;
-    let stamp = stamp_base(&*view, hosted.id)?.saturating_add(position);
-    let pages = futures::stream::try_unfold(At::After(None, Digester::default()), move |at| {
+    let stamp = sequence_base(&*view, hosted.shard_id)?.saturating_add(position);
+    let pages = futures::stream::try_unfold(BackupCursor::After(None, DigestBuilder::default()), move |at| {
         let view = view.clone();
         async move {
             let (page, next) = match at {
-                At::After(after, mut digester) => {
+                BackupCursor::After(after, mut digester) => {
                     let mut visit = |key: &[u8], value: &[u8]| digester.add(key, value);
-                    let page = restore::page(&*view, after.as_deref(), PAGE_BYTES, &mut visit)?;
+                    let page = restore::read_backup_page(&*view, after.as_deref(), PAGE_BYTES, &mut visit)?;
                     let next = match page.last_key {
-                        Some(last) => At::After(Some(last), digester),
-                        None => At::Last(digester),
+                        Some(last) => BackupCursor::After(Some(last), digester),
+                        None => BackupCursor::Trailer(digester),
                     };
                     (ExportPage::State(page.records), next)
                 }
-                At::Last(digester) => {
-                    let docent_shard::Digest { records, content, state } = digester.finish();
-                    let end = StateEnd { position, stamp, digest: StateDigest { records, content, state } };
-                    (ExportPage::StateEnd(end), At::End)
+                BackupCursor::Trailer(digester) => {
+                    let docent_shard::ShardDigest { record_count: records, content, state } = digester.finish();
+                    let end = BackupTrailer {
+                        log_index: position,
+                        max_sequence: stamp,
+                        digest: StateDigest { records, content, state },
+                    };
+                    (ExportPage::BackupTrailer(end), BackupCursor::End)
                 }
-                At::End => return Ok::<_, Error>(None),
+                BackupCursor::End => return Ok::<_, Error>(None),
             };
             Ok(Some((codec::encode(&page), next)))
         }

@@ -1,17 +1,17 @@
 //! Exports of one shard, as a stream of pages; the leader gives them.
 
-use crate::personal::Personal;
-use crate::shards::{Hosted, Shards, Users};
-use crate::snapshots;
+use crate::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use crate::user_query::UserQueryService;
+use crate::user_snapshots;
 use bytes::Bytes;
-use docent_proto::internal::shard::{Export, ExportPage, ExportWhat};
-use docent_rpc::Handler;
-use docent_rpc::caller::Chunks;
+use docent_proto::internal::shard::{ExportKind, ExportPage, ExportShardRequest};
+use docent_rpc::RpcHandler;
+use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_shard::erasure::imported_marks;
-use docent_shard::history::{Cursor, events, users};
-use docent_shard::item::items;
-use docent_shard::view::View;
+use docent_shard::history::{ExportCursor, export_events, scan_users};
+use docent_shard::item::scan_items;
+use docent_shard::view::StateView;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::{Error, Result, Slot, SlotRange, TenantId, UserId, codec};
@@ -24,40 +24,42 @@ use std::time::Duration;
 /// Payload of one page.
 const PAGE_BYTES: usize = 1 << 20;
 /// Users solved for one page of vectors.
-const PAGE_USERS: usize = 256;
+const USERS_PER_PAGE: usize = 256;
 /// Timeout for solving one page.
-const PAGE_TIME: Duration = Duration::from_secs(30);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct ExportService {
-    shards: Arc<Shards>,
-    personal: Personal,
+    shards: Arc<LocalReplicas>,
+    user_queries: UserQueryService,
 }
 
 impl ExportService {
     /// Exports of these shards.
-    pub fn new(shards: Arc<Shards>, personal: Personal) -> ExportService {
-        ExportService { shards, personal }
+    pub fn new(shards: Arc<LocalReplicas>, personal: UserQueryService) -> ExportService {
+        ExportService { shards, user_queries: personal }
     }
 
-    async fn open(self, export: Export, deadline: Deadline) -> Result<Chunks> {
+    async fn open(self, export: ExportShardRequest, deadline: Deadline) -> Result<ChunkStream> {
         let hosted = self.shards.get(export.shard)?;
         let view = match export.snapshot {
             Some(snapshot) => {
-                let (_, users) = self.shards.users(export.shard)?;
-                snapshots::snapshot_view(&hosted, &users, snapshot, deadline).await?
+                let (_, users) = self.shards.user_replica(export.shard)?;
+                user_snapshots::snapshot_view(&hosted, &users, snapshot, deadline).await?
             }
-            None => snapshots::current_view(&hosted, deadline).await?,
+            None => user_snapshots::current_view(&hosted, deadline).await?,
         };
         let tenant = export.tenant;
-        match export.what {
-            ExportWhat::State => crate::backup::state_pages(&hosted, view),
-            ExportWhat::Erasures => Ok(erasure_pages(view, tenant, hosted.slots, self.shards.users(export.shard)?.1)),
-            ExportWhat::Events { import } => Ok(event_pages(view, tenant, hosted.slots, import)),
-            ExportWhat::Items => Ok(item_pages(view, tenant, hosted.slots)),
-            ExportWhat::UserIds => Ok(user_id_pages(view, tenant, hosted.slots)),
-            ExportWhat::Users => Ok(user_pages(view, tenant, hosted.slots, self.shards.users(export.shard)?.1)),
-            ExportWhat::Vectors { version } => match self.shards.users(export.shard) {
+        match export.kind {
+            ExportKind::State => crate::backup::state_pages(&hosted, view),
+            ExportKind::Erasures => {
+                Ok(erasure_pages(view, tenant, hosted.slots, self.shards.user_replica(export.shard)?.1))
+            }
+            ExportKind::Events { import } => Ok(event_pages(view, tenant, hosted.slots, import)),
+            ExportKind::Items => Ok(item_pages(view, tenant, hosted.slots)),
+            ExportKind::UserIds => Ok(user_id_pages(view, tenant, hosted.slots)),
+            ExportKind::Users => Ok(user_pages(view, tenant, hosted.slots, self.shards.user_replica(export.shard)?.1)),
+            ExportKind::Vectors { version } => match self.shards.user_replica(export.shard) {
                 Ok((hosted, users)) => Ok(self.user_vector_pages(view, tenant, hosted, users, version)),
                 Err(_) => item_vector_pages(&self.shards, export.shard, version),
             },
@@ -66,37 +68,40 @@ impl ExportService {
 
     fn user_vector_pages(
         self,
-        view: Arc<dyn View>,
+        view: Arc<dyn StateView>,
         tenant: TenantId,
-        hosted: Arc<Hosted>,
-        users: Arc<Users>,
+        hosted: Arc<LocalReplica>,
+        users: Arc<UserReplicaState>,
         version: u64,
-    ) -> Chunks {
+    ) -> ChunkStream {
         let slots = (hosted.slots.first..hosted.slots.end).collect::<Vec<_>>();
         let chunks = futures::stream::iter(slots).then(move |slot| {
-            let (view, tenant, users, personal) = (view.clone(), tenant.clone(), users.clone(), self.personal.clone());
+            let (view, tenant, users, personal) =
+                (view.clone(), tenant.clone(), users.clone(), self.user_queries.clone());
             async move {
-                let ids = known_users(&*view, &tenant, SlotRange { first: slot, end: slot + 1 })?;
+                let ids = list_user_ids(&*view, &tenant, SlotRange { first: slot, end: slot + 1 })?;
                 let schema = personal.schema();
                 let mut pages = Vec::new();
-                for ids in ids.chunks(PAGE_USERS) {
+                for ids in ids.chunks(USERS_PER_PAGE) {
                     let histories = ids.iter().map(|id| {
-                        let history = users.machine.history(&*view, &tenant, id, personal.reading(&schema))?;
+                        let history =
+                            users.machine.history(&*view, &tenant, id, personal.event_interpretation(&schema))?;
                         Ok(history.filter(|history| history.consent.recommend).map(|history| (id.clone(), history)))
                     });
                     let histories: Vec<_> = histories.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
-                    let deadline = Deadline::after(PAGE_TIME);
-                    pages.push(ExportPage::Vectors(personal.vectors(histories, &tenant, version, deadline).await?));
+                    let deadline = Deadline::after(PAGE_TIMEOUT);
+                    pages
+                        .push(ExportPage::Vectors(personal.user_vectors(histories, &tenant, version, deadline).await?));
                 }
                 Ok::<_, Error>(pages)
             }
         });
-        flatten(chunks.boxed())
+        flatten_pages(chunks.boxed())
     }
 }
 
 /// Pages in one stream, empty ones left out.
-fn flatten(pages: futures::stream::BoxStream<'static, Result<Vec<ExportPage>>>) -> Chunks {
+fn flatten_pages(pages: futures::stream::BoxStream<'static, Result<Vec<ExportPage>>>) -> ChunkStream {
     let flat = pages.flat_map(|pages| match pages {
         Ok(pages) => futures::stream::iter(pages.into_iter().map(|page| Ok(codec::encode(&page))).collect::<Vec<_>>()),
         Err(error) => futures::stream::iter(vec![Err(error)]),
@@ -104,9 +109,9 @@ fn flatten(pages: futures::stream::BoxStream<'static, Result<Vec<ExportPage>>>) 
     flat.boxed()
 }
 
-fn known_users(view: &dyn View, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
+fn list_user_ids(view: &dyn StateView, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
     let mut ids = Vec::new();
-    users(view, tenant, slots, &mut |id, _| {
+    scan_users(view, tenant, slots, &mut |id, _| {
         ids.push(id);
         Ok(ControlFlow::Continue(()))
     })?;
@@ -114,23 +119,23 @@ fn known_users(view: &dyn View, tenant: &TenantId, slots: SlotRange) -> Result<V
 }
 
 /// The progress of an event export.
-enum At {
+enum EventExportCursor {
     Start,
-    After(Cursor),
+    After(ExportCursor),
     End,
 }
 
-fn event_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, import: Option<u32>) -> Chunks {
-    let pages = futures::stream::try_unfold(At::Start, move |at| {
+fn event_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange, import: Option<u32>) -> ChunkStream {
+    let pages = futures::stream::try_unfold(EventExportCursor::Start, move |at| {
         let (view, tenant) = (view.clone(), tenant.clone());
         async move {
             let after = match &at {
-                At::Start => None,
-                At::After(cursor) => Some(cursor),
-                At::End => return Ok(None),
+                EventExportCursor::Start => None,
+                EventExportCursor::After(cursor) => Some(cursor),
+                EventExportCursor::End => return Ok(None),
             };
-            let page = events(&*view, &tenant, slots, after, PAGE_BYTES)?;
-            let next = page.next.map_or(At::End, At::After);
+            let page = export_events(&*view, &tenant, slots, after, PAGE_BYTES)?;
+            let next = page.next.map_or(EventExportCursor::End, EventExportCursor::After);
             let events = page.events.into_iter().map(|kept| kept.event);
             let events = events.filter(|event| import.is_none() || event.import == import).collect();
             Ok(Some((codec::encode(&ExportPage::Events(events)), next)))
@@ -140,38 +145,46 @@ fn event_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, import: 
 }
 
 /// One page a slot: slots are small (a 4,096th of the keyspace), and a page is cut where one is not.
-fn slot_pages(slots: SlotRange, page: impl Fn(SlotRange) -> Result<Vec<ExportPage>> + Send + Sync + 'static) -> Chunks {
+fn slot_pages(
+    slots: SlotRange,
+    page: impl Fn(SlotRange) -> Result<Vec<ExportPage>> + Send + Sync + 'static,
+) -> ChunkStream {
     let slots = (slots.first..slots.end).map(|slot| SlotRange { first: slot, end: slot + 1 });
     let pages = futures::stream::iter(slots.collect::<Vec<_>>()).map(page);
-    flatten(pages.boxed())
+    flatten_pages(pages.boxed())
 }
 
 /// Items of one page.
-const PAGE_ITEMS: usize = 512;
+const ITEMS_PER_PAGE: usize = 512;
 
-fn item_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange) -> Chunks {
+fn item_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let mut found: Vec<ItemState> = Vec::new();
-        items(&*view, &tenant, slot, &mut |state| {
+        scan_items(&*view, &tenant, slot, &mut |state| {
             found.push(state);
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(found.chunks(PAGE_ITEMS).map(|page| ExportPage::Items(page.to_vec())).collect())
+        Ok(found.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::Items(page.to_vec())).collect())
     })
 }
 
-fn user_id_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange) -> Chunks {
+fn user_id_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
     slot_pages(slots, move |slot| {
-        let ids = known_users(&*view, &tenant, slot)?;
-        Ok(ids.chunks(PAGE_ITEMS).map(|page| ExportPage::UserIds(page.to_vec())).collect())
+        let ids = list_user_ids(&*view, &tenant, slot)?;
+        Ok(ids.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::UserIds(page.to_vec())).collect())
     })
 }
 
 /// Cut by bytes: a user may block thousands of items.
-fn user_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, users: Arc<Users>) -> Chunks {
+fn user_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    slots: SlotRange,
+    users: Arc<UserReplicaState>,
+) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let (mut pages, mut page, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for id in known_users(&*view, &tenant, slot)? {
+        for id in list_user_ids(&*view, &tenant, slot)? {
             let Some(user) = users.machine.user(&*view, &tenant, &id)? else { continue };
             bytes += codec::encode(&user).len();
             page.push(user);
@@ -188,21 +201,26 @@ fn user_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, users: Ar
 }
 
 /// Erasure marks of one page. A mark has at most 4 KiB.
-const PAGE_MARKS: usize = 200;
+const ERASURE_MARKS_PER_PAGE: usize = 200;
 
-fn erasure_pages(view: Arc<dyn View>, tenant: TenantId, slots: SlotRange, users: Arc<Users>) -> Chunks {
+fn erasure_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    slots: SlotRange,
+    users: Arc<UserReplicaState>,
+) -> ChunkStream {
     let imported = imported_mark_pages(view.clone(), tenant.clone());
     let own = slot_pages(slots, move |slot| {
         let marks = users.machine.own_erasure_marks(&*view, &tenant, Slot(slot.first))?;
-        Ok(marks.chunks(PAGE_MARKS).map(|page| ExportPage::Erasures(page.to_vec())).collect())
+        Ok(marks.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::Erasures(page.to_vec())).collect())
     });
     // Every user shard has all imported marks, so only one of them sends them.
     if slots.first == 0 { own.chain(imported).boxed() } else { own }
 }
 
-fn imported_mark_pages(view: Arc<dyn View>, tenant: TenantId) -> Chunks {
+fn imported_mark_pages(view: Arc<dyn StateView>, tenant: TenantId) -> ChunkStream {
     let pages = futures::stream::try_unfold(None, move |last_sent: Option<ErasureMark>| {
-        let page = imported_marks(&*view, &tenant, last_sent.as_ref(), PAGE_MARKS).map(|marks| {
+        let page = imported_marks(&*view, &tenant, last_sent.as_ref(), ERASURE_MARKS_PER_PAGE).map(|marks| {
             let last = marks.last().cloned()?;
             Some((codec::encode(&ExportPage::Erasures(marks)), Some(last)))
         });
@@ -211,18 +229,18 @@ fn imported_mark_pages(view: Arc<dyn View>, tenant: TenantId) -> Chunks {
     pages.boxed()
 }
 
-fn item_vector_pages(shards: &Shards, shard: docent_types::ShardId, version: u64) -> Result<Chunks> {
-    let vectors = shards.items(shard)?.1.serving.index(version)?.retriever().vectors()?;
+fn item_vector_pages(shards: &LocalReplicas, shard: docent_types::ShardId, version: u64) -> Result<ChunkStream> {
+    let vectors = shards.item_replica(shard)?.1.serving.index(version)?.retriever().item_vectors()?;
     let rows = vectors.map(|(id, row)| (id.to_string(), row));
-    let pages = futures::stream::iter(rows).chunks(PAGE_ITEMS);
+    let pages = futures::stream::iter(rows).chunks(ITEMS_PER_PAGE);
     Ok(pages.map(|page| Ok(codec::encode(&ExportPage::Vectors(page)))).boxed())
 }
 
-impl Handler for ExportService {
-    fn fetch(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Chunks>> {
+impl RpcHandler for ExportService {
+    fn fetch(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
         let service = self.clone();
         async move {
-            let export: Export = codec::decode("an export request", &body)?;
+            let export: ExportShardRequest = codec::decode("an export request", &body)?;
             service.open(export, deadline).await
         }
         .boxed()

@@ -1,6 +1,6 @@
 //! The task with which a shard's leader finishes merges and erasures that a gateway left half done (decision 0054).
 
-use crate::shards::{Hosted, Role, Shards};
+use crate::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_shard::merge;
 use docent_types::{Result, UserId};
@@ -15,20 +15,20 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CONCURRENT_RECOVERIES: usize = 64;
 
 /// Runs for the life of the node. Besides finishing pending work, it ends the snapshots whose time is over.
-pub(crate) async fn run(shards: Arc<Shards>, gateway: Gateway) -> Result<()> {
+pub(crate) async fn run(shards: Arc<LocalReplicas>, gateway: Gateway) -> Result<()> {
     let mut pending_before = BTreeSet::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await; // a crashed gateway sends no signal that could be waited for
         let mut pending = BTreeSet::new();
         for hosted in shards.all() {
-            let Role::Users(users) = &hosted.role else { continue };
+            let ReplicaState::Users(users) = &hosted.state else { continue };
             users.snapshots.expire();
             if !hosted.group.status().is_leader() {
                 continue;
             }
             match pending_ids(&hosted) {
                 Ok(user_ids) => pending.extend(user_ids),
-                Err(error) => tracing::debug!(shard = %hosted.id, %error, "could not read the pending merges"),
+                Err(error) => tracing::debug!(shard = %hosted.shard_id, %error, "could not read the pending merges"),
             }
         }
 
@@ -40,8 +40,8 @@ pub(crate) async fn run(shards: Arc<Shards>, gateway: Gateway) -> Result<()> {
     }
 }
 
-fn pending_ids(hosted: &Hosted) -> Result<Vec<UserId>> {
-    let activity = merge::activity(&*hosted.view()?)?;
+fn pending_ids(hosted: &LocalReplica) -> Result<Vec<UserId>> {
+    let activity = merge::read_merge_activity(&*hosted.view()?)?;
     Ok(activity.pending.into_iter().map(|(_tenant, user_id)| user_id).collect())
 }
 

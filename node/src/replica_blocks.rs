@@ -1,22 +1,27 @@
 //! Answers a gateway that needs a user's blocks and cannot reach the shard's leader (decision 0057).
 
-use crate::backup::check_whole;
-use crate::machine::applied_index;
-use crate::shards::{Hosted, Users};
+use crate::backup::ensure_not_restoring;
+use crate::local_replica::{LocalReplica, UserReplicaState};
+use crate::state_machine::applied_index;
 use docent_proto::internal::shard::ReplicaBlocks;
-use docent_types::{Error, Kind, ReplicaId, Result, TenantId, UserId, codec};
+use docent_types::{Error, ErrorKind, ReplicaId, Result, TenantId, UserId, codec};
 
 /// Reads what a user may have blocked, from this replica's state and the rest of its log.
 ///
 /// # Errors
 /// `Unavailable` if the replica cannot vouch for its log; the store's.
-pub(crate) fn read(hosted: &Hosted, users: &Users, tenant: &TenantId, user_id: &UserId) -> Result<ReplicaBlocks> {
-    check_whole(hosted)?;
+pub(crate) fn read(
+    hosted: &LocalReplica,
+    users: &UserReplicaState,
+    tenant: &TenantId,
+    user_id: &UserId,
+) -> Result<ReplicaBlocks> {
+    ensure_not_restoring(hosted)?;
     // The view is taken first, so that no entry is applied unseen between it and the tail.
     let view = hosted.store.view()?;
     let Some(tail) = hosted.group.log_tail(applied_index(view.applied()?)?) else {
-        let message = format!("this replica of shard {} is catching up", hosted.id);
-        return Err(Error::new(Kind::Unavailable, message));
+        let message = format!("this replica of shard {} is catching up", hosted.shard_id);
+        return Err(Error::new(ErrorKind::Unavailable, message));
     };
     let mut pending = Vec::new();
     for command in tail.commands {
@@ -26,7 +31,7 @@ pub(crate) fn read(hosted: &Hosted, users: &Users, tenant: &TenantId, user_id: &
     }
     let possible = users.machine.possible_blocks(&view, tenant, user_id, pending)?;
     Ok(ReplicaBlocks {
-        replica: ReplicaId(hosted.group.replica()),
+        replica: ReplicaId(hosted.group.replica_id()),
         voter_sets: tail.voter_sets.into_iter().map(|voters| voters.into_iter().map(ReplicaId).collect()).collect(),
         items: possible.items.into_iter().collect(),
         merged_into: possible.merged_into.into_iter().collect(),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// The settings of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct NodeSettings {
     /// Directory for all of this node's state; created with mode 0700.
     pub data_dir: PathBuf,
     /// Listen address for other members, `host:port`.
@@ -30,30 +30,30 @@ pub struct Settings {
     /// Interval between heartbeats to the coordinator.
     pub heartbeat_interval_ms: u64,
     /// Timeout for a graceful shutdown.
-    pub shutdown_ms: u64,
+    pub shutdown_timeout_ms: u64,
     /// Room kept back on the disk of `data_dir`, an eighth of the disk at most: with less this node takes no writes and goes on reading.
     pub disk_reserve_bytes: u64,
     /// Interval between digest comparisons of each shard's replicas, which read the whole shard; 0 disables them.
     pub verify_interval_s: u64,
     /// Raft's timers and limits.
-    pub raft: docent_raft::Options,
+    pub raft: docent_raft::RaftOptions,
     /// The journal; its directory is always `data_dir/journal`.
-    pub journal: Journal,
+    pub journal: JournalSettings,
     /// Storage of the shards' materialised state.
     pub store: docent_store::StoreOptions,
     /// The query port.
     pub gateway: docent_gateway::GatewaySettings,
     /// Vector search engines.
-    pub index: docent_index::Settings,
-    pub serving: Serving,
-    pub train: Train,
-    pub telemetry: docent_runtime::telemetry::Settings,
+    pub index: docent_index::IndexSettings,
+    pub serving: ServingSettings,
+    pub train: NodeTrainSettings,
+    pub telemetry: docent_runtime::telemetry::TelemetrySettings,
 }
 
 /// Limits of the journal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Journal {
+pub struct JournalSettings {
     /// Bytes of one segment file.
     pub segment_bytes_max: u64,
     /// Records that wait for the writer; beyond, proposals wait.
@@ -62,16 +62,16 @@ pub struct Journal {
     pub cache_bytes_max: u64,
 }
 
-impl Default for Journal {
+impl Default for JournalSettings {
     fn default() -> Self {
-        Journal { segment_bytes_max: 64 << 20, queue_records_max: 16_384, cache_bytes_max: 64 << 20 }
+        JournalSettings { segment_bytes_max: 64 << 20, queue_records_max: 16_384, cache_bytes_max: 64 << 20 }
     }
 }
 
 /// Settings for answering queries from shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Serving {
+pub struct ServingSettings {
     /// Newest positives of a user that make the user's vector.
     pub history_max: usize,
     /// Memory for users' histories and solved vectors, half for each, all user shards together.
@@ -83,21 +83,21 @@ pub struct Serving {
     /// A replica that heard of its leader longer ago refuses to answer.
     pub refuse_after_ms: u64,
     /// `auto`, `exact` or `hnsw`: what scans the items.
-    pub engine: docent_index::EngineChoice,
+    pub engine: docent_index::SearchEngineKind,
     /// Interval at which item shards refresh their popularity counts from the user shards.
-    pub counts_interval_ms: u64,
+    pub popularity_interval_ms: u64,
 }
 
-impl Default for Serving {
+impl Default for ServingSettings {
     fn default() -> Self {
-        Serving {
+        ServingSettings {
             history_max: 2_000,
             user_cache_bytes: 256 << 20,
             item_cache_bytes: 64 << 20,
             stale_after_ms: 1_000,
             refuse_after_ms: 6_000,
-            engine: docent_index::EngineChoice::Auto,
-            counts_interval_ms: 2_000,
+            engine: docent_index::SearchEngineKind::Auto,
+            popularity_interval_ms: 2_000,
         }
     }
 }
@@ -105,7 +105,7 @@ impl Default for Serving {
 /// Settings for training on this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Train {
+pub struct NodeTrainSettings {
     /// Compute threads; 0 means one a core.
     pub threads: usize,
     /// The percentage of a contended processor that a training thread keeps, 0 to 100. Above it, training yields to
@@ -118,24 +118,24 @@ pub struct Train {
     /// Least milliseconds between two checkpoints of a job; 0: one wherever there can be one.
     pub checkpoint_interval_ms: u64,
     /// Most bytes of users' histories that are kept for an hour after a job, so that the next one reads only who changed; 0: none.
-    pub histories_bytes_max: u64,
+    pub history_cache_bytes_max: u64,
 }
 
-impl Default for Train {
+impl Default for NodeTrainSettings {
     fn default() -> Self {
-        Train {
+        NodeTrainSettings {
             threads: 0,
             cpu_share_percent: 30,
             niceness: 2,
             checkpoint_interval_ms: 15_000,
-            histories_bytes_max: 256 << 20,
+            history_cache_bytes_max: 256 << 20,
         }
     }
 }
 
-impl Default for Settings {
+impl Default for NodeSettings {
     fn default() -> Self {
-        Settings {
+        NodeSettings {
             data_dir: PathBuf::from("docent-data"),
             internal_listen: "127.0.0.1:7601".to_owned(),
             query_listen: "127.0.0.1:7501".to_owned(),
@@ -146,22 +146,22 @@ impl Default for Settings {
             token_file: None,
             insecure: false,
             heartbeat_interval_ms: 500,
-            shutdown_ms: 10_000,
+            shutdown_timeout_ms: 10_000,
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
-            raft: docent_raft::Options::default(),
-            journal: Journal::default(),
+            raft: docent_raft::RaftOptions::default(),
+            journal: JournalSettings::default(),
             store: docent_store::StoreOptions::default(),
             gateway: docent_gateway::GatewaySettings::default(),
-            index: docent_index::Settings::default(),
-            serving: Serving::default(),
-            train: Train::default(),
-            telemetry: docent_runtime::telemetry::Settings::default(),
+            index: docent_index::IndexSettings::default(),
+            serving: ServingSettings::default(),
+            train: NodeTrainSettings::default(),
+            telemetry: docent_runtime::telemetry::TelemetrySettings::default(),
         }
     }
 }
 
-impl Settings {
+impl NodeSettings {
     /// Checks what serde cannot; the error names the key.
     pub fn validate(&self) -> Result<()> {
         if self.coordinators.is_empty() {
@@ -205,19 +205,25 @@ mod tests {
 
     #[test]
     fn an_open_port_needs_an_explicit_word() {
-        let open = Settings { query_listen: "0.0.0.0:7501".to_owned(), ..Settings::default() };
+        let open = NodeSettings { query_listen: "0.0.0.0:7501".to_owned(), ..NodeSettings::default() };
         assert_eq!(open.validate().unwrap_err().field.as_deref(), Some("query_listen"));
-        assert!(Settings { insecure: true, ..open }.validate().is_ok());
-        let eager = Settings { train: Train { niceness: 21, ..Train::default() }, ..Settings::default() };
+        assert!(NodeSettings { insecure: true, ..open }.validate().is_ok());
+        let eager = NodeSettings {
+            train: NodeTrainSettings { niceness: 21, ..NodeTrainSettings::default() },
+            ..NodeSettings::default()
+        };
         assert_eq!(eager.validate().unwrap_err().field.as_deref(), Some("train.niceness"));
-        let greedy = Settings { train: Train { cpu_share_percent: 101, ..Train::default() }, ..Settings::default() };
+        let greedy = NodeSettings {
+            train: NodeTrainSettings { cpu_share_percent: 101, ..NodeTrainSettings::default() },
+            ..NodeSettings::default()
+        };
         assert_eq!(greedy.validate().unwrap_err().field.as_deref(), Some("train.cpu_share_percent"));
-        assert!(Settings::default().validate().is_ok());
+        assert!(NodeSettings::default().validate().is_ok());
     }
 
     #[test]
     fn the_default_niceness_allows_the_default_share_beside_a_busy_thread() {
-        let train = Train::default();
+        let train = NodeTrainSettings::default();
         // Each step of niceness divides a thread's weight by 1.25; see sched(7).
         let weight = 1.25_f64.powi(-i32::from(train.niceness));
         assert!(100.0 * weight / (weight + 1.0) > f64::from(train.cpu_share_percent));

@@ -1,6 +1,6 @@
 //! The library's codec, with a bound on what a message grows to: an empty entry has two bytes on the wire and hundreds in memory.
 
-use crate::convert::error::status;
+use crate::convert::error::to_status;
 use crate::v1;
 use bytes::Buf;
 use docent_types::Error;
@@ -12,7 +12,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 /// Fields of one message, each entry of a list counted. Those of clients have lists of 10,000 at most, answers a little more.
-const FIELDS_MAX: usize = 100_000;
+const MAX_FIELDS: usize = 100_000;
 
 /// Encodes as the library does, and refuses messages of too many fields before they are decoded.
 #[derive(Debug)]
@@ -28,30 +28,30 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec f
     type Encode = T;
     type Decode = U;
     type Encoder = ProstEncoder<T>;
-    type Decoder = Counting<U>;
+    type Decoder = FieldCountingDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
         self.0.encoder()
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Counting(self.0.decoder())
+        FieldCountingDecoder(self.0.decoder())
     }
 }
 
 /// The decoder of [`Bounded`]: counts fields before decoding.
 #[derive(Debug)]
-pub struct Counting<U>(ProstDecoder<U>);
+pub struct FieldCountingDecoder<U>(ProstDecoder<U>);
 
-impl<U: Message + Default + 'static> Decoder for Counting<U> {
+impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // Messages lie in one piece.
-        if fields(bytes.chunk(), nested::<U>()) > FIELDS_MAX {
-            let message = format!("the message has more than {FIELDS_MAX} entries; send smaller batches");
-            return Err(status(Error::invalid("message", message)));
+        if count_fields(bytes.chunk(), nested_list_path::<U>()) > MAX_FIELDS {
+            let message = format!("the message has more than {MAX_FIELDS} entries; send smaller batches");
+            return Err(to_status(Error::invalid("message", message)));
         }
         self.0.decode(bytes)
     }
@@ -61,8 +61,8 @@ impl<U: Message + Default + 'static> Decoder for Counting<U> {
     }
 }
 
-/// The field numbers that lead from a request to the lists of its `Emphasis`.
-fn nested<U: 'static>() -> &'static [u32] {
+/// The field numbers that lead from a request to the lists of its `RankingOptions`.
+fn nested_list_path<U: 'static>() -> &'static [u32] {
     let paths: [(TypeId, &[u32]); 7] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
@@ -76,7 +76,7 @@ fn nested<U: 'static>() -> &'static [u32] {
 }
 
 /// Counts the fields of a message and of those along `path`. Stops at malformed input, which decoding then reports.
-fn fields(mut message: &[u8], path: &[u32]) -> usize {
+fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
     let mut count = 0;
     while let Ok((number, wire)) = decode_key(&mut message) {
         count += 1;
@@ -90,7 +90,7 @@ fn fields(mut message: &[u8], path: &[u32]) -> usize {
         };
         let parts = length.ok().and_then(|length| message.split_at_checked(usize::try_from(length).ok()?));
         let Some((value, rest)) = parts else { break };
-        count += path.strip_prefix(&[number]).map_or(0, |deeper| fields(value, deeper));
+        count += path.strip_prefix(&[number]).map_or(0, |deeper| count_fields(value, deeper));
         message = rest;
     }
     count
@@ -104,15 +104,15 @@ mod tests {
     #[test]
     fn lists_inside_queries_and_scenarios_count_too() {
         fn count<U: Message + 'static>(message: &U) -> usize {
-            fields(&message.encode_to_vec(), nested::<U>())
+            count_fields(&message.encode_to_vec(), nested_list_path::<U>())
         }
-        let emphasis = || Some(v1::Emphasis { pins: vec![v1::Pin::default(); 10], ..Default::default() });
-        let query = v1::RecommendRequest { emphasis: emphasis(), ..Default::default() };
-        let set = [(String::new(), v1::Scenario { emphasis: emphasis(), ..Default::default() })].into();
+        let emphasis = || Some(v1::RankingOptions { pins: vec![v1::Pin::default(); 10], ..Default::default() });
+        let query = v1::RecommendRequest { ranking_options: emphasis(), ..Default::default() };
+        let set = [(String::new(), v1::Scenario { ranking_options: emphasis(), ..Default::default() })].into();
         let counts = [
             count(&query),
-            count(&v1::SimilarRequest { emphasis: emphasis(), ..Default::default() }),
-            count(&v1::PopularRequest { emphasis: emphasis(), ..Default::default() }),
+            count(&v1::SimilarRequest { ranking_options: emphasis(), ..Default::default() }),
+            count(&v1::PopularRequest { ranking_options: emphasis(), ..Default::default() }),
             count(&v1::RecommendBatchRequest { queries: vec![query.clone(); 2] }),
             count(&v1::ExplainRequest { query: Some(query), ..Default::default() }),
             count(&v1::ChangeScenariosRequest { set, ..Default::default() }),
@@ -122,13 +122,13 @@ mod tests {
 
     #[test]
     fn each_entry_of_a_list_counts() {
-        let fields = |message: &[u8]| fields(message, &[]);
+        let fields = |message: &[u8]| count_fields(message, &[]);
         let event = v1::Event { user_id: "u".to_owned(), value: Some(1.0), ..Default::default() };
         let request =
             v1::IngestEventsRequest { events: vec![event, Default::default(), Default::default()], replace: false };
         assert_eq!(fields(&request.encode_to_vec()), 3);
         assert_eq!(fields(&request.events[0].encode_to_vec()), 2);
-        assert_eq!(fields(&[0x0a, 0x00].repeat(FIELDS_MAX + 1)), FIELDS_MAX + 1);
+        assert_eq!(fields(&[0x0a, 0x00].repeat(MAX_FIELDS + 1)), MAX_FIELDS + 1);
         assert_eq!([&b""[..], b"\x0a\x05a", b"\x00"].map(fields), [0, 1, 0]);
     }
 }

@@ -16,19 +16,19 @@
 //! | [`experiments`] | the recommendation store and its outcomes |
 //! | [`error`] | errors as details and as gRPC statuses |
 
-pub mod catalog;
 pub mod error;
 pub mod event;
 pub mod experiments;
 pub mod import;
 pub mod item;
+pub mod metadata;
 pub mod query;
+pub mod rules;
 pub mod schema;
-pub mod steering;
 pub mod study;
 pub mod user;
 
-use docent_types::{Error, ItemId, Keyspace, Position, Result, ShardId};
+use docent_types::{Error, ItemId, Keyspace, LogPosition, Result, ShardId};
 
 /// proto3 has no absent string: empty means absent.
 pub fn absent_if_empty(text: String) -> Option<String> {
@@ -36,7 +36,7 @@ pub fn absent_if_empty(text: String) -> Option<String> {
 }
 
 /// Item ids of a list field; the error names the field and the place in it.
-pub fn item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Result<Vec<ItemId>> {
+pub fn parse_item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Result<Vec<ItemId>> {
     let parse = |(i, id): (usize, String)| {
         ItemId::new(id).map_err(|error| Error { field: Some(format!("{field}[{i}]")), ..error })
     };
@@ -44,7 +44,7 @@ pub fn item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Result<Ve
 }
 
 /// The inverse of [`ShardId`]'s text form (`users/3`).
-pub fn shard_id(text: &str) -> Result<ShardId> {
+pub fn parse_shard_id(text: &str) -> Result<ShardId> {
     let parsed = text.split_once('/').and_then(|(space, index)| {
         let keyspace = match space {
             "users" => Keyspace::Users,
@@ -57,15 +57,15 @@ pub fn shard_id(text: &str) -> Result<ShardId> {
 }
 
 /// A position as text: `users/3@42`.
-pub fn position_text(position: Position) -> String {
+pub fn format_log_position(position: LogPosition) -> String {
     format!("{}@{}", position.shard, position.index)
 }
 
 /// The inverse of [`position_text`].
-pub fn position(text: &str) -> Result<Position> {
+pub fn parse_log_position(text: &str) -> Result<LogPosition> {
     let bad = || Error::invalid("position", "a position is a shard and a log index: users/3@42");
     let (shard, index) = text.split_once('@').ok_or_else(bad)?;
-    Ok(Position { shard: shard_id(shard)?, index: index.parse().map_err(|_| bad())? })
+    Ok(LogPosition { shard: parse_shard_id(shard)?, index: index.parse().map_err(|_| bad())? })
 }
 
 /// The wire's name of a keyspace.
@@ -77,7 +77,7 @@ pub fn keyspace_name(keyspace: Keyspace) -> &'static str {
 }
 
 /// The inverse of [`keyspace_name`].
-pub fn keyspace(name: &str) -> Result<Keyspace> {
+pub fn parse_keyspace(name: &str) -> Result<Keyspace> {
     match name {
         "users" => Ok(Keyspace::Users),
         "items" => Ok(Keyspace::Items),
@@ -93,19 +93,19 @@ mod tests {
     fn shards_and_positions_survive_their_text() {
         for keyspace in [Keyspace::Users, Keyspace::Items] {
             let shard = ShardId { keyspace, index: 65_535 };
-            assert_eq!(shard_id(&shard.to_string()).unwrap(), shard);
-            let at = Position { shard, index: u64::MAX };
-            assert_eq!(position(&position_text(at)).unwrap(), at);
+            assert_eq!(parse_shard_id(&shard.to_string()).unwrap(), shard);
+            let at = LogPosition { shard, index: u64::MAX };
+            assert_eq!(parse_log_position(&format_log_position(at)).unwrap(), at);
         }
         for bad in ["", "users", "users/", "users/65536", "things/1", "users/-1"] {
-            assert!(shard_id(bad).is_err(), "{bad:?}");
+            assert!(parse_shard_id(bad).is_err(), "{bad:?}");
         }
-        assert!(position("users/1").is_err());
+        assert!(parse_log_position("users/1").is_err());
     }
 
     #[test]
     fn a_bad_id_in_a_list_is_named_by_its_place() {
-        let error = item_ids("exclude_ids", ["a".to_owned(), String::new()]).unwrap_err();
+        let error = parse_item_ids("exclude_ids", ["a".to_owned(), String::new()]).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("exclude_ids[1]"));
     }
 }

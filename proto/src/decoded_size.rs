@@ -22,7 +22,7 @@ pub struct RequestLayout(usize);
 
 impl RequestLayout {
     /// Looks up a method by its path, such as `/docent.v1.Docent/PutItems`.
-    pub fn of_method(path: &str) -> Option<RequestLayout> {
+    pub fn for_method(path: &str) -> Option<RequestLayout> {
         let (_, layout) = REQUEST_LAYOUTS.iter().find(|(method, _)| *method == path)?;
         Some(RequestLayout(*layout))
     }
@@ -66,8 +66,8 @@ mod tests {
     fn entries_of_nested_lists_count_with_their_size_in_memory() {
         let study = v1::Study { space: vec![v1::Dimension::default(); 1_000], ..Default::default() };
         let message = v1::StartStudyRequest { study: Some(study) }.encode_to_vec();
-        let layout = RequestLayout::of_method("/docent.v1.Docent/StartStudy").unwrap();
+        let layout = RequestLayout::for_method("/docent.v1.Docent/StartStudy").unwrap();
         assert_eq!(layout.decoded_bytes(&message), message.len() + 1_000 * size_of::<v1::Dimension>());
-        assert!(RequestLayout::of_method("/v1/items").is_none());
+        assert!(RequestLayout::for_method("/v1/items").is_none());
     }
 }

@@ -10,7 +10,7 @@
 //! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
 
 use bytes::Bytes;
-use docent_types::{Error, Kind, Result};
+use docent_types::{Error, ErrorKind, Result};
 
 pub mod codec;
 pub mod convert;
@@ -42,5 +42,5 @@ pub fn to_bytes(message: &impl prost::Message) -> Bytes {
 /// # Errors
 /// `Corrupt` for bytes that are no such message.
 pub fn from_bytes<M: prost::Message + Default>(what: &str, bytes: Bytes) -> Result<M> {
-    M::decode(bytes).map_err(|error| Error::new(Kind::Corrupt, format!("{what} cannot be read: {error}")))
+    M::decode(bytes).map_err(|error| Error::new(ErrorKind::Corrupt, format!("{what} cannot be read: {error}")))
 }

@@ -1,9 +1,9 @@
 //! The filter language: parsing, and evaluating what was parsed on an item.
 
-use docent_steering::filter::Filter;
-use docent_steering::grammar::{Context, all, parse};
+use docent_steering::filter::ItemFilter;
+use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_types::item::Item;
-use docent_types::schema::Declared;
+use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{ItemId, codec};
 use std::sync::LazyLock;
@@ -17,7 +17,7 @@ const ATTRIBUTES: [(&str, AttributeType, &str); 6] = [
     ("shop", AttributeType::Place, "52.5,13.4"),
 ];
 
-static DECLARED: LazyLock<Declared> =
+static ATTRIBUTE_TYPES: LazyLock<AttributeTypes> =
     LazyLock::new(|| ATTRIBUTES.iter().map(|(name, declared, _)| ((*name).to_owned(), *declared)).collect());
 
 static ITEM: LazyLock<Item> = LazyLock::new(|| Item {
@@ -29,18 +29,18 @@ static ITEM: LazyLock<Item> = LazyLock::new(|| Item {
 
 pub(crate) fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
-    let context = Context { declared: &DECLARED, now_ms: 1_800_000_000_000 };
+    let context = ParseContext { attribute_types: &ATTRIBUTE_TYPES, now_ms: 1_800_000_000_000 };
     let Ok(parsed) = parse(text, context) else { return };
-    let filter = all(&parsed.conjuncts);
+    let filter = combine_conjuncts(&parsed.conjuncts);
     let is_allowed = filter.allows(&ITEM, 1.0);
 
-    let on_shard: Filter = codec::decode("a filter", &codec::encode(&filter)).expect("a shard can read the filter");
+    let on_shard: ItemFilter = codec::decode("a filter", &codec::encode(&filter)).expect("a shard can read the filter");
     assert_eq!(on_shard.allows(&ITEM, 1.0), is_allowed);
     assert_eq!((!filter).allows(&ITEM, 1.0), !is_allowed);
 
     // An explanation quotes each conjunct, so its text must mean the same by itself.
     for conjunct in &parsed.conjuncts {
         let alone = parse(&conjunct.text, context).expect("a conjunct is a filter");
-        assert_eq!(all(&alone.conjuncts).allows(&ITEM, 1.0), conjunct.filter.allows(&ITEM, 1.0));
+        assert_eq!(combine_conjuncts(&alone.conjuncts).allows(&ITEM, 1.0), conjunct.filter.allows(&ITEM, 1.0));
     }
 }

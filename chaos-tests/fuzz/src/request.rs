@@ -3,15 +3,15 @@
 //! Decoding must stay within a small multiple of the memory that the gateway reserves for it.
 
 use crate::{choose_parser, peak_bytes};
-use docent_api::{answers, cluster, events, experiments, items, schedules, schema, steering, studies, users};
+use docent_api::{cluster, events, experiments, items, recommendations, rules, schedules, schema, studies, users};
 use docent_gateway::{decoded_size, parse_json_body};
 use docent_proto::decoded_size::RequestLayout;
 use docent_proto::{from_bytes, v1};
 use docent_types::item::Item;
-use docent_types::query::Recommend;
-use docent_types::schema::form::Form;
-use docent_types::steering::{ScenarioChanges, Steering};
-use docent_types::training::GivenSettings;
+use docent_types::query::RecommendRequest;
+use docent_types::rules::{BusinessRules, ScenarioChanges};
+use docent_types::schema::spec::SchemaSpec;
+use docent_types::training::RawSettings;
 use serde::de::DeserializeOwned;
 
 /// The estimate leaves out spare capacity, and a vector that doubles is there three times over while it is copied.
@@ -22,45 +22,45 @@ const SLACK_BYTES: usize = 16 << 10;
 pub(crate) fn run(input: &[u8]) {
     let Some((name, body)) = choose_parser(input) else { return };
     match name {
-        "events" => json(body, drop::<events::Events>),
-        "items" => json(body, |batch: items::Items| {
+        "events" => json(body, drop::<events::IngestEventsRequest>),
+        "items" => json(body, |batch: items::PutItemsRequest| {
             for item in batch.items {
-                let _outcome = item.named().and_then(|item| item.validate());
+                let _outcome = item.into_item().and_then(|item| item.validate());
             }
         }),
-        "item-changes" => json(body, |batch: items::ItemChanges| {
-            for (id, change) in batch.items.into_iter().flat_map(items::ItemChange::named) {
+        "item-changes" => json(body, |batch: items::ChangeItemsRequest| {
+            for (id, change) in batch.items.into_iter().flat_map(items::ItemChange::into_change) {
                 let mut item = Item::stub(id);
-                change.carry_out(&mut item);
+                change.apply_to(&mut item);
                 let _outcome = item.validate();
             }
         }),
         "user" => json(body, drop::<users::User>),
-        "users" => json(body, drop::<users::Users>),
+        "users" => json(body, drop::<users::PutUsersRequest>),
         "user-change" => json(body, drop::<users::UserChange>),
-        "blocks" => json(body, drop::<users::Blocks>),
+        "blocks" => json(body, drop::<users::BlockList>),
         "consent" => json(body, drop::<users::Consent>),
-        "merge" => json(body, drop::<users::Merge>),
-        "queries" => json(body, drop::<answers::Queries>),
-        "scenario" => json(body, |scenario: steering::Scenario| drop(Steering::from(scenario).validate())),
-        "schema" => json(body, |schema: schema::Schema| drop(Form::from(schema).schema())),
-        "settings" => json(body, drop::<GivenSettings>),
-        "schedule" => json(body, drop::<schedules::NewSchedule>),
-        "study" => json(body, drop::<studies::NewStudy>),
-        "placement" => json(body, |placement: cluster::Placement| drop(placement.change())),
-        "split" => json(body, |_: experiments::Split| {}),
+        "merge" => json(body, drop::<users::MergeUserRequest>),
+        "queries" => json(body, drop::<recommendations::RecommendBatchRequest>),
+        "scenario" => json(body, |scenario: rules::Scenario| drop(BusinessRules::from(scenario).validate())),
+        "schema" => json(body, |schema: schema::Schema| drop(SchemaSpec::from(schema).into_schema())),
+        "settings" => json(body, drop::<RawSettings>),
+        "schedule" => json(body, drop::<schedules::SetScheduleRequest>),
+        "study" => json(body, drop::<studies::StartStudyRequest>),
+        "placement" => json(body, |placement: cluster::ChangePlacementRequest| drop(placement.into_change())),
+        "split" => json(body, |_: experiments::SetSplitRequest| {}),
         method => grpc(method, body),
     }
 }
 
 fn json<T: DeserializeOwned>(body: &[u8], validate: impl FnOnce(T)) {
-    if let Some(decoded) = decode_within(decoded_size::of_json(body), || parse_json_body(body).ok()) {
+    if let Some(decoded) = decode_within(decoded_size::estimate_json(body), || parse_json_body(body).ok()) {
         validate(decoded);
     }
 }
 
 fn grpc(method: &str, body: &[u8]) {
-    let Some(layout) = RequestLayout::of_method(&format!("/docent.v1.Docent/{method}")) else { return };
+    let Some(layout) = RequestLayout::for_method(&format!("/docent.v1.Docent/{method}")) else { return };
     let estimate = layout.decoded_bytes(body);
     let bytes = body.to_vec().into();
     macro_rules! decode {
@@ -79,13 +79,13 @@ fn grpc(method: &str, body: &[u8]) {
         }
         "RecommendBatch" => {
             for query in decode!(v1::RecommendBatchRequest).unwrap_or_default().queries {
-                let _outcome = Recommend::try_from(query).and_then(|query| query.steering.validate());
+                let _outcome = RecommendRequest::try_from(query).and_then(|query| query.rules.validate());
             }
         }
         "ChangeScenarios" => drop(decode!(v1::ChangeScenariosRequest).map(ScenarioChanges::try_from)),
         "ApplySchema" => {
             let schema = decode!(v1::ApplySchemaRequest).and_then(|request| request.schema);
-            let _outcome = schema.map(|schema| Form::try_from(schema).and_then(Form::schema));
+            let _outcome = schema.map(|schema| SchemaSpec::try_from(schema).and_then(SchemaSpec::into_schema));
         }
         _ => {}
     }

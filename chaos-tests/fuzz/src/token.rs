@@ -6,17 +6,17 @@
 use crate::choose_parser;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use docent_coordinator::Token;
-use docent_gateway::Session;
-use docent_steering::cursor::Cursor;
-use docent_steering::page::Page;
+use docent_coordinator::JoinToken;
+use docent_gateway::SessionToken;
+use docent_steering::cursor::PageCursor;
+use docent_steering::page::PageBuilder;
 use docent_types::codec;
 use std::collections::BTreeMap;
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, bytes)) = choose_parser(input) else { return };
     let text = String::from_utf8_lossy(bytes);
-    let record = [&[codec::VERSION], bytes].concat();
+    let record = [&[codec::FORMAT_VERSION], bytes].concat();
     match name {
         "cursor" => cursor(&text),
         "cursor-record" => cursor(&URL_SAFE_NO_PAD.encode(record)),
@@ -28,18 +28,18 @@ pub(crate) fn run(input: &[u8]) {
 }
 
 fn cursor(text: &str) {
-    let Ok(cursor) = Cursor::parse(text) else { return };
-    let token = cursor.token().expect("an accepted cursor is short enough");
-    assert_eq!(Cursor::parse(&token).as_ref(), Ok(&cursor));
-    let _next_page = Page::new(10, cursor, &[], BTreeMap::new()).finish();
+    let Ok(cursor) = PageCursor::parse(text) else { return };
+    let token = cursor.to_token().expect("an accepted cursor is short enough");
+    assert_eq!(PageCursor::parse(&token).as_ref(), Ok(&cursor));
+    let _next_page = PageBuilder::new(10, cursor, &[], BTreeMap::new()).finish();
 }
 
 fn session(text: &str) {
-    let Ok(session) = Session::parse(Some(text)) else { return };
-    assert_eq!(Session::parse(Some(&session.token())), Ok(session));
+    let Ok(session) = SessionToken::parse(Some(text)) else { return };
+    assert_eq!(SessionToken::parse(Some(&session.encode())), Ok(session));
 }
 
 fn join_token(text: &str) {
-    let Ok(token) = text.parse::<Token>() else { return };
+    let Ok(token) = text.parse::<JoinToken>() else { return };
     assert_eq!(token.to_string(), text.to_ascii_lowercase());
 }

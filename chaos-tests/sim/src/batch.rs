@@ -1,13 +1,13 @@
 //! Runs simulations in child processes, to test a batch of seeds, to check determinism, or to shrink a schedule.
 
-use crate::ground;
-use crate::judge::Report;
-use crate::shape::Shape;
-use crate::space;
+use crate::determinism;
+use crate::fault_space;
+use crate::report::SimReport;
+use crate::topology::SimTopology;
 use anyhow::{Context, Result, bail};
-use docent_trial::history::Sight;
-use docent_trial::schedule::{Minimised, minimise};
-use docent_trial::{Kind, Schedule};
+use docent_trial::history::ObservationKind;
+use docent_trial::schedule::{MinimizedSchedule, minimize};
+use docent_trial::{FaultKind, FaultSchedule};
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -17,53 +17,58 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The prefix of the output line on which a child process prints its report as JSON.
-pub const REPORT: &str = "report ";
+pub const REPORT_LINE_PREFIX: &str = "report ";
 /// The batch size from which the coverage minimums below are enforced. Smaller batches may miss some fault themes.
-const COVERED_FROM: usize = 24;
+const MIN_SEEDS_FOR_COVERAGE: usize = 24;
 /// Minimum observation counts over all seeds of a batch. A batch that misses one is reported as vacuous.
-const WANTED: &[(Sight, u64)] = &[
-    (Sight::Elections, 20),
-    (Sight::SnapshotInstalls, 1),
-    (Sight::MembershipChanges, 1),
-    (Sight::Moves, 3),
-    (Sight::Truncations, 3),
-    (Sight::LostUnsyncedWrites, 5),
-    (Sight::TornWrites, 2),
-    (Sight::MessagesLost, 10),
-    (Sight::MessagesQueued, 100),
-    (Sight::Restarts, 20),
-    (Sight::EventsAcked, 1_000),
-    (Sight::Duplicates, 5),
-    (Sight::Unknowns, 10),
-    (Sight::OptOuts, 20),
-    (Sight::Blocks, 20),
-    (Sight::TakeDowns, 5),
-    (Sight::Erasures, 5),
-    (Sight::TakenBack, 20),
-    (Sight::SchemaChanges, 5),
-    (Sight::LateEvents, 5),
-    (Sight::Deletions, 5),
-    (Sight::Queries, 500),
-    (Sight::PersonalAnswers, 100),
-    (Sight::DegradedAnswers, 5),
-    (Sight::Versions, 10),
-    (Sight::FreshWrites, 100),
-    (Sight::Digests, 20),
-    (Sight::Merges, 200),
-    (Sight::RefusedMerges, 50),
-    (Sight::InterruptedMerges, 5),
-    (Sight::StoredAnswers, 200),
-    (Sight::SnapshotsUnderLoad, 50),
+const MIN_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
+    (ObservationKind::Elections, 20),
+    (ObservationKind::SnapshotInstalls, 1),
+    (ObservationKind::MembershipChanges, 1),
+    (ObservationKind::Moves, 3),
+    (ObservationKind::Truncations, 3),
+    (ObservationKind::LostUnsyncedWrites, 5),
+    (ObservationKind::TornWrites, 2),
+    (ObservationKind::MessagesLost, 10),
+    (ObservationKind::MessagesQueued, 100),
+    (ObservationKind::Restarts, 20),
+    (ObservationKind::EventsAcked, 1_000),
+    (ObservationKind::Duplicates, 5),
+    (ObservationKind::UnknownOutcomes, 10),
+    (ObservationKind::OptOuts, 20),
+    (ObservationKind::Blocks, 20),
+    (ObservationKind::TakeDowns, 5),
+    (ObservationKind::Erasures, 5),
+    (ObservationKind::DeletedEvents, 20),
+    (ObservationKind::SchemaChanges, 5),
+    (ObservationKind::LateEvents, 5),
+    (ObservationKind::Deletions, 5),
+    (ObservationKind::Queries, 500),
+    (ObservationKind::PersonalizedResponses, 100),
+    (ObservationKind::DegradedResponses, 5),
+    (ObservationKind::Versions, 10),
+    (ObservationKind::FreshWrites, 100),
+    (ObservationKind::Digests, 20),
+    (ObservationKind::Merges, 200),
+    (ObservationKind::RejectedMerges, 50),
+    (ObservationKind::InterruptedMerges, 5),
+    (ObservationKind::StoredRecommendations, 200),
+    (ObservationKind::SnapshotsUnderLoad, 50),
 ];
 /// Minimum fault counts over a batch. They detect a directed schedule whose faults were all skipped.
-const WANTED_FAULTS: &[(Kind, u64)] =
-    &[(Kind::KillForGood, 1), (Kind::CopyDisk, 1), (Kind::Wipe, 1), (Kind::SlowSync, 2), (Kind::MoveShard, 1)];
+const MIN_FAULT_COUNTS: &[(FaultKind, u64)] = &[
+    (FaultKind::KillPermanently, 1),
+    (FaultKind::CopyDisk, 1),
+    (FaultKind::Wipe, 1),
+    (FaultKind::SlowSync, 2),
+    (FaultKind::MoveShard, 1),
+];
 /// The wall-clock time after which a run is considered hung and is killed.
-const HANGS_AFTER: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The result of a batch, printed as one line for the suite runner.
 #[derive(Debug, Default, Serialize)]
-pub struct Summary {
+pub struct BatchSummary {
     /// Number of runs.
     pub seeds: usize,
     /// The seeds that failed.
@@ -71,15 +76,15 @@ pub struct Summary {
     /// Coverage minimums that the batch missed, such as `elections: 3 of 20`.
     pub vacuous: Vec<String>,
     /// Observation counts over all runs.
-    pub sights: BTreeMap<Sight, u64>,
+    pub sights: BTreeMap<ObservationKind, u64>,
     /// Fault counts over all runs.
-    pub faults: BTreeMap<Kind, u64>,
+    pub faults: BTreeMap<FaultKind, u64>,
     /// The number of client operations over all runs.
     pub operations: u64,
     pub simulated_s: f64,
 }
 
-impl Summary {
+impl BatchSummary {
     /// Returns true if at least one seed ran, no seed failed, and all coverage minimums were met.
     pub fn is_pass(&self) -> bool {
         self.seeds > 0 && self.failed.is_empty() && self.vacuous.is_empty()
@@ -90,17 +95,17 @@ impl Summary {
 ///
 /// # Errors
 /// Currently never fails: a run that cannot be started counts as a failed seed in the summary.
-pub fn batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str) + Sync)) -> Result<Summary> {
+pub fn run_batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str) + Sync)) -> Result<BatchSummary> {
     let queue: Mutex<VecDeque<u64>> = Mutex::new(seeds.iter().copied().collect());
-    let found: Mutex<Vec<(u64, Result<Report>)>> = Mutex::default();
+    let found: Mutex<Vec<(u64, Result<SimReport>)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 loop {
                     let next = queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                     let Some(seed) = next else { break };
-                    let report = one(program, seed, None);
-                    tell(seed, &report, say);
+                    let report = run_seed(program, seed, None);
+                    print_run_result(seed, &report, say);
                     found.lock().unwrap_or_else(PoisonError::into_inner).push((seed, report));
                 }
             });
@@ -108,25 +113,25 @@ pub fn batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str) + S
     });
     let mut found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
     found.sort_by_key(|(seed, _)| *seed);
-    Ok(summarise(found))
+    Ok(summarize(found))
 }
 
-fn tell(seed: u64, report: &Result<Report>, say: &(dyn Fn(&str) + Sync)) {
+fn print_run_result(seed: u64, report: &Result<SimReport>, say: &(dyn Fn(&str) + Sync)) {
     match report {
         Ok(report) if report.is_pass => {
-            let Report { operations, simulated_s, trace, .. } = report;
+            let SimReport { operations, simulated_s, trace, .. } = report;
             say(&format!("seed {seed}: pass ({operations} operations, {simulated_s:.0} s simulated, trace {trace})"));
         }
         Ok(report) => {
             say(&format!("seed {seed}: FAIL; again: docent-sim run --seed {seed} --log info"));
-            report.complaints().iter().for_each(|line| say(&format!("  {line}")));
+            report.failure_lines().iter().for_each(|line| say(&format!("  {line}")));
         }
         Err(error) => say(&format!("seed {seed}: FAIL: {error:#}")),
     }
 }
 
-fn summarise(found: Vec<(u64, Result<Report>)>) -> Summary {
-    let mut summary = Summary { seeds: found.len(), ..Summary::default() };
+fn summarize(found: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
+    let mut summary = BatchSummary { seeds: found.len(), ..BatchSummary::default() };
     for (seed, report) in found {
         let Ok(report) = report else {
             summary.failed.push(seed);
@@ -144,12 +149,12 @@ fn summarise(found: Vec<(u64, Result<Report>)>) -> Summary {
         summary.operations += report.operations;
         summary.simulated_s += report.simulated_s;
     }
-    if summary.seeds >= COVERED_FROM {
-        let lacking = WANTED.iter().filter_map(|(sight, wanted)| {
+    if summary.seeds >= MIN_SEEDS_FOR_COVERAGE {
+        let lacking = MIN_OBSERVATION_COUNTS.iter().filter_map(|(sight, wanted)| {
             let seen = summary.sights.get(sight).copied().unwrap_or(0);
             (seen < *wanted).then(|| format!("{sight}: {seen} of {wanted}"))
         });
-        let undone = WANTED_FAULTS.iter().filter_map(|(kind, wanted)| {
+        let undone = MIN_FAULT_COUNTS.iter().filter_map(|(kind, wanted)| {
             let done = summary.faults.get(kind).copied().unwrap_or(0);
             (done < *wanted).then(|| format!("fault {kind}: {done} of {wanted}"))
         });
@@ -162,14 +167,14 @@ fn summarise(found: Vec<(u64, Result<Report>)>) -> Summary {
 ///
 /// # Errors
 /// Fails if the process cannot be started, times out, or exits without printing a report.
-pub fn one(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Report> {
-    let mut command = ground::command(program, seed)?;
+pub fn run_seed(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<SimReport> {
+    let mut command = determinism::deterministic_command(program, seed)?;
     command.args(["run", "--seed", &seed.to_string(), "--report"]);
     if let Some(schedule) = schedule {
         command.arg("--schedule").arg(schedule);
     }
-    let output = within(command, HANGS_AFTER)?;
-    let line = output.0.lines().find_map(|line| line.strip_prefix(REPORT));
+    let output = run_with_timeout(command, RUN_TIMEOUT)?;
+    let line = output.0.lines().find_map(|line| line.strip_prefix(REPORT_LINE_PREFIX));
     match line {
         Some(line) => serde_json::from_str(line).context("the report of a run cannot be read"),
         None => bail!("the run ended without a report: {}", output.1.lines().last().unwrap_or("it said nothing")),
@@ -177,7 +182,7 @@ pub fn one(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Report>
 }
 
 /// Runs a command and returns its standard output and standard error. Kills it and fails if it exceeds the timeout.
-fn within(mut command: Command, within: Duration) -> Result<(String, String)> {
+fn run_with_timeout(mut command: Command, within: Duration) -> Result<(String, String)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let id = child.id();
     let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
@@ -213,8 +218,8 @@ fn within(mut command: Command, within: Duration) -> Result<(String, String)> {
 ///
 /// # Errors
 /// Fails if the traces differ, or if either run produces no report.
-pub fn twice(program: &Path, seed: u64) -> Result<Report> {
-    let (first, second) = (one(program, seed, None)?, one(program, seed, None)?);
+pub fn check_determinism(program: &Path, seed: u64) -> Result<SimReport> {
+    let (first, second) = (run_seed(program, seed, None)?, run_seed(program, seed, None)?);
     if first.trace != second.trace {
         bail!(
             "seed {seed} is not deterministic: {} lines {} and {} lines {}; compare `docent-sim run --seed {seed} --trace FILE` of two runs",
@@ -234,13 +239,13 @@ pub fn twice(program: &Path, seed: u64) -> Result<Report> {
 pub fn shrink(
     program: &Path,
     seed: u64,
-    schedule: Option<Schedule>,
+    schedule: Option<FaultSchedule>,
     budget: u32,
     say: &dyn Fn(&str),
-) -> Result<Minimised> {
+) -> Result<MinimizedSchedule> {
     let schedule = match schedule {
         Some(schedule) => schedule,
-        None => space::schedule(seed, &Shape::of(seed))?,
+        None => fault_space::schedule_for_seed(seed, &SimTopology::for_seed(seed))?,
     };
     let dir = std::env::temp_dir().join(format!("docent-sim-shrink-{seed}-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
@@ -249,12 +254,13 @@ pub fn shrink(
     if first.is_pass {
         bail!("seed {seed} does not fail");
     }
-    let wanted = failing(&first);
-    let minimised = minimise(
+    let wanted = failed_checkers(&first);
+    let minimised = minimize(
         &schedule,
         |candidate| {
             let report = try_schedule(program, seed, candidate, &file);
-            let still = report.is_ok_and(|report| failing(&report).iter().any(|checker| wanted.contains(checker)));
+            let still =
+                report.is_ok_and(|report| failed_checkers(&report).iter().any(|checker| wanted.contains(checker)));
             say(&format!("{} steps {}", candidate.steps.len(), if still { "still fail" } else { "pass" }));
             still
         },
@@ -265,14 +271,14 @@ pub fn shrink(
 }
 
 /// Returns the names of the checkers that a run failed, plus `stuck` if the run could not finish.
-fn failing(report: &Report) -> Vec<String> {
+fn failed_checkers(report: &SimReport) -> Vec<String> {
     let named = report.judgement.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
     let stuck = report.stuck.iter().map(|_| "stuck".to_owned());
     named.map(|(checker, _)| checker.to_string()).chain(stuck).collect()
 }
 
-fn try_schedule(program: &Path, seed: u64, schedule: &Schedule, file: &PathBuf) -> Result<Report> {
+fn try_schedule(program: &Path, seed: u64, schedule: &FaultSchedule, file: &PathBuf) -> Result<SimReport> {
     let mut to = std::fs::File::create(file)?;
     write!(to, "{schedule}")?;
-    one(program, seed, Some(file))
+    run_seed(program, seed, Some(file))
 }

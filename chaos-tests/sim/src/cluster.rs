@@ -1,19 +1,19 @@
 //! The simulated cluster: starts, crashes and observes its hosts. Faults are injected between ticks.
 
-use crate::links::{Links, Machine};
-use crate::log::Log;
-use crate::member::{Body, Ended, Errand, run_coordinator, run_node};
-use crate::moves::Moves;
-use crate::operator::Order;
-use crate::shape::{self, Papers, Shape};
-use crate::trace::Trace;
+use crate::links::{MachineState, NetworkLinks};
+use crate::log_capture::LogCapture;
+use crate::member::{HostTask, MemberHandle, ProcessExit, run_coordinator, run_node};
+use crate::moves::MoveTracker;
+use crate::operator::OperatorRequest;
+use crate::topology::{self, ClusterCredentials, SimTopology};
+use crate::trace::RunTrace;
 use anyhow::{Result, anyhow};
 use docent_runtime::Platform;
-use docent_runtime::disk::{Crash, Files};
-use docent_trial::history::{Observed, Sight};
-use docent_trial::name::Role;
-use docent_trial::target::{Actor, Scene};
-use docent_trial::{Group, Member};
+use docent_runtime::disk::{CrashKind, DiskSnapshot};
+use docent_trial::history::{Observation, ObservationKind};
+use docent_trial::names::MemberKind;
+use docent_trial::target::{ClusterRoles, MemberRole};
+use docent_trial::{GroupName, MemberName};
 use docent_types::{Keyspace, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,11 +25,11 @@ pub const TICK: Duration = Duration::from_millis(2);
 /// The minimum and maximum message latency without faults, as within one rack.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(0), Duration::from_millis(4));
 /// The delay before a process is restarted after a fatal error, as a service manager would do.
-const RESTART_AFTER: Duration = Duration::from_millis(1_000);
+const RESTART_DELAY: Duration = Duration::from_millis(1_000);
 
 /// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
+pub enum ProcessState {
     Up,
     /// The process looks stopped to other members: it can neither send nor receive.
     Paused,
@@ -38,59 +38,67 @@ pub enum Life {
 }
 
 /// A member's simulated machine, together with the faults that currently affect it.
-pub struct Host {
+pub struct SimHost {
     /// The member's disk, clock and process.
-    pub body: Body,
-    pub life: Life,
+    pub handle: MemberHandle,
+    pub process_state: ProcessState,
     /// The disk damage to apply at the next unclean exit.
-    pub next_crash: Option<Crash>,
+    pub next_crash: Option<CrashKind>,
     /// The simulated time at which the process is restarted automatically.
     pub restart_at: Option<Duration>,
     /// Whether a disk fault is active, in which case a fatal exit is expected and is not an error.
     pub is_disk_broken: bool,
     /// Whether the member was killed permanently. Healing does not restart it.
-    pub is_gone: bool,
+    pub is_permanently_down: bool,
     /// The disk's contents at the time of the last copy.
-    pub copy: Option<Files>,
+    pub disk_copy: Option<DiskSnapshot>,
 }
 
-impl Host {
-    fn new(body: Body) -> Host {
+impl SimHost {
+    fn new(body: MemberHandle) -> SimHost {
         let (next_crash, restart_at, copy) = (None, None, None);
-        Host { body, life: Life::Up, next_crash, restart_at, is_disk_broken: false, is_gone: false, copy }
+        SimHost {
+            handle: body,
+            process_state: ProcessState::Up,
+            next_crash,
+            restart_at,
+            is_disk_broken: false,
+            is_permanently_down: false,
+            disk_copy: copy,
+        }
     }
 }
 
 /// The simulated hosts, their network and the observations made of them.
-pub struct Cluster {
-    pub shape: Shape,
-    pub links: Links,
-    pub hosts: BTreeMap<Member, Host>,
+pub struct SimCluster {
+    pub topology: SimTopology,
+    pub links: NetworkLinks,
+    pub hosts: BTreeMap<MemberName, SimHost>,
     /// Observations, with their times, that have not been moved to the history yet.
-    pub seen: Vec<(Duration, Observed)>,
-    pub counts: BTreeMap<Sight, u64>,
+    pub observations: Vec<(Duration, Observation)>,
+    pub observation_counts: BTreeMap<ObservationKind, u64>,
     /// Requests that the operator client has yet to send to a gateway.
-    pub orders: Vec<Order>,
+    pub operator_requests: Vec<OperatorRequest>,
     /// The replica moves in progress.
-    pub moves: Moves,
+    pub moves: MoveTracker,
     /// The log index of the last entry that each member was observed to apply in each group.
-    applied: BTreeMap<(Member, Group), u64>,
+    applied: BTreeMap<(MemberName, GroupName), u64>,
     /// The latest term observed on each replica, as encoded by `encode_leader_term`.
-    ballots: BTreeMap<(Member, Group, u64), u64>,
+    highest_leader_terms: BTreeMap<(MemberName, GroupName, u64), u64>,
     sim: turmoil::Sim<'static>,
     /// The current or former host of each (group, replica).
-    known: BTreeMap<(u64, u64), Member>,
-    trace: Trace,
-    log: Log,
-    papers: Rc<Papers>,
+    replica_hosts: BTreeMap<(u64, u64), MemberName>,
+    trace: RunTrace,
+    log: LogCapture,
+    credentials: Rc<ClusterCredentials>,
 }
 
 /// Converts a Raft group id to the name used in histories.
-pub fn group(number: u64) -> Group {
+pub fn group_name(number: u64) -> GroupName {
     match ShardId::from_group(number) {
-        Some(ShardId { keyspace: Keyspace::Users, index }) => Group::Users(index),
-        Some(ShardId { keyspace: Keyspace::Items, index }) => Group::Items(index),
-        None => Group::Catalog,
+        Some(ShardId { keyspace: Keyspace::Users, index }) => GroupName::Users(index),
+        Some(ShardId { keyspace: Keyspace::Items, index }) => GroupName::Items(index),
+        None => GroupName::Metadata,
     }
 }
 
@@ -98,20 +106,20 @@ pub fn group(number: u64) -> Group {
 ///
 /// openraft allows a second leader in the same term if its replica id is higher, so only the pair is unique to a leader
 /// and increases monotonically. Log entries do not name their leader, so they are encoded with the highest possible id.
-fn ballot(term: u64, replica: u64) -> u64 {
+fn encode_leader_term(term: u64, replica: u64) -> u64 {
     term << 32 | replica
 }
 
-fn failed(error: Box<dyn std::error::Error>) -> anyhow::Error {
+fn simulation_error(error: Box<dyn std::error::Error>) -> anyhow::Error {
     anyhow!("the simulation failed: {error}")
 }
 
-impl Cluster {
+impl SimCluster {
     /// Creates a cluster whose members start on the first tick.
     ///
     /// # Errors
     /// Fails if the cluster secret or the join tokens cannot be written, or if a member's settings are invalid.
-    pub fn new(shape: Shape, seed: u64, trace: Trace, log: Log) -> Result<Cluster> {
+    pub fn new(shape: SimTopology, seed: u64, trace: RunTrace, log: LogCapture) -> Result<SimCluster> {
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(seed)
@@ -122,57 +130,57 @@ impl Cluster {
             .tcp_capacity(4_096)
             .enable_random_order();
         let mut sim = builder.build();
-        let papers = Rc::new(Papers::issue(&shape)?);
-        let links = Links::new(seed, trace.clone());
+        let papers = Rc::new(ClusterCredentials::issue(&shape)?);
+        let links = NetworkLinks::new(seed, trace.clone());
         let members = shape.members();
         // Turmoil assigns addresses in lookup order, so this order must be deterministic.
-        let addresses: BTreeMap<Member, IpAddr> =
+        let addresses: BTreeMap<MemberName, IpAddr> =
             members.iter().map(|member| (*member, sim.lookup(member.to_string()))).collect();
         let coordinators: Vec<String> = (1..=shape.coordinators)
-            .map(|number| shape::internal_addr(addresses[&Member::coordinator(number)]))
+            .map(|number| topology::internal_addr(addresses[&MemberName::coordinator(number)]))
             .collect();
         let mut hosts = BTreeMap::new();
         for (member, host) in &addresses {
-            let body = Body::new(*member, *host);
+            let body = MemberHandle::new(*member, *host);
             match member.role {
-                Role::Coordinator => {
-                    let settings = shape::coordinator(&shape, member.number, &coordinators, &papers)?;
-                    let start = move |body: Body, platform| run_coordinator(body, settings.clone(), platform);
-                    add(&mut sim, &body, &links, seed, start);
+                MemberKind::Coordinator => {
+                    let settings = topology::coordinator_settings(&shape, member.number, &coordinators, &papers)?;
+                    let start = move |body: MemberHandle, platform| run_coordinator(body, settings.clone(), platform);
+                    add_host(&mut sim, &body, &links, seed, start);
                 }
-                Role::Node => {
-                    let settings = shape::node(&shape, member.number, *host, &coordinators, &papers)?;
-                    let start = move |body: Body, platform| run_node(body, settings.clone(), platform);
-                    add(&mut sim, &body, &links, seed, start);
+                MemberKind::Node => {
+                    let settings = topology::node_settings(&shape, member.number, *host, &coordinators, &papers)?;
+                    let start = move |body: MemberHandle, platform| run_node(body, settings.clone(), platform);
+                    add_host(&mut sim, &body, &links, seed, start);
                 }
             }
-            hosts.insert(*member, Host::new(body));
+            hosts.insert(*member, SimHost::new(body));
         }
-        if let Some((member, kbit)) = shape.slow_line {
-            links.set_line(addresses[&member], kbit);
+        if let Some((member, kbit)) = shape.slow_link {
+            links.set_bandwidth(addresses[&member], kbit);
         }
         let (seen, counts, orders, known) = (Vec::new(), BTreeMap::new(), Vec::new(), BTreeMap::new());
-        let (applied, ballots, moves) = (BTreeMap::new(), BTreeMap::new(), Moves::default());
-        Ok(Cluster {
-            shape,
+        let (applied, ballots, moves) = (BTreeMap::new(), BTreeMap::new(), MoveTracker::default());
+        Ok(SimCluster {
+            topology: shape,
             links,
             hosts,
-            seen,
-            counts,
-            orders,
+            observations: seen,
+            observation_counts: counts,
+            operator_requests: orders,
             moves,
             applied,
-            ballots,
+            highest_leader_terms: ballots,
             sim,
-            known,
+            replica_hosts: known,
             trace,
             log,
-            papers,
+            credentials: papers,
         })
     }
 
     /// Adds a client host, which runs `software` from the next tick on.
-    pub fn client(&mut self, name: &str, software: impl Future<Output = ()> + 'static) {
+    pub fn add_client(&mut self, name: &str, software: impl Future<Output = ()> + 'static) {
         self.sim.client(name, async {
             software.await;
             Ok(())
@@ -190,9 +198,9 @@ impl Cluster {
     }
 
     /// Returns the client-facing address of each node.
-    pub fn gateways(&self) -> Vec<(Member, String)> {
-        let nodes = self.hosts.iter().filter(|(member, _)| member.role == Role::Node);
-        nodes.map(|(member, host)| (*member, shape::query_addr(host.body.host))).collect()
+    pub fn gateways(&self) -> Vec<(MemberName, String)> {
+        let nodes = self.hosts.iter().filter(|(member, _)| member.role == MemberKind::Node);
+        nodes.map(|(member, host)| (*member, topology::query_addr(host.handle.ip))).collect()
     }
 
     /// Advances the simulation by one tick, handles process exits and restarts, and collects observations.
@@ -200,213 +208,223 @@ impl Cluster {
     /// # Errors
     /// Fails if turmoil reports an error.
     pub fn tick(&mut self) -> Result<()> {
-        self.sim.step().map_err(failed)?;
+        self.sim.step().map_err(simulation_error)?;
         let now = self.now();
-        self.look_after_processes(now);
-        self.follow_moves();
+        self.supervise_processes(now);
+        self.track_moves();
         let said = self.log.take();
-        self.count(Sight::Truncations, said.truncations);
+        self.count(ObservationKind::Truncations, said.truncations);
         for entry in said.applied {
             let Ok(member) = entry.host.parse() else { continue };
-            let (group, hash) = (group(entry.group), format!("{:016x}", entry.hash));
+            let (group, hash) = (group_name(entry.group), format!("{:016x}", entry.hash));
             // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
             let before = self.applied.insert((member, group), entry.index);
             if before.is_some_and(|before| entry.index > before + 1) {
-                self.count(Sight::SnapshotInstalls, 1);
+                self.count(ObservationKind::SnapshotInstalls, 1);
             }
-            let term = ballot(entry.term, u64::from(u32::MAX));
-            let applied = Observed::Applied { group, member, replica: 0, index: entry.index, term, hash };
-            self.seen.push((entry.at, applied));
+            let term = encode_leader_term(entry.term, u64::from(u32::MAX));
+            let applied = Observation::Applied { group, member, replica: 0, index: entry.index, term, hash };
+            self.observations.push((entry.at, applied));
         }
         for line in said.lines {
             let Ok(member) = line.host.parse() else { continue };
-            self.seen.push((line.at, Observed::Log { member, level: line.level, line: line.text }));
+            self.observations.push((line.at, Observation::Log { member, level: line.level, line: line.text }));
         }
         Ok(())
     }
 
-    fn look_after_processes(&mut self, now: Duration) {
-        let members: Vec<Member> = self.hosts.keys().copied().collect();
+    fn supervise_processes(&mut self, now: Duration) {
+        let members: Vec<MemberName> = self.hosts.keys().copied().collect();
         for member in members {
-            self.gather(member);
+            self.collect_status_changes(member);
             let Some(host) = self.hosts.get_mut(&member) else { continue };
-            let ended = host.body.take_ended();
+            let ended = host.handle.take_exit();
             let is_due = host.restart_at.is_some_and(|at| at <= now);
             if let Some(how) = ended {
-                self.process_ended(member, how, now);
+                self.handle_process_exit(member, how, now);
             } else if is_due {
                 self.start(member);
             }
         }
     }
 
-    fn process_ended(&mut self, member: Member, how: Ended, now: Duration) {
-        self.trace.note(now, "ended", format_args!("{member} {how:?}"));
+    fn handle_process_exit(&mut self, member: MemberName, how: ProcessExit, now: Duration) {
+        self.trace.record(now, "ended", format_args!("{member} {how:?}"));
         let broken = self.hosts.get(&member).is_some_and(|host| host.is_disk_broken);
         match how {
-            Ended::InOrder(_) => {
-                self.crash(member, Crash::KillProcess, Machine::Silent);
+            ProcessExit::Graceful(_) => {
+                self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 self.start(member);
             }
-            Ended::Fatal(why) => {
+            ProcessExit::Fatal(why) => {
                 let level =
-                    if broken { docent_trial::history::Level::Info } else { docent_trial::history::Level::Error };
+                    if broken { docent_trial::history::LogLevel::Info } else { docent_trial::history::LogLevel::Error };
                 let line = format!("the process ended by itself: {why}");
-                self.seen.push((now, Observed::Log { member, level, line }));
-                self.crash(member, Crash::KillProcess, Machine::Silent);
+                self.observations.push((now, Observation::Log { member, level, line }));
+                self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 if let Some(host) = self.hosts.get_mut(&member) {
-                    host.restart_at = Some(now + RESTART_AFTER);
+                    host.restart_at = Some(now + RESTART_DELAY);
                 }
             }
         }
     }
 
     /// Records status changes of a member's Raft groups as observations.
-    fn gather(&mut self, member: Member) {
-        let seen = self.hosts.get(&member).map(|host| host.body.take_seen()).unwrap_or_default();
+    fn collect_status_changes(&mut self, member: MemberName) {
+        let seen = self.hosts.get(&member).map(|host| host.handle.take_status_changes()).unwrap_or_default();
         if seen.is_empty() {
             return;
         }
-        self.known.extend(self.replicas());
+        self.replica_hosts.extend(self.replicas());
         for (at, status) in seen {
-            let group = group(status.group);
-            let last = status.last_log.unwrap_or(0);
+            let group = group_name(status.group);
+            let last = status.last_index.unwrap_or(0);
             let leader = status.leader.as_ref().map_or(0, |leader| leader.replica);
             let mine = if status.is_leader() { status.replica } else { leader };
-            let known = self.ballots.entry((member, group, status.replica)).or_default();
+            let known = self.highest_leader_terms.entry((member, group, status.replica)).or_default();
             // Between two leaders of one term a replica knows no leader. Reuse the previous value, because the encoded
             // term would otherwise appear to decrease.
             let is_forgotten = mine == 0 && *known >> 32 == status.term;
-            let term = if is_forgotten { *known } else { ballot(status.term, mine) };
+            let term = if is_forgotten { *known } else { encode_leader_term(status.term, mine) };
             *known = term;
             if status.is_leader() {
-                self.seen.push((at, Observed::Leader { group, term, member }));
+                self.observations.push((at, Observation::Leader { group, term, member }));
             }
-            self.seen.push((
+            self.observations.push((
                 at,
-                Observed::Replica {
+                Observation::Replica {
                     group,
                     member,
                     replica: status.replica,
                     term,
                     last,
-                    committed: status.committed.unwrap_or(0),
-                    applied: status.applied.unwrap_or(0),
-                    purged: status.purged,
-                    snapshot: status.snapshot,
+                    committed: status.commit_index.unwrap_or(0),
+                    applied: status.applied_index.unwrap_or(0),
+                    purged: status.purged_index,
+                    snapshot: status.snapshot_index,
                 },
             ));
             if let (Some(index), true) = (status.membership_index, status.is_leader()) {
                 let is = |voter: bool| {
                     let members = status.members.iter().filter(move |one| one.is_voter == voter);
-                    members.filter_map(|one| self.known.get(&(status.group, one.member.replica)).copied()).collect()
+                    members
+                        .filter_map(|one| self.replica_hosts.get(&(status.group, one.member.replica)).copied())
+                        .collect()
                 };
                 let is_joint = status.is_joint;
-                self.seen
-                    .push((at, Observed::Membership { group, index, voters: is(true), learners: is(false), is_joint }));
+                self.observations.push((
+                    at,
+                    Observation::Membership { group, index, voters: is(true), learners: is(false), is_joint },
+                ));
             }
         }
     }
 
     /// Returns the current host of each replica, keyed by (group id, replica id).
-    pub fn replicas(&self) -> BTreeMap<(u64, u64), Member> {
+    pub fn replicas(&self) -> BTreeMap<(u64, u64), MemberName> {
         let hosts = self.hosts.iter();
-        let groups = hosts.flat_map(|(member, host)| host.body.groups().into_iter().map(|status| (*member, status)));
+        let groups = hosts.flat_map(|(member, host)| host.handle.groups().into_iter().map(|status| (*member, status)));
         groups.map(|(member, status)| ((status.group, status.replica), member)).collect()
     }
 
-    pub fn count(&mut self, what: Sight, by: u64) {
-        *self.counts.entry(what).or_default() += by;
+    pub fn count(&mut self, what: ObservationKind, by: u64) {
+        *self.observation_counts.entry(what).or_default() += by;
     }
 
     /// Kills a member's process, applies the crash to its disk, and puts the machine in the given state.
-    pub fn crash(&mut self, member: Member, crash: Crash, machine: Machine) {
+    pub fn crash(&mut self, member: MemberName, crash: CrashKind, machine: MachineState) {
         let Some(host) = self.hosts.get_mut(&member) else { return };
         let crash = host.next_crash.take().unwrap_or(crash);
-        if crash != Crash::KillProcess && host.body.disk.unsynced_bytes() > 0 {
-            let what = if matches!(crash, Crash::Tear(_)) { Sight::TornWrites } else { Sight::LostUnsyncedWrites };
-            *self.counts.entry(what).or_default() += 1;
-            *self.counts.entry(Sight::LostUnsyncedWrites).or_default() += u64::from(what == Sight::TornWrites);
+        if crash != CrashKind::KillProcess && host.handle.disk.unsynced_bytes() > 0 {
+            let what = if matches!(crash, CrashKind::Tear(_)) {
+                ObservationKind::TornWrites
+            } else {
+                ObservationKind::LostUnsyncedWrites
+            };
+            *self.observation_counts.entry(what).or_default() += 1;
+            *self.observation_counts.entry(ObservationKind::LostUnsyncedWrites).or_default() +=
+                u64::from(what == ObservationKind::TornWrites);
         }
-        self.links.set_machine(host.body.host, machine);
+        self.links.set_machine(host.handle.ip, machine);
         // Crash the disk first, so that destructors cannot write to it while the process is dropped.
-        host.body.disk.crash(crash);
-        host.body.forget_process();
-        host.life = Life::Down;
+        host.handle.disk.crash(crash);
+        host.handle.clear_process_state();
+        host.process_state = ProcessState::Down;
         host.restart_at = None;
         self.sim.crash(member.to_string());
     }
 
     /// Starts a member that is down.
-    pub fn start(&mut self, member: Member) {
-        let is_back = |host: &&mut Host| host.life == Life::Down && !host.is_gone;
+    pub fn start(&mut self, member: MemberName) {
+        let is_back = |host: &&mut SimHost| host.process_state == ProcessState::Down && !host.is_permanently_down;
         let Some(host) = self.hosts.get_mut(&member).filter(is_back) else { return };
-        host.life = Life::Up;
+        host.process_state = ProcessState::Up;
         host.restart_at = None;
         // Reset connections to the previous process, so that its peers notice that it is gone.
-        self.links.reset(host.body.host);
-        self.links.set_machine(host.body.host, Machine::Up);
+        self.links.reset(host.handle.ip);
+        self.links.set_machine(host.handle.ip, MachineState::Up);
         self.sim.bounce(member.to_string());
-        self.count(Sight::Restarts, 1);
+        self.count(ObservationKind::Restarts, 1);
     }
 
     /// Issues a new join token for a wiped node, because a token can be used only once.
-    pub(crate) fn renew_token(&self, node: Member) -> Result<()> {
-        self.papers.renew(node)
+    pub(crate) fn renew_token(&self, node: MemberName) -> Result<()> {
+        self.credentials.renew_token(node)
     }
 
     /// Returns the nodes that have not been killed permanently.
-    pub fn nodes(&self) -> Vec<Member> {
-        let is_there = |(member, host): &(&Member, &Host)| member.role == Role::Node && !host.is_gone;
+    pub fn nodes(&self) -> Vec<MemberName> {
+        let is_there =
+            |(member, host): &(&MemberName, &SimHost)| member.role == MemberKind::Node && !host.is_permanently_down;
         self.hosts.iter().filter(is_there).map(|(member, _)| *member).collect()
     }
 
     /// Queues a task to run inside a node's process.
-    pub fn send(&self, member: Member, errand: Errand) {
+    pub fn send_task(&self, member: MemberName, errand: HostTask) {
         if let Some(host) = self.hosts.get(&member) {
-            host.body.send(errand);
+            host.handle.send_task(errand);
         }
     }
 
     /// Returns the current role of each member, which is used to resolve fault targets.
-    pub fn scene(&self) -> Scene {
+    pub fn cluster_roles(&self) -> ClusterRoles {
         let actors = self.hosts.iter().map(|(member, host)| {
-            let groups = host.body.groups();
-            let leads: BTreeSet<Group> =
-                groups.iter().filter(|status| status.is_leader()).map(|status| group(status.group)).collect();
-            let holds = groups.iter().map(|status| group(status.group)).collect();
-            Actor {
+            let groups = host.handle.groups();
+            let leads: BTreeSet<GroupName> =
+                groups.iter().filter(|status| status.is_leader()).map(|status| group_name(status.group)).collect();
+            let holds = groups.iter().map(|status| group_name(status.group)).collect();
+            MemberRole {
                 member: *member,
-                zone: self.shape.zone(*member).to_owned(),
-                is_up: host.life == Life::Up,
+                zone: self.topology.zone(*member).to_owned(),
+                is_up: host.process_state == ProcessState::Up,
                 leads,
                 holds,
             }
         });
-        Scene { actors: actors.collect(), moving: self.moves.parties(), driver: None }
+        ClusterRoles { actors: actors.collect(), moving: self.moves.source_and_target(), driver: None }
     }
 
     /// Appends a line to the trace at the current simulated time.
-    pub fn note(&self, kind: &str, words: std::fmt::Arguments<'_>) {
-        self.trace.note(self.now(), kind, words);
+    pub fn record_trace(&self, kind: &str, words: std::fmt::Arguments<'_>) {
+        self.trace.record(self.now(), kind, words);
     }
 }
 
 /// Adds a host that calls `start` with a new platform every time it is started or restarted.
-fn add<F: Future<Output = ()> + 'static>(
+fn add_host<F: Future<Output = ()> + 'static>(
     sim: &mut turmoil::Sim<'static>,
-    body: &Body,
-    links: &Links,
+    body: &MemberHandle,
+    links: &NetworkLinks,
     seed: u64,
-    start: impl Fn(Body, Platform) -> F + 'static,
+    start: impl Fn(MemberHandle, Platform) -> F + 'static,
 ) {
     let (body, links) = (body.clone(), links.clone());
-    sim.host(body.member.to_string(), move || stay(start(body.clone(), body.platform(&links, seed))));
+    sim.host(body.member.to_string(), move || run_until_crash(start(body.clone(), body.platform(&links, seed))));
 }
 
 /// Runs `software` and then waits until the host is crashed. If the future completed, turmoil would still treat the
 /// host's sockets as open.
-async fn stay(software: impl Future<Output = ()>) -> turmoil::Result {
+async fn run_until_crash(software: impl Future<Output = ()>) -> turmoil::Result {
     software.await;
     std::future::pending().await
 }

@@ -1,13 +1,13 @@
 //! A minimal HTTP/1.1 client that opens one connection per request and exchanges JSON bodies.
 
-use docent_runtime::net::Net;
+use docent_runtime::net::NetworkProvider;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// An HTTP response with a JSON body.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The HTTP status code.
     pub status: u16,
     /// The parsed body, or null if it is not valid JSON.
@@ -16,7 +16,7 @@ pub struct Answer {
 
 /// The reason a request got no response.
 #[derive(Clone, Debug)]
-pub struct NoAnswer {
+pub struct HttpFailure {
     /// One of `refused`, `reset` and `timeout`.
     pub kind: &'static str,
     /// True if the request was definitely not sent, so it cannot have taken effect.
@@ -27,19 +27,19 @@ pub struct NoAnswer {
 ///
 /// # Errors
 /// Fails if the connection is refused or reset, or if the timeout expires.
-pub async fn ask(
-    net: &dyn Net,
+pub async fn send_request(
+    net: &dyn NetworkProvider,
     addr: &str,
     method: &str,
     path: &str,
     body: Option<&Value>,
     within: Duration,
-) -> Result<Answer, NoAnswer> {
+) -> Result<HttpResponse, HttpFailure> {
     let deadline = tokio::time::Instant::now() + within;
     let mut stream = match tokio::time::timeout_at(deadline, net.connect(addr)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(_)) => return Err(NoAnswer { kind: "refused", is_unsent: true }),
-        Err(_) => return Err(NoAnswer { kind: "timeout", is_unsent: true }),
+        Ok(Err(_)) => return Err(HttpFailure { kind: "refused", is_unsent: true }),
+        Err(_) => return Err(HttpFailure { kind: "timeout", is_unsent: true }),
     };
     let body = body.map_or_else(String::new, Value::to_string);
     let request = format!(
@@ -53,14 +53,14 @@ pub async fn ask(
         Ok::<_, std::io::Error>(bytes)
     };
     match tokio::time::timeout_at(deadline, exchange).await {
-        Ok(Ok(bytes)) => parse(&bytes).ok_or(NoAnswer { kind: "reset", is_unsent: false }),
-        Ok(Err(_)) => Err(NoAnswer { kind: "reset", is_unsent: false }),
-        Err(_) => Err(NoAnswer { kind: "timeout", is_unsent: false }),
+        Ok(Ok(bytes)) => parse_response(&bytes).ok_or(HttpFailure { kind: "reset", is_unsent: false }),
+        Ok(Err(_)) => Err(HttpFailure { kind: "reset", is_unsent: false }),
+        Err(_) => Err(HttpFailure { kind: "timeout", is_unsent: false }),
     }
 }
 
 /// Parses an HTTP response. Returns `None` if it is incomplete or malformed.
-fn parse(bytes: &[u8]) -> Option<Answer> {
+fn parse_response(bytes: &[u8]) -> Option<HttpResponse> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, body) = (std::str::from_utf8(&bytes[..end]).ok()?, &bytes[end + 4..]);
     let mut lines = head.split("\r\n");
@@ -72,14 +72,14 @@ fn parse(bytes: &[u8]) -> Option<Answer> {
     let body = match header("content-length").and_then(|length| length.parse::<usize>().ok()) {
         Some(length) => body.get(..length)?.to_vec(),
         None if header("transfer-encoding").is_some_and(|coding| coding.eq_ignore_ascii_case("chunked")) => {
-            chunked(body)?
+            decode_chunked(body)?
         }
         None => body.to_vec(),
     };
-    Some(Answer { status, body: serde_json::from_slice(&body).unwrap_or(Value::Null) })
+    Some(HttpResponse { status, body: serde_json::from_slice(&body).unwrap_or(Value::Null) })
 }
 
-fn chunked(mut bytes: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let mut whole = Vec::new();
     loop {
         let line = bytes.windows(2).position(|two| two == b"\r\n")?;
@@ -100,11 +100,11 @@ mod tests {
     #[test]
     fn an_answer_that_broke_off_is_none() {
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"a\": 1}";
-        let answer = parse(whole).unwrap();
+        let answer = parse_response(whole).unwrap();
         assert_eq!((answer.status, answer.body["a"].as_u64()), (200, Some(1)));
-        assert!(parse(&whole[..whole.len() - 1]).is_none());
+        assert!(parse_response(&whole[..whole.len() - 1]).is_none());
         let chunks = b"HTTP/1.1 503 No\r\ntransfer-encoding: chunked\r\n\r\n2\r\n[1\r\n1\r\n]\r\n0\r\n\r\n";
-        assert_eq!(parse(chunks).unwrap().body[0], 1);
-        assert!(parse(&chunks[..chunks.len() - 9]).is_none());
+        assert_eq!(parse_response(chunks).unwrap().body[0], 1);
+        assert!(parse_response(&chunks[..chunks.len() - 9]).is_none());
     }
 }

@@ -7,17 +7,19 @@ mod calls;
 mod script;
 mod snapshots;
 
-use crate::audit::Slot;
-use crate::chance::Chance;
+use crate::audit::ResultSlot;
 use crate::http;
-use crate::member::Body;
+use crate::member::MemberHandle;
 use crate::net::SimNet;
-use crate::recorder::{Recorder, us};
-use docent_trial::Member;
-use docent_trial::history::{IdentityCall, IdentityOperation, IdentityOutcome, Observed, SnapshotSource, UserSnapshot};
+use crate::recorder::{HistoryRecorder, to_micros};
+use crate::rng::SimRng;
+use docent_trial::MemberName;
+use docent_trial::history::{
+    IdentityCall, IdentityOperation, IdentityOutcome, Observation, RecordedUserSnapshot, UserSnapshotSource,
+};
 use futures::StreamExt;
 use futures::future::join_all;
-use script::{Action, PersonScript, Step};
+use script::{PersonScript, ScriptAction, ScriptStep};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +41,7 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const AUDIT_ATTEMPTS: usize = 5;
 
 /// Returns true if `user` is an id of this workload.
-pub fn owns(user: &str) -> bool {
+pub fn is_identity_user(user: &str) -> bool {
     user.starts_with(ID_PREFIX)
 }
 
@@ -47,11 +49,11 @@ pub fn owns(user: &str) -> bool {
 pub struct IdentityClient {
     pub net: SimNet,
     /// The query address of each node.
-    pub gateways: Vec<(Member, String)>,
+    pub gateways: Vec<(MemberName, String)>,
     /// The nodes, in whose processes backups and exports run.
-    pub nodes: Vec<Body>,
-    pub recorder: Recorder,
-    pub chance: RefCell<Chance>,
+    pub nodes: Vec<MemberHandle>,
+    pub recorder: HistoryRecorder,
+    pub rng: RefCell<SimRng>,
     /// Whether backups and exports also run under load, and not only at the audit.
     pub takes_snapshots_under_load: bool,
     /// Every id that was used so far.
@@ -66,7 +68,7 @@ impl IdentityClient {
     /// Starts new people until the stop flag is set, and then waits for their remaining calls.
     pub async fn run(&self, is_over: &Cell<bool>) {
         let arrivals = futures::stream::unfold(0, |number| async move {
-            let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.chance.borrow_mut().below(ARRIVAL_INTERVAL_MS);
+            let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.rng.borrow_mut().below(ARRIVAL_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await; // simulated: until the next person arrives
             (!is_over.get()).then_some((number, number + 1))
         });
@@ -74,23 +76,23 @@ impl IdentityClient {
     }
 
     async fn run_person(&self, number: u64) {
-        let script = PersonScript::generate(&format!("{ID_PREFIX}{number}"), &mut self.chance.borrow_mut());
+        let script = PersonScript::generate(&format!("{ID_PREFIX}{number}"), &mut self.rng.borrow_mut());
         self.ids.borrow_mut().extend(script.ids);
         for stage in script.stages {
             join_all(stage.into_iter().map(|step| self.run_step(step))).await;
         }
     }
 
-    async fn run_step(&self, step: Step) {
+    async fn run_step(&self, step: ScriptStep) {
         tokio::time::sleep(Duration::from_millis(step.delay_ms)).await; // simulated: varies the order within a race
         match step.action {
-            Action::Call { user, call } => {
-                let gateway = self.chance.borrow_mut().pick(&self.gateways);
+            ScriptAction::Call { user, call } => {
+                let gateway = self.rng.borrow_mut().pick(&self.gateways);
                 self.call(gateway, &user, call).await;
             }
             // A backup or export may fail while faults are active. Only successful ones are checked.
-            Action::Snapshot(source) if self.takes_snapshots_under_load => drop(self.snapshot(source).await),
-            Action::Snapshot(_) => {}
+            ScriptAction::Snapshot(source) if self.takes_snapshots_under_load => drop(self.snapshot(source).await),
+            ScriptAction::Snapshot(_) => {}
         }
     }
 
@@ -99,7 +101,7 @@ impl IdentityClient {
     /// # Errors
     /// Returns the reason if no backup or no export could be taken.
     pub async fn audit(&self) -> Result<(), String> {
-        for source in SnapshotSource::ALL.iter().copied() {
+        for source in UserSnapshotSource::ALL.iter().copied() {
             let mut result = self.snapshot(source).await;
             for _ in 1..AUDIT_ATTEMPTS {
                 if result.is_err() {
@@ -117,7 +119,7 @@ impl IdentityClient {
 
     async fn call_with_retries(&self, user: &str, call: &IdentityCall) {
         // Try the nodes in turn, because one of them may be permanently down.
-        let first = self.chance.borrow_mut().below(self.gateways.len() as u64) as usize;
+        let first = self.rng.borrow_mut().below(self.gateways.len() as u64) as usize;
         for gateway in self.gateways.iter().cycle().skip(first).take(AUDIT_ATTEMPTS) {
             let outcome = self.call(gateway, user, call.clone()).await;
             if !matches!(outcome, IdentityOutcome::Rejected { .. } | IdentityOutcome::Unknown { .. }) {
@@ -127,14 +129,15 @@ impl IdentityClient {
     }
 
     /// Makes one call through a node, and records it.
-    async fn call(&self, gateway: &(Member, String), user: &str, call: IdentityCall) -> IdentityOutcome {
+    async fn call(&self, gateway: &(MemberName, String), user: &str, call: IdentityCall) -> IdentityOutcome {
         let (gateway, addr) = gateway.clone();
         let request = calls::encode(user, &call);
-        let timeout = self.timeout_of(&call);
-        let called_us = us(now());
-        let response = http::ask(&self.net, &addr, request.method, &request.path, request.body.as_ref(), timeout).await;
+        let timeout = self.timeout_for(&call);
+        let called_us = to_micros(now());
+        let response =
+            http::send_request(&self.net, &addr, request.method, &request.path, request.body.as_ref(), timeout).await;
         let outcome = calls::decode(&call, &response);
-        let returned_us = us(now());
+        let returned_us = to_micros(now());
         let operation = IdentityOperation {
             user: user.to_owned(),
             call,
@@ -143,13 +146,13 @@ impl IdentityClient {
             returned_us,
             outcome: outcome.clone(),
         };
-        self.recorder.see(now(), Observed::IdentityOperation { operation });
+        self.recorder.observe(now(), Observation::IdentityOperation { operation });
         outcome
     }
 
-    fn timeout_of(&self, call: &IdentityCall) -> Duration {
-        let mut chance = self.chance.borrow_mut();
-        if matches!(call, IdentityCall::Merge { .. }) && chance.percent(ABANDONED_MERGES_PERCENT) {
+    fn timeout_for(&self, call: &IdentityCall) -> Duration {
+        let mut chance = self.rng.borrow_mut();
+        if matches!(call, IdentityCall::Merge { .. }) && chance.with_probability_percent(ABANDONED_MERGES_PERCENT) {
             let spread_ms = ABANDON_AFTER_MS.end - ABANDON_AFTER_MS.start;
             return Duration::from_millis(ABANDON_AFTER_MS.start + chance.below(spread_ms));
         }
@@ -157,28 +160,34 @@ impl IdentityClient {
     }
 
     /// Takes a backup or an export through a random node, and records it if it succeeds.
-    async fn snapshot(&self, source: SnapshotSource) -> Result<(), String> {
-        let running: Vec<&Body> = self.nodes.iter().filter(|node| !node.groups().is_empty()).collect();
+    async fn snapshot(&self, source: UserSnapshotSource) -> Result<(), String> {
+        let running: Vec<&MemberHandle> = self.nodes.iter().filter(|node| !node.groups().is_empty()).collect();
         if running.is_empty() {
             return Err("no node with a replica is running".to_owned());
         }
-        let node = *self.chance.borrow_mut().pick(&running);
+        let node = *self.rng.borrow_mut().pick(&running);
         let started = now();
-        let slot = Slot::default();
-        node.send(snapshots::errand(source, SNAPSHOT_TIMEOUT, slot.clone()));
+        let slot = ResultSlot::default();
+        node.send_task(snapshots::snapshot_task(source, SNAPSHOT_TIMEOUT, slot.clone()));
         while now() < started + SNAPSHOT_TIMEOUT {
             tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await; // simulated: another host fills the slot
             let Some(result) = slot.take() else { continue };
-            let snapshots::Contents { users, events } = match result {
+            let snapshots::SnapshotContents { users, events } = match result {
                 Ok(contents) => contents,
                 Err(snapshots::SnapshotError::Failed(why)) => return Err(why),
                 Err(snapshots::SnapshotError::Unreadable(why)) => {
-                    self.recorder.see(now(), Observed::UnreadableBackup { why: why.clone() });
+                    self.recorder.observe(now(), Observation::UnreadableBackup { why: why.clone() });
                     return Err(why);
                 }
             };
-            let snapshot = UserSnapshot { source, started_us: us(started), finished_us: us(now()), users, events };
-            self.recorder.see(now(), Observed::UserSnapshot { snapshot });
+            let snapshot = RecordedUserSnapshot {
+                source,
+                started_us: to_micros(started),
+                finished_us: to_micros(now()),
+                users,
+                events,
+            };
+            self.recorder.observe(now(), Observation::UserSnapshot { snapshot });
             return Ok(());
         }
         Err(format!("{} did not answer", node.member))

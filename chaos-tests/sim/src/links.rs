@@ -4,8 +4,8 @@
 //! the link heals, and a lost packet arrives after a retransmission timeout. As on a real network, members detect a
 //! lasting partition only through their own timeouts.
 
-use crate::chance::Chance;
-use crate::trace::Trace;
+use crate::rng::SimRng;
+use crate::trace::RunTrace;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,15 +13,15 @@ use std::task::Waker;
 use std::time::Duration;
 
 /// The first retransmission timeout on Linux. It doubles with each further retransmission.
-const RETRANSMIT: Duration = Duration::from_millis(200);
+const INITIAL_RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
 /// One direction of a link, as (sender, receiver).
-pub type Way = (IpAddr, IpAddr);
+pub type LinkDirection = (IpAddr, IpAddr);
 
 /// The faults active on a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Trouble {
-    pub is_cut: bool,
+pub struct LinkFaults {
+    pub is_partitioned: bool,
     /// The percentage of packets that are lost and must be retransmitted.
     pub loss_percent: u8,
     /// The fixed delay added to every packet.
@@ -36,82 +36,82 @@ pub struct Trouble {
 
 /// The state of the machine at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Machine {
+pub enum MachineState {
     /// The process is running and listening.
     Up,
     /// The machine is running but the process is not, so connections are refused.
-    Silent,
+    NotListening,
     /// The machine has no power or its process is paused, so packets get no response.
-    Dark,
+    Unreachable,
 }
 
 /// The network's state. Clones share it.
 #[derive(Clone)]
-pub struct Links {
-    shared: Arc<Mutex<State>>,
-    trace: Trace,
+pub struct NetworkLinks {
+    shared: Arc<Mutex<LinksState>>,
+    trace: RunTrace,
 }
 
-struct State {
-    ways: BTreeMap<Way, Trouble>,
-    machines: BTreeMap<IpAddr, Machine>,
+struct LinksState {
+    link_faults: BTreeMap<LinkDirection, LinkFaults>,
+    machines: BTreeMap<IpAddr, MachineState>,
     /// The number of resets of each host. A connection breaks when the count changes for either of its ends.
     resets: BTreeMap<IpAddr, u64>,
     /// Like `resets`, but only for connections opened in one direction.
-    broken: BTreeMap<Way, u64>,
-    chance: Chance,
+    link_resets: BTreeMap<LinkDirection, u64>,
+    rng: SimRng,
     wakers: Vec<Waker>,
     /// The wakers of blocked readers by endpoint id, so that they notice a reset immediately.
     readers: BTreeMap<u64, Waker>,
-    ends: u64,
+    endpoint_count: u64,
     retransmitted: u64,
     /// Each host's bandwidth per direction, in kbit/s. Healing does not change it.
-    lines: BTreeMap<IpAddr, u32>,
+    bandwidth_kbit: BTreeMap<IpAddr, u32>,
     /// The time until which each rate-limited link is busy transmitting data that was already sent.
-    busy: BTreeMap<Way, Duration>,
+    busy_until: BTreeMap<LinkDirection, Duration>,
     queued: u64,
 }
 
-impl Links {
+impl NetworkLinks {
     /// Creates a network without faults.
-    pub fn new(seed: u64, trace: Trace) -> Links {
-        let state = State {
-            ways: BTreeMap::new(),
+    pub fn new(seed: u64, trace: RunTrace) -> NetworkLinks {
+        let state = LinksState {
+            link_faults: BTreeMap::new(),
             machines: BTreeMap::new(),
             resets: BTreeMap::new(),
-            broken: BTreeMap::new(),
-            chance: Chance::new(seed),
+            link_resets: BTreeMap::new(),
+            rng: SimRng::new(seed),
             wakers: Vec::new(),
             readers: BTreeMap::new(),
-            ends: 0,
+            endpoint_count: 0,
             retransmitted: 0,
-            lines: BTreeMap::new(),
-            busy: BTreeMap::new(),
+            bandwidth_kbit: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             queued: 0,
         };
-        Links { shared: Arc::new(Mutex::new(state)), trace }
+        NetworkLinks { shared: Arc::new(Mutex::new(state)), trace }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinksState> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the faults in one direction of a link, and wakes the tasks waiting for delivery.
-    pub fn change(&self, way: Way, change: impl FnOnce(&mut Trouble)) {
+    pub fn update_faults(&self, way: LinkDirection, change: impl FnOnce(&mut LinkFaults)) {
         let mut state = self.state();
-        change(state.ways.entry(way).or_default());
+        change(state.link_faults.entry(way).or_default());
         state.wake();
     }
 
     /// Removes the faults of all links from and to `host`.
-    pub fn mend(&self, host: IpAddr) {
+    pub fn heal(&self, host: IpAddr) {
         let mut state = self.state();
-        state.ways.retain(|(from, to), _| *from != host && *to != host);
+        state.link_faults.retain(|(from, to), _| *from != host && *to != host);
         state.wake();
     }
 
     /// Sets the state of the machine at an address.
-    pub fn set_machine(&self, host: IpAddr, machine: Machine) {
+    pub fn set_machine(&self, host: IpAddr, machine: MachineState) {
         let mut state = self.state();
         state.machines.insert(host, machine);
         state.wake();
@@ -126,40 +126,40 @@ impl Links {
     }
 
     /// Resets the connections opened in this direction, and refuses new ones until the link is healed.
-    pub fn refuse(&self, way: Way) {
+    pub fn refuse(&self, way: LinkDirection) {
         let mut state = self.state();
-        state.ways.entry(way).or_default().is_refused = true;
-        *state.broken.entry(way).or_default() += 1;
+        state.link_faults.entry(way).or_default().is_refused = true;
+        *state.link_resets.entry(way).or_default() += 1;
         state.wake_readers();
     }
 
     /// Returns true if connections in this direction are refused.
-    pub(crate) fn is_refused(&self, way: Way) -> bool {
-        self.state().ways.get(&way).is_some_and(|trouble| trouble.is_refused)
+    pub(crate) fn is_refused(&self, way: LinkDirection) -> bool {
+        self.state().link_faults.get(&way).is_some_and(|trouble| trouble.is_refused)
     }
 
     /// Limits a host's bandwidth to `kbit` kbit/s in each direction.
-    pub fn set_line(&self, host: IpAddr, kbit: u32) {
-        self.state().lines.insert(host, kbit);
+    pub fn set_bandwidth(&self, host: IpAddr, kbit: u32) {
+        self.state().bandwidth_kbit.insert(host, kbit);
     }
 
     /// Returns the number of transmissions that were delayed by a bandwidth limit.
-    pub fn queued(&self) -> u64 {
+    pub fn queued_count(&self) -> u64 {
         self.state().queued
     }
 
     /// Returns true if a bandwidth limit applies. Data is then delivered in small chunks, so that connections share the
     /// link.
-    pub(crate) fn has_rate(&self, way: Way) -> bool {
-        !self.state().rates(way).is_empty()
+    pub(crate) fn is_rate_limited(&self, way: LinkDirection) -> bool {
+        !self.state().rate_limits(way).is_empty()
     }
 
     /// Reserves the link for `bytes`, and returns the time to transmit them, including the wait behind queued data.
-    pub(crate) fn transmission(&self, way: Way, bytes: usize, now: Duration) -> Duration {
+    pub(crate) fn transmission_time(&self, way: LinkDirection, bytes: usize, now: Duration) -> Duration {
         let mut state = self.state();
         let mut over = now;
-        for (line, kbit) in state.rates(way) {
-            let busy = state.busy.entry(line).or_default();
+        for (line, kbit) in state.rate_limits(way) {
+            let busy = state.busy_until.entry(line).or_default();
             *busy = (*busy).max(now) + Duration::from_micros(bytes as u64 * 8_000 / u64::from(kbit));
             over = over.max(*busy);
         }
@@ -168,49 +168,53 @@ impl Links {
     }
 
     /// Returns the number of packets that were lost and retransmitted.
-    pub fn retransmitted(&self) -> u64 {
+    pub fn retransmitted_count(&self) -> u64 {
         self.state().retransmitted
     }
 
     /// Returns true if this direction is partitioned or either machine is unreachable.
-    pub fn is_cut(&self, way: Way) -> bool {
+    pub fn is_partitioned(&self, way: LinkDirection) -> bool {
         let state = self.state();
-        state.is_dark(way.0) || state.is_dark(way.1) || state.ways.get(&way).is_some_and(|way| way.is_cut)
+        state.is_unreachable(way.0)
+            || state.is_unreachable(way.1)
+            || state.link_faults.get(&way).is_some_and(|way| way.is_partitioned)
     }
 
-    pub(crate) fn machine(&self, host: IpAddr) -> Machine {
-        self.state().machines.get(&host).copied().unwrap_or(Machine::Up)
+    pub(crate) fn machine(&self, host: IpAddr) -> MachineState {
+        self.state().machines.get(&host).copied().unwrap_or(MachineState::Up)
     }
 
     /// Returns a counter that increases whenever connections opened in this direction are reset. A connection is broken
     /// once the counter differs from its value at the time of opening.
-    pub(crate) fn age(&self, made: Way) -> u64 {
+    pub(crate) fn connection_generation(&self, made: LinkDirection) -> u64 {
         let state = self.state();
         let resets = [made.0, made.1].iter().filter_map(|host| state.resets.get(host)).sum::<u64>();
-        resets + state.broken.get(&made).copied().unwrap_or(0)
+        resets + state.link_resets.get(&made).copied().unwrap_or(0)
     }
 
     /// Allocates a unique id for one end of a connection.
-    pub(crate) fn new_end(&self) -> u64 {
+    pub(crate) fn new_endpoint_id(&self) -> u64 {
         let mut state = self.state();
-        state.ends += 1;
-        state.ends
+        state.endpoint_count += 1;
+        state.endpoint_count
     }
 
     /// Registers the waker of an endpoint's reader, to be woken when its connection may have been reset.
-    pub(crate) fn wait_broken(&self, end: u64, waker: &Waker) {
+    pub(crate) fn wake_on_reset(&self, end: u64, waker: &Waker) {
         self.state().readers.insert(end, waker.clone());
     }
 
     /// Removes the waker of a closed endpoint.
-    pub(crate) fn forget_end(&self, end: u64) {
+    pub(crate) fn remove_endpoint(&self, end: u64) {
         self.state().readers.remove(&end);
     }
 
     /// Returns true if bytes can be delivered now. Otherwise registers `waker`, to be woken when that may have changed.
-    pub(crate) fn passes(&self, way: Way, waker: &Waker) -> bool {
+    pub(crate) fn can_deliver(&self, way: LinkDirection, waker: &Waker) -> bool {
         let mut state = self.state();
-        let is_cut = state.is_dark(way.0) || state.is_dark(way.1) || state.ways.get(&way).is_some_and(|way| way.is_cut);
+        let is_cut = state.is_unreachable(way.0)
+            || state.is_unreachable(way.1)
+            || state.link_faults.get(&way).is_some_and(|way| way.is_partitioned);
         if is_cut && !state.wakers.iter().any(|known| known.will_wake(waker)) {
             // Data in flight counts as lost, and is retransmitted when the link heals.
             state.retransmitted += 1;
@@ -220,16 +224,16 @@ impl Links {
     }
 
     /// Draws the extra latency of the next bytes in one direction: delay, jitter and retransmissions.
-    pub(crate) fn lateness(&self, way: Way) -> Duration {
+    pub(crate) fn sample_delay(&self, way: LinkDirection) -> Duration {
         let mut state = self.state();
-        let Some(trouble) = state.ways.get(&way).copied() else { return Duration::ZERO };
+        let Some(trouble) = state.link_faults.get(&way).copied() else { return Duration::ZERO };
         let mut late = Duration::from_millis(u64::from(trouble.delay_ms));
         if trouble.jitter_ms > 0 {
-            late += Duration::from_millis(state.chance.below(u64::from(trouble.jitter_ms) + 1));
+            late += Duration::from_millis(state.rng.below(u64::from(trouble.jitter_ms) + 1));
         }
-        let mut wait = RETRANSMIT;
+        let mut wait = INITIAL_RETRANSMIT_DELAY;
         // Bound the backoff. TCP would abort the connection eventually, and keep-alives would do so sooner.
-        while state.chance.percent(trouble.loss_percent) && wait < RETRANSMIT * 16 {
+        while state.rng.with_probability_percent(trouble.loss_percent) && wait < INITIAL_RETRANSMIT_DELAY * 16 {
             state.retransmitted += 1;
             late += wait;
             wait *= 2;
@@ -237,25 +241,25 @@ impl Links {
         late
     }
 
-    pub(crate) fn trace(&self) -> &Trace {
+    pub(crate) fn trace(&self) -> &RunTrace {
         &self.trace
     }
 }
 
-impl State {
+impl LinksState {
     /// Returns the bandwidth limits that apply to a direction: the sender's uplink, the receiver's downlink, and any
     /// fault on the link itself.
-    fn rates(&self, way: Way) -> Vec<(Way, u32)> {
+    fn rate_limits(&self, way: LinkDirection) -> Vec<(LinkDirection, u32)> {
         let (from, to) = way;
         let nowhere = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
-        let out = self.lines.get(&from).map(|kbit| ((from, nowhere), *kbit));
-        let into = self.lines.get(&to).map(|kbit| ((nowhere, to), *kbit));
-        let slowed = self.ways.get(&way).map(|trouble| (way, trouble.kbit));
+        let out = self.bandwidth_kbit.get(&from).map(|kbit| ((from, nowhere), *kbit));
+        let into = self.bandwidth_kbit.get(&to).map(|kbit| ((nowhere, to), *kbit));
+        let slowed = self.link_faults.get(&way).map(|trouble| (way, trouble.kbit));
         [out, into, slowed].into_iter().flatten().filter(|(_, kbit)| *kbit > 0).collect()
     }
 
-    fn is_dark(&self, host: IpAddr) -> bool {
-        self.machines.get(&host) == Some(&Machine::Dark)
+    fn is_unreachable(&self, host: IpAddr) -> bool {
+        self.machines.get(&host) == Some(&MachineState::Unreachable)
     }
 
     fn wake(&mut self) {

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
-use docent_sim::judge::Report;
-use docent_sim::run::{self, Plan};
-use docent_sim::shape::Shape;
-use docent_sim::{batch, ground, space};
-use docent_trial::{Scenario, Schedule};
+use docent_sim::report::SimReport;
+use docent_sim::run::{self, SimPlan};
+use docent_sim::topology::SimTopology;
+use docent_sim::{batch, determinism, fault_space};
+use docent_trial::{ChaosScenario, FaultSchedule};
 use docent_types::sabotage;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,15 +14,15 @@ use std::process::ExitCode;
 /// Simulate a Docent cluster in one process, with simulated time, network and disks. The same seed gives the same run
 #[derive(Parser)]
 #[command(name = "docent-sim", version)]
-struct Args {
+struct SimArgs {
     #[command(subcommand)]
-    command: Command,
+    command: SimCommand,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum SimCommand {
     /// Run one seed and check its history
-    Run(RunArgs),
+    Run(SimRunArgs),
     /// Run many seeds, each in its own process
     Batch {
         /// Inclusive range of seeds, such as 1..200
@@ -59,13 +59,13 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct RunArgs {
+struct SimRunArgs {
     /// Seed that determines the whole run
     #[arg(long)]
     seed: u64,
     /// Treat --seed as an index into this theme's seeds: `--theme moves --seed 2` runs the second seed of that theme
     #[arg(long, conflicts_with = "scenario")]
-    theme: Option<space::Theme>,
+    theme: Option<fault_space::FaultTheme>,
     /// Run this schedule instead of the one generated from the seed
     #[arg(long, value_name = "FILE")]
     schedule: Option<PathBuf>,
@@ -90,15 +90,15 @@ struct RunArgs {
 }
 
 fn main() -> Result<ExitCode> {
-    match Args::parse().command {
-        Command::Run(args) => run_one(&args),
-        Command::Batch { seeds, regressions, jobs, json } => run_batch(&seeds, regressions.as_deref(), jobs, json),
-        Command::Twice { seed } => {
-            let report = batch::twice(&program()?, seed)?;
+    match SimArgs::parse().command {
+        SimCommand::Run(args) => run_one(&args),
+        SimCommand::Batch { seeds, regressions, jobs, json } => run_batch(&seeds, regressions.as_deref(), jobs, json),
+        SimCommand::Twice { seed } => {
+            let report = batch::check_determinism(&program()?, seed)?;
             println!("seed {seed}: {} lines, trace {}, twice", report.trace_lines, report.trace);
             Ok(ExitCode::SUCCESS)
         }
-        Command::Shrink { seed, schedule, budget } => shrink(seed, schedule.as_deref(), budget),
+        SimCommand::Shrink { seed, schedule, budget } => shrink(seed, schedule.as_deref(), budget),
     }
 }
 
@@ -106,51 +106,51 @@ fn program() -> Result<PathBuf> {
     std::env::current_exe().context("where is this program")
 }
 
-fn read(path: &Path) -> Result<Schedule> {
+fn read_schedule(path: &Path) -> Result<FaultSchedule> {
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     text.parse().with_context(|| format!("read {}", path.display()))
 }
 
-fn read_scenario(path: &Path) -> Result<Scenario> {
+fn read_scenario(path: &Path) -> Result<ChaosScenario> {
     let text = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
-    let scenario: Scenario = serde_json::from_slice(&text).with_context(|| format!("read {}", path.display()))?;
-    scenario.check()?;
+    let scenario: ChaosScenario = serde_json::from_slice(&text).with_context(|| format!("read {}", path.display()))?;
+    scenario.validate()?;
     Ok(scenario)
 }
 
-fn run_one(args: &RunArgs) -> Result<ExitCode> {
-    let seed = args.theme.map_or(args.seed, |theme| space::nth_seed(theme, args.seed));
+fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
+    let seed = args.theme.map_or(args.seed, |theme| fault_space::nth_seed(theme, args.seed));
     let scenario = args.scenario.as_deref().map(read_scenario).transpose()?;
-    let shape = scenario.as_ref().map_or_else(|| Shape::of(seed), Shape::for_scenario);
+    let shape = scenario.as_ref().map_or_else(|| SimTopology::for_seed(seed), SimTopology::for_scenario);
     let schedule = match (&scenario, &args.schedule) {
         (Some(scenario), _) => scenario.schedule(seed)?,
-        (None, Some(path)) => read(path)?,
-        (None, None) => space::schedule(seed, &shape)?,
+        (None, Some(path)) => read_schedule(path)?,
+        (None, None) => fault_space::schedule_for_seed(seed, &shape)?,
     };
     if args.print_schedule {
         print!("{schedule}");
         return Ok(ExitCode::SUCCESS);
     }
-    if !ground::is_laid(seed) {
-        ground::stand_on(seed)?;
+    if !determinism::is_active(seed) {
+        determinism::reexec_with_shim(seed)?;
     }
     if let Some(bug) = std::env::var("DOCENT_SABOTAGE").ok().filter(|bug| !bug.is_empty()) {
         sabotage::choose(&bug).map_err(anyhow::Error::msg)?;
     }
-    let ran = run::run(&Plan { seed, shape, schedule, trace: args.trace.clone(), verbose: args.log })?;
+    let ran = run::run(&SimPlan { seed, shape, schedule, trace: args.trace.clone(), verbose: args.log })?;
     if let Some(path) = &args.history {
         let file = std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?;
         ran.history.write(&mut std::io::BufWriter::new(file))?;
     }
-    let report = Report::of(seed, &ran);
+    let report = SimReport::from_run(seed, &ran);
     match args.report {
-        true => println!("{}{}", batch::REPORT, serde_json::to_string(&report)?),
-        false => tell(&report),
+        true => println!("{}{}", batch::REPORT_LINE_PREFIX, serde_json::to_string(&report)?),
+        false => print_report(&report),
     }
     Ok(if report.is_pass { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn tell(report: &Report) {
+fn print_report(report: &SimReport) {
     for (checker, verdict) in &report.judgement.verdicts {
         println!("{checker:>10}: {verdict}");
     }
@@ -160,7 +160,7 @@ fn tell(report: &Report) {
     for (sight, count) in &report.sights {
         println!("{count:>10} {sight}");
     }
-    let Report { seed, operations, simulated_s, trace, trace_lines, .. } = report;
+    let SimReport { seed, operations, simulated_s, trace, trace_lines, .. } = report;
     let verdict = if report.is_pass { "pass" } else { "FAIL" };
     println!(
         "seed {seed}: {verdict}; {operations} operations, {simulated_s:.1} s simulated, trace {trace} of {trace_lines} lines"
@@ -190,7 +190,7 @@ fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -
             println!("{line}")
         }
     };
-    let summary = batch::batch(&program()?, &all, jobs, &say)?;
+    let summary = batch::run_batch(&program()?, &all, jobs, &say)?;
     for line in &summary.vacuous {
         say(&format!("vacuous: {line}"));
     }
@@ -199,7 +199,7 @@ fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -
 }
 
 fn shrink(seed: u64, schedule: Option<&Path>, budget: u32) -> Result<ExitCode> {
-    let schedule = schedule.map(read).transpose()?;
+    let schedule = schedule.map(read_schedule).transpose()?;
     let found = batch::shrink(&program()?, seed, schedule, budget, &|line| eprintln!("{line}"))?;
     println!(
         "# {} runs; {}",

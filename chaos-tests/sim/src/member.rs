@@ -1,18 +1,18 @@
 //! Runs a node or coordinator as a simulated host, with its own disk and clock.
 
-use crate::chance::Chance;
-use crate::links::Links;
+use crate::links::NetworkLinks;
 use crate::net::SimNet;
+use crate::rng::SimRng;
 use docent_coordinator::Coordinator;
 use docent_gateway::Gateway;
 use docent_node::Node;
-use docent_raft::{Group, Status};
+use docent_raft::{GroupStatus, RaftGroup};
 use docent_runtime::disk::MemDisk;
-use docent_runtime::platform::{Engine, Platform};
-use docent_runtime::threads::Threads;
+use docent_runtime::platform::{Platform, StorageEngineKind};
+use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
-use docent_trial::Member;
-use docent_types::catalog::Catalog;
+use docent_trial::MemberName;
+use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -25,57 +25,57 @@ use std::time::Duration;
 /// The start of the simulated wall clock, 2026-01-01T00:00:00Z. The shim's frozen clock shows the same time.
 const EPOCH_MS: i64 = 1_767_225_600_000;
 /// Sampling interval for the status of a member's Raft groups.
-const LOOK: Duration = Duration::from_millis(20);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The range of a sync's latency without faults, in microseconds.
-const SYNC_US: std::ops::Range<u64> = 300..2_500;
+const SYNC_LATENCY_US: std::ops::Range<u64> = 300..2_500;
 /// Factors for the sync latency. Each member gets one at random, because real disks differ in speed.
-const SLOWNESS: &[u64] = &[1, 1, 1, 2, 10];
-const SHUTDOWN: Duration = Duration::from_secs(10);
+const DISK_SLOWDOWN_FACTORS: &[u64] = &[1, 1, 1, 2, 10];
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A task that the simulation runs on a host, in that host's time.
-pub type Errand = Box<dyn FnOnce(Gateway) -> BoxFuture<'static, ()> + Send>;
+pub type HostTask = Box<dyn FnOnce(Gateway) -> BoxFuture<'static, ()> + Send>;
 
 /// A member's state that outlives its process, and the handles into the running process. Clones share it.
 #[derive(Clone)]
-pub struct Body {
-    pub member: Member,
-    pub host: IpAddr,
+pub struct MemberHandle {
+    pub member: MemberName,
+    pub ip: IpAddr,
     pub disk: MemDisk,
     /// The offset of the wall clock, in milliseconds.
-    pub clock_off_ms: Arc<AtomicI64>,
+    pub clock_offset_ms: Arc<AtomicI64>,
     /// The extra latency of each sync, in milliseconds.
     pub slow_sync_ms: Arc<AtomicU64>,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<MemberHandleState>>,
 }
 
 #[derive(Default)]
-struct Shared {
-    errands: VecDeque<Errand>,
-    is_asked_to_end: bool,
-    ended: Option<Ended>,
-    seen: Vec<(Duration, Status)>,
-    last: BTreeMap<u64, Status>,
-    catalog: Option<Arc<Catalog>>,
+struct MemberHandleState {
+    tasks: VecDeque<HostTask>,
+    is_shutdown_requested: bool,
+    exit: Option<ProcessExit>,
+    status_changes: Vec<(Duration, GroupStatus)>,
+    last_statuses: BTreeMap<u64, GroupStatus>,
+    cluster_metadata: Option<Arc<ClusterMetadata>>,
 }
 
 /// The outcome of a process that exited by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ProcessExit {
     /// The process shut down on request. The flag is false if some task did not stop in time.
-    InOrder(bool),
+    Graceful(bool),
     /// The process exited because of this fatal error.
     Fatal(String),
 }
 
 struct SimClock {
-    off_ms: Arc<AtomicI64>,
+    offset_ms: Arc<AtomicI64>,
     /// The last simulated time that was read. It is returned when the clock is read outside any host.
     last: Mutex<Duration>,
 }
 
 impl Clock for SimClock {
     fn now_ms(&self) -> i64 {
-        EPOCH_MS + self.monotonic().as_millis() as i64 + self.off_ms.load(Ordering::Relaxed)
+        EPOCH_MS + self.monotonic().as_millis() as i64 + self.offset_ms.load(Ordering::Relaxed)
     }
 
     fn monotonic(&self) -> Duration {
@@ -85,152 +85,166 @@ impl Clock for SimClock {
     }
 }
 
-impl Body {
+impl MemberHandle {
     /// Creates the handle of a member with an empty disk.
-    pub fn new(member: Member, host: IpAddr) -> Body {
-        Body {
+    pub fn new(member: MemberName, host: IpAddr) -> MemberHandle {
+        MemberHandle {
             member,
-            host,
+            ip: host,
             disk: MemDisk::new(),
-            clock_off_ms: Arc::default(),
+            clock_offset_ms: Arc::default(),
             slow_sync_ms: Arc::default(),
             shared: Arc::default(),
         }
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, MemberHandleState> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a task, which the process starts at its next status poll.
-    pub fn send(&self, errand: Errand) {
-        self.shared().errands.push_back(errand);
+    pub fn send_task(&self, errand: HostTask) {
+        self.shared().tasks.push_back(errand);
     }
 
     /// Requests a graceful shutdown, as SIGTERM does.
-    pub fn ask_to_end(&self) {
-        self.shared().is_asked_to_end = true;
+    pub fn request_shutdown(&self) {
+        self.shared().is_shutdown_requested = true;
     }
 
     /// Takes the process's outcome, if it exited by itself since the last call.
-    pub fn take_ended(&self) -> Option<Ended> {
-        self.shared().ended.take()
+    pub fn take_exit(&self) -> Option<ProcessExit> {
+        self.shared().exit.take()
     }
 
     /// Takes the status changes of the member's groups since the last call.
-    pub fn take_seen(&self) -> Vec<(Duration, Status)> {
-        std::mem::take(&mut self.shared().seen)
+    pub fn take_status_changes(&self) -> Vec<(Duration, GroupStatus)> {
+        std::mem::take(&mut self.shared().status_changes)
     }
 
     /// Returns the status of the member's Raft groups at the last poll. The list is empty while the process is down.
-    pub fn groups(&self) -> Vec<Status> {
-        self.shared().last.values().cloned().collect()
+    pub fn groups(&self) -> Vec<GroupStatus> {
+        self.shared().last_statuses.values().cloned().collect()
     }
 
     /// Returns the cluster metadata that a coordinator had at the last poll, or `None` for a node.
-    pub fn catalog(&self) -> Option<Arc<Catalog>> {
-        self.shared().catalog.clone()
+    pub fn cluster_metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.shared().cluster_metadata.clone()
     }
 
     /// Clears the state of a process that has exited. Queued tasks and shutdown requests are discarded.
-    pub fn forget_process(&self) {
+    pub fn clear_process_state(&self) {
         let mut shared = self.shared();
-        *shared = Shared { seen: std::mem::take(&mut shared.seen), ..Shared::default() };
+        *shared = MemberHandleState {
+            status_changes: std::mem::take(&mut shared.status_changes),
+            ..MemberHandleState::default()
+        };
     }
 
     /// Builds the platform for a process on this host. It is valid until the disk's next crash.
-    pub fn platform(&self, links: &Links, seed: u64) -> Platform {
+    pub fn platform(&self, links: &NetworkLinks, seed: u64) -> Platform {
         let slow = self.slow_sync_ms.clone();
-        let chance = Mutex::new(Chance::of(seed, &format!("syncs of {}", self.member)));
-        let slowness = *Chance::of(seed, &format!("disk of {}", self.member)).pick(SLOWNESS);
+        let chance = Mutex::new(SimRng::for_purpose(seed, &format!("syncs of {}", self.member)));
+        let slowness = *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
-            clock: Arc::new(SimClock { off_ms: self.clock_off_ms.clone(), last: Mutex::default() }),
-            disk: Arc::new(self.disk.process()),
-            net: Arc::new(SimNet::new(self.host, links.clone())),
-            threads: Threads::Inline,
-            engine: Engine::Twin,
-            descriptors: 1_024,
+            clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
+            disk: Arc::new(self.disk.process_handle()),
+            net: Arc::new(SimNet::new(self.ip, links.clone())),
+            threads: BlockingExecutor::Inline,
+            engine: StorageEngineKind::InMemory,
+            max_descriptors: 1_024,
             sync_latency: Arc::new(move || {
                 let mut chance = chance.lock().unwrap_or_else(PoisonError::into_inner);
-                let took =
-                    Duration::from_micros(slowness * (SYNC_US.start + chance.below(SYNC_US.end - SYNC_US.start)));
+                let took = Duration::from_micros(
+                    slowness * (SYNC_LATENCY_US.start + chance.below(SYNC_LATENCY_US.end - SYNC_LATENCY_US.start)),
+                );
                 took + Duration::from_millis(slow.load(Ordering::Relaxed))
             }),
         }
     }
 
-    fn note(&self, groups: Vec<Group>) {
+    fn record_group_statuses(&self, groups: Vec<RaftGroup>) {
         let at = turmoil::sim_elapsed().unwrap_or_default();
         let mut shared = self.shared();
-        let open: Vec<u64> = groups.iter().map(Group::id).collect();
-        shared.last.retain(|group, _| open.contains(group));
+        let open: Vec<u64> = groups.iter().map(RaftGroup::id).collect();
+        shared.last_statuses.retain(|group, _| open.contains(group));
         for group in groups {
             let status = group.status();
-            let key = |status: &Status| {
-                let log = (status.purged, status.snapshot, status.last_log, status.committed, status.applied);
+            let key = |status: &GroupStatus| {
+                let log = (
+                    status.purged_index,
+                    status.snapshot_index,
+                    status.last_index,
+                    status.commit_index,
+                    status.applied_index,
+                );
                 (status.term, status.role, log, status.membership_index)
             };
-            let is_news = shared.last.get(&status.group).is_none_or(|before| key(before) != key(&status));
+            let is_news = shared.last_statuses.get(&status.group).is_none_or(|before| key(before) != key(&status));
             if is_news {
-                shared.seen.push((at, status.clone()));
-                shared.last.insert(status.group, status);
+                shared.status_changes.push((at, status.clone()));
+                shared.last_statuses.insert(status.group, status);
             }
         }
     }
 
-    fn end(&self, how: Ended) {
-        self.shared().ended = Some(how);
+    fn record_exit(&self, how: ProcessExit) {
+        self.shared().exit = Some(how);
     }
 }
 
 /// Runs a coordinator until its host crashes.
-pub async fn run_coordinator(body: Body, settings: docent_coordinator::Settings, platform: Platform) {
+pub async fn run_coordinator(
+    body: MemberHandle,
+    settings: docent_coordinator::CoordinatorSettings,
+    platform: Platform,
+) {
     let supervisor = Supervisor::new();
     let coordinator = match Coordinator::start(settings, platform, supervisor.clone(), None).await {
         Ok(coordinator) => coordinator,
-        Err(error) => return body.end(Ended::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return body.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
     };
-    let catalog = coordinator.catalog();
+    let catalog = coordinator.watch_metadata();
     let groups = || {
-        body.shared().catalog = Some(catalog.borrow().clone());
+        body.shared().cluster_metadata = Some(catalog.borrow().clone());
         vec![coordinator.group().clone()]
     };
-    if let Some(why) = attend(&body, &supervisor, groups, None).await {
-        return body.end(Ended::Fatal(why));
+    if let Some(why) = supervise(&body, &supervisor, groups, None).await {
+        return body.record_exit(ProcessExit::Fatal(why));
     }
-    let is_orderly = coordinator.shutdown(SHUTDOWN).await;
-    body.end(Ended::InOrder(is_orderly));
+    let is_orderly = coordinator.shutdown(SHUTDOWN_TIMEOUT).await;
+    body.record_exit(ProcessExit::Graceful(is_orderly));
 }
 
 /// Runs a node until its host crashes.
-pub async fn run_node(body: Body, settings: docent_node::Settings, platform: Platform) {
+pub async fn run_node(body: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
     let supervisor = Supervisor::new();
     let started = tokio::select! {
         started = Node::start(settings, platform, supervisor.clone(), None) => started,
-        why = supervisor.wait_fatal() => return body.end(Ended::Fatal(why)),
+        why = supervisor.wait_fatal() => return body.record_exit(ProcessExit::Fatal(why)),
     };
     let node = match started {
         Ok(node) => node,
-        Err(error) => return body.end(Ended::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return body.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
     };
-    if let Some(why) = attend(&body, &supervisor, || node.groups(), Some(node.gateway())).await {
-        return body.end(Ended::Fatal(why));
+    if let Some(why) = supervise(&body, &supervisor, || node.groups(), Some(node.gateway())).await {
+        return body.record_exit(ProcessExit::Fatal(why));
     }
     let is_orderly = node.shutdown().await;
-    body.end(Ended::InOrder(is_orderly));
+    body.record_exit(ProcessExit::Graceful(is_orderly));
 }
 
 /// Polls the Raft groups and runs host tasks. Returns the reason after a fatal error, or `None` when shutdown is
 /// requested.
-async fn attend(
-    body: &Body,
+async fn supervise(
+    body: &MemberHandle,
     supervisor: &Supervisor,
-    groups: impl Fn() -> Vec<Group>,
+    groups: impl Fn() -> Vec<RaftGroup>,
     gateway: Option<&Gateway>,
 ) -> Option<String> {
     // Tasks run concurrently with the polling, because a backup may wait for seconds while leaders change.
     let mut running = FuturesUnordered::new();
-    let mut next_look = tokio::time::Instant::now() + LOOK;
+    let mut next_look = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
     loop {
         tokio::select! {
             biased;
@@ -238,15 +252,15 @@ async fn attend(
             Some(()) = running.next() => continue,
             () = tokio::time::sleep_until(next_look) => {} // simulated: how often the state of raft is sampled
         }
-        next_look = tokio::time::Instant::now() + LOOK;
-        body.note(groups());
-        let errands: Vec<Errand> = body.shared().errands.drain(..).collect();
+        next_look = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
+        body.record_group_statuses(groups());
+        let errands: Vec<HostTask> = body.shared().tasks.drain(..).collect();
         for errand in errands {
             if let Some(gateway) = gateway {
                 running.push(errand(gateway.clone()));
             }
         }
-        if body.shared().is_asked_to_end {
+        if body.shared().is_shutdown_requested {
             return None;
         }
     }

@@ -1,9 +1,9 @@
 //! The simulated operator, a client that polls the nodes for readiness and sends administrative requests.
 
 use crate::http;
-use crate::links::Links;
+use crate::links::NetworkLinks;
 use crate::net::SimNet;
-use docent_trial::{Fault, Member};
+use docent_trial::{Fault, MemberName};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -11,14 +11,14 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-const ROUND: Duration = Duration::from_millis(250);
-const PATIENCE: Duration = Duration::from_millis(2_000);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// The maximum number of attempts for a request. Each attempt goes to the next gateway.
-const REPEATS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// An administrative POST request, which may be sent to any gateway.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct OperatorRequest {
     /// The fault that this request injects. It is `None` for requests that every run makes, and for faults that count
     /// as injected as soon as the request is queued.
     pub fault: Option<Fault>,
@@ -30,72 +30,79 @@ pub struct Order {
 
 /// The outcome of an operator request.
 #[derive(Clone, Debug)]
-pub struct Done {
-    pub order: Order,
+pub struct OperatorResult {
+    pub request: OperatorRequest,
     /// The simulated time at which the request was sent.
-    pub from: Duration,
+    pub sent_at: Duration,
     /// The last error, if no attempt succeeded. The request may still have taken effect.
-    pub refusal: Option<String>,
+    pub error: Option<String>,
 }
 
 /// The operator's request queue, results and readiness counts. Clones share it.
 #[derive(Clone, Default)]
-pub struct Desk {
-    orders: Rc<RefCell<VecDeque<Order>>>,
+pub struct OperatorQueue {
+    requests: Rc<RefCell<VecDeque<OperatorRequest>>>,
     /// The number of nodes that were ready at the last poll.
-    ready: Rc<Cell<usize>>,
+    ready_count: Rc<Cell<usize>>,
     /// The number of completed readiness polls.
-    rounds: Rc<Cell<u64>>,
-    done: Rc<RefCell<Vec<Done>>>,
+    poll_count: Rc<Cell<u64>>,
+    results: Rc<RefCell<Vec<OperatorResult>>>,
 }
 
-impl Desk {
+impl OperatorQueue {
     /// Queues a request, which is sent after the next readiness poll.
-    pub fn order(&self, order: Order) {
-        self.orders.borrow_mut().push_back(order);
+    pub fn submit(&self, order: OperatorRequest) {
+        self.requests.borrow_mut().push_back(order);
     }
 
     /// Returns the number of nodes that were ready at the last poll.
-    pub fn ready(&self) -> usize {
-        self.ready.get()
+    pub fn ready_count(&self) -> usize {
+        self.ready_count.get()
     }
 
     /// Returns the number of completed readiness polls.
-    pub fn rounds(&self) -> u64 {
-        self.rounds.get()
+    pub fn poll_count(&self) -> u64 {
+        self.poll_count.get()
     }
 
     /// Takes the outcomes of the requests that finished since the last call.
-    pub fn take_done(&self) -> Vec<Done> {
-        std::mem::take(&mut self.done.borrow_mut())
+    pub fn take_results(&self) -> Vec<OperatorResult> {
+        std::mem::take(&mut self.results.borrow_mut())
     }
 
     /// Polls readiness and sends queued requests in a loop. Never returns.
-    pub async fn run(self, here: IpAddr, links: Links, gateways: Vec<(Member, String)>) {
+    pub async fn run(self, here: IpAddr, links: NetworkLinks, gateways: Vec<(MemberName, String)>) {
         let net = SimNet::new(here, links);
         loop {
-            let asked = gateways.iter().map(|(_, addr)| http::ask(&net, addr, "GET", "/readyz", None, PATIENCE));
+            let asked = gateways
+                .iter()
+                .map(|(_, addr)| http::send_request(&net, addr, "GET", "/readyz", None, REQUEST_TIMEOUT));
             let answers = futures::future::join_all(asked).await;
-            let is_ready = |answer: &Result<http::Answer, _>| answer.as_ref().is_ok_and(|answer| answer.status == 200);
-            self.ready.set(answers.iter().filter(|answer| is_ready(answer)).count());
-            self.rounds.set(self.rounds.get() + 1);
+            let is_ready =
+                |answer: &Result<http::HttpResponse, _>| answer.as_ref().is_ok_and(|answer| answer.status == 200);
+            self.ready_count.set(answers.iter().filter(|answer| is_ready(answer)).count());
+            self.poll_count.set(self.poll_count.get() + 1);
             loop {
-                let next = self.orders.borrow_mut().pop_front();
+                let next = self.requests.borrow_mut().pop_front();
                 let Some(order) = next else { break };
                 let from = turmoil::sim_elapsed().unwrap_or_default();
-                let refusal = carry_out(&net, &gateways, &order).await.err();
-                self.done.borrow_mut().push(Done { order, from, refusal });
+                let refusal = execute_request(&net, &gateways, &order).await.err();
+                self.results.borrow_mut().push(OperatorResult { request: order, sent_at: from, error: refusal });
             }
-            tokio::time::sleep(ROUND).await; // simulated: between two rounds of asking every node whether it is ready
+            tokio::time::sleep(POLL_INTERVAL).await; // simulated: between two rounds of asking every node whether it is ready
         }
     }
 }
 
 /// Sends a request to one gateway after another until it succeeds or the attempts run out.
-async fn carry_out(net: &SimNet, gateways: &[(Member, String)], order: &Order) -> Result<(), String> {
+async fn execute_request(
+    net: &SimNet,
+    gateways: &[(MemberName, String)],
+    order: &OperatorRequest,
+) -> Result<(), String> {
     let mut last = "no gateway answered".to_owned();
-    for (_, addr) in gateways.iter().cycle().take(REPEATS) {
-        let Some(numbers) = node_numbers(net, addr).await else { continue };
+    for (_, addr) in gateways.iter().cycle().take(MAX_ATTEMPTS) {
+        let Some(numbers) = node_ids_by_address(net, addr).await else { continue };
         let mut body = order.body.clone();
         for key in ["node", "from", "to"] {
             let number = body[key].as_str().map(|text| numbers.get(text).copied());
@@ -105,7 +112,7 @@ async fn carry_out(net: &SimNet, gateways: &[(Member, String)], order: &Order) -
                 None => {}
             }
         }
-        match http::ask(net, addr, "POST", &order.path, Some(&body), PATIENCE).await {
+        match http::send_request(net, addr, "POST", &order.path, Some(&body), REQUEST_TIMEOUT).await {
             Ok(answer) if answer.status == 200 => return Ok(()),
             Ok(answer) => last = format!("{} {}", answer.status, answer.body["error"]["message"]),
             Err(none) => last = none.kind.to_owned(),
@@ -115,8 +122,8 @@ async fn carry_out(net: &SimNet, gateways: &[(Member, String)], order: &Order) -
 }
 
 /// Returns the id of every node in the cluster metadata, keyed by internal address.
-async fn node_numbers(net: &SimNet, addr: &str) -> Option<BTreeMap<String, u64>> {
-    let answer = http::ask(net, addr, "GET", "/v1/cluster", None, PATIENCE).await.ok()?;
+async fn node_ids_by_address(net: &SimNet, addr: &str) -> Option<BTreeMap<String, u64>> {
+    let answer = http::send_request(net, addr, "GET", "/v1/cluster", None, REQUEST_TIMEOUT).await.ok()?;
     let nodes = answer.body["nodes"].as_array()?;
     nodes.iter().map(|node| Some((node["internal_addr"].as_str()?.to_owned(), node["id"].as_u64()?))).collect()
 }

@@ -1,54 +1,57 @@
 //! Executes one simulated run: bootstraps a cluster, applies load, injects faults, heals them, and audits the data.
 
-use crate::audit::{self, Slot};
-use crate::chance::Chance;
-use crate::cluster::{Cluster, TICK};
+use crate::audit::{self, ResultSlot};
+use crate::cluster::{SimCluster, TICK};
 use crate::identity::IdentityClient;
-use crate::log::Log;
+use crate::log_capture::LogCapture;
 use crate::net::SimNet;
-use crate::operator::{Desk, Done, Order};
-use crate::recorder::{Recorder, us};
-use crate::shape::{ELECTION_TIMEOUT_MAX_MS, Shape};
-use crate::trace::Trace;
-use crate::workload::{self, Client, ITEMS};
+use crate::operator::{OperatorQueue, OperatorRequest, OperatorResult};
+use crate::recorder::{HistoryRecorder, to_micros};
+use crate::rng::SimRng;
+use crate::topology::{MAX_ELECTION_TIMEOUT_MS, SimTopology};
+use crate::trace::RunTrace;
+use crate::workload::{self, ITEM_COUNT, SimClient};
 use anyhow::{Context, Result, bail};
-use docent_trial::fault::{Fault, Layer};
-use docent_trial::history::{Call, FORMAT, FaultMark, Header, Observed, Outcome, PhaseMark, Sight};
-use docent_trial::schedule::Conductor;
-use docent_trial::target::{Scene, Target};
-use docent_trial::world::{Applied, Phase, World, WorldKind};
-use docent_trial::{History, Schedule};
+use docent_trial::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
+use docent_trial::fault::{Fault, FaultLayer};
+use docent_trial::history::{
+    CallOutcome, ClientCall, FaultRecord, HISTORY_FORMAT_VERSION, HistoryHeader, Observation, ObservationKind,
+    PhaseRecord,
+};
+use docent_trial::schedule::Nemesis;
+use docent_trial::target::{ClusterRoles, FaultTarget};
+use docent_trial::{FaultSchedule, History};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The time within which all nodes must become ready. Otherwise the run is reported as stuck.
-const BIRTH: Duration = Duration::from_secs(40);
-const BASELINE: Duration = Duration::from_secs(2);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(40);
+const BASELINE_DURATION: Duration = Duration::from_secs(2);
 /// Length of the chaos phase, which the schedules of [`crate::fault_space`] fill.
 pub const CHAOS_MS: u64 = 12_000;
 /// The length of the converge phase. The liveness checker allows four maximum election timeouts plus one second, and
 /// the load continues a little longer than that.
-const CONVERGE: Duration = Duration::from_millis(4 * ELECTION_TIMEOUT_MAX_MS + 3_000);
+const CONVERGE_DURATION: Duration = Duration::from_millis(4 * MAX_ELECTION_TIMEOUT_MS + 3_000);
 /// The timeout for an audit step. A cluster that needs longer is unhealthy.
-const AUDIT: Duration = Duration::from_secs(40);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The time allowed for repairs, moves and Raft snapshots to finish after the clients have stopped.
-const REST_WITHIN: Duration = Duration::from_secs(60);
+const QUIESCENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for which the cluster must have no pending work to count as quiescent.
-const REST: Duration = Duration::from_millis(1_500);
+const QUIET_PERIOD: Duration = Duration::from_millis(1_500);
 
 /// The sampling interval for roles. Unchanged roles are still recorded every `ROLES_RECORD_INTERVAL`.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOK_ANYWAY: Duration = Duration::from_millis(1_000);
+const ROLES_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const ROLES_RECORD_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// The inputs of a run.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct SimPlan {
     /// Determines every random choice of the run.
     pub seed: u64,
-    pub shape: Shape,
-    pub schedule: Schedule,
+    pub shape: SimTopology,
+    pub schedule: FaultSchedule,
     /// The file to write the trace to.
     pub trace: Option<std::path::PathBuf>,
     /// If set, the members' logs are printed at this level.
@@ -57,68 +60,73 @@ pub struct Plan {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Ran {
+pub struct SimResult {
     /// Everything that happened, for the checkers.
     pub history: History,
     /// The number of trace lines, and the trace's digest.
     pub trace: (u64, String),
     /// Length of the run in simulated time.
-    pub simulated: Duration,
+    pub simulated_time: Duration,
     /// The reason the run could not finish, if any. This counts as a violation too.
-    pub stuck: Option<String>,
+    pub stuck_reason: Option<String>,
 }
 
-struct Run {
-    cluster: Cluster,
-    recorder: Recorder,
-    desk: Desk,
-    begin: Rc<Cell<bool>>,
-    is_over: Rc<Cell<bool>>,
-    left: Rc<Cell<u32>>,
+struct SimRun {
+    cluster: SimCluster,
+    recorder: HistoryRecorder,
+    operator: OperatorQueue,
+    should_start: Rc<Cell<bool>>,
+    should_stop: Rc<Cell<bool>>,
+    running_clients: Rc<Cell<u32>>,
     /// Tells the identity client to begin its audit.
     begin_identity_audit: Rc<Cell<bool>>,
-    identity_audit: Slot<Result<(), String>>,
+    identity_audit: ResultSlot<Result<(), String>>,
     /// The time at which the cluster's roles were last recorded, and those roles.
-    scene: (Duration, Scene),
+    last_roles: (Duration, ClusterRoles),
 }
 
 /// Runs the plan in this process. The run is reproducible only if [`crate::determinism`] is active for its seed.
 ///
 /// # Errors
 /// Fails if the simulation itself breaks. Violations by Docent are reported in the [`SimResult`] instead.
-pub fn run(plan: &Plan) -> Result<Ran> {
+pub fn run(plan: &SimPlan) -> Result<SimResult> {
     let file = plan.trace.as_ref().map(std::fs::File::create).transpose().context("create the file of the trace")?;
-    let (trace, log) = (Trace::new(file), Log::default());
-    log.listen(trace.clone(), plan.verbose);
+    let (trace, log) = (RunTrace::new(file), LogCapture::default());
+    log.install(trace.clone(), plan.verbose);
     let shape = plan.shape.clone();
-    let cluster = Cluster::new(shape.clone(), plan.seed, trace.clone(), log)?;
-    let mut run = Run {
+    let cluster = SimCluster::new(shape.clone(), plan.seed, trace.clone(), log)?;
+    let mut run = SimRun {
         cluster,
-        recorder: Recorder::new(header(plan, &shape)),
-        desk: Desk::default(),
-        begin: Rc::default(),
-        is_over: Rc::default(),
-        left: Rc::new(Cell::new(shape.clients)),
+        recorder: HistoryRecorder::new(header(plan, &shape)),
+        operator: OperatorQueue::default(),
+        should_start: Rc::default(),
+        should_stop: Rc::default(),
+        running_clients: Rc::new(Cell::new(shape.clients)),
         begin_identity_audit: Rc::default(),
-        identity_audit: Slot::default(),
-        scene: Default::default(),
+        identity_audit: ResultSlot::default(),
+        last_roles: Default::default(),
     };
     run.add_clients(plan.seed);
     run.add_identity_client(plan.seed);
-    let stuck = run.live(&plan.schedule)?;
-    run.pass_on();
-    for (what, count) in std::mem::take(&mut run.cluster.counts) {
-        run.recorder.see(run.cluster.now(), Observed::Seen { what, count });
+    let stuck = run.run_phases(&plan.schedule)?;
+    run.forward_pending();
+    for (what, count) in std::mem::take(&mut run.cluster.observation_counts) {
+        run.recorder.observe(run.cluster.now(), Observation::Seen { what, count });
     }
     run.close_logs();
     let simulated = run.cluster.now();
-    Ok(Ran { history: run.recorder.finish(), trace: trace.digest(), simulated, stuck })
+    Ok(SimResult {
+        history: run.recorder.finish(),
+        trace: trace.digest(),
+        simulated_time: simulated,
+        stuck_reason: stuck,
+    })
 }
 
-fn header(plan: &Plan, shape: &Shape) -> Header {
-    Header {
-        format: FORMAT,
-        world: WorldKind::Sim,
+fn header(plan: &SimPlan, shape: &SimTopology) -> HistoryHeader {
+    HistoryHeader {
+        format: HISTORY_FORMAT_VERSION,
+        world: BackendKind::Sim,
         scenario: "sim".to_owned(),
         seed: plan.seed,
         schedule: plan.schedule.to_string(),
@@ -127,21 +135,21 @@ fn header(plan: &Plan, shape: &Shape) -> Header {
         replication: shape.replication,
         user_shards: shape.user_shards,
         item_shards: shape.item_shards,
-        election_timeout_max_ms: ELECTION_TIMEOUT_MAX_MS,
+        election_timeout_max_ms: MAX_ELECTION_TIMEOUT_MS,
     }
 }
 
-impl Run {
+impl SimRun {
     fn add_clients(&mut self, seed: u64) {
         let gateways = self.cluster.gateways();
-        let (desk, links) = (self.desk.clone(), self.cluster.links.clone());
+        let (desk, links) = (self.operator.clone(), self.cluster.links.clone());
         let here = self.cluster.address("operator");
-        self.cluster.client("operator", desk.run(here, links, gateways.clone()));
-        for number in 0..self.cluster.shape.clients {
+        self.cluster.add_client("operator", desk.run(here, links, gateways.clone()));
+        for number in 0..self.cluster.topology.clients {
             let name = format!("client-{number}");
             let mut client = self.new_client(&name, number, seed);
-            let (begin, left) = (self.begin.clone(), self.left.clone());
-            self.cluster.client(&name, async move {
+            let (begin, left) = (self.should_start.clone(), self.running_clients.clone());
+            self.cluster.add_client(&name, async move {
                 if number == 0 {
                     wait_for(&begin).await;
                     client.prepare().await;
@@ -159,20 +167,20 @@ impl Run {
         let client = IdentityClient {
             net: SimNet::new(self.cluster.address(name), self.cluster.links.clone()),
             gateways: self.cluster.gateways(),
-            nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].body.clone()).collect(),
+            nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect(),
             recorder: self.recorder.clone(),
-            chance: RefCell::new(Chance::of(seed, name)),
+            rng: RefCell::new(SimRng::for_purpose(seed, name)),
             // The slow link is sized for replication alone, which backups of whole shards would starve.
-            takes_snapshots_under_load: self.cluster.shape.slow_line.is_none(),
+            takes_snapshots_under_load: self.cluster.topology.slow_link.is_none(),
             ids: RefCell::default(),
         };
-        let begin = self.begin.clone();
-        let is_over = self.is_over.clone();
-        let left = self.left.clone();
+        let begin = self.should_start.clone();
+        let is_over = self.should_stop.clone();
+        let left = self.running_clients.clone();
         let begin_audit = self.begin_identity_audit.clone();
         let audit = self.identity_audit.clone();
         left.set(left.get() + 1);
-        self.cluster.client(name, async move {
+        self.cluster.add_client(name, async move {
             wait_for(&begin).await;
             client.run(&is_over).await;
             left.set(left.get() - 1);
@@ -181,49 +189,49 @@ impl Run {
         });
     }
 
-    fn new_client(&self, name: &str, number: u32, seed: u64) -> Client {
-        Client {
+    fn new_client(&self, name: &str, number: u32, seed: u64) -> SimClient {
+        SimClient {
             number,
-            here: self.cluster.address(name),
+            local_ip: self.cluster.address(name),
             gateways: self.cluster.gateways(),
             links: self.cluster.links.clone(),
             recorder: self.recorder.clone(),
-            chance: Chance::of(seed, name),
-            notes: self.cluster.shape.notes,
-            is_over: self.is_over.clone(),
+            rng: SimRng::for_purpose(seed, name),
+            long_attribute_count: self.cluster.topology.long_attribute_count,
+            should_stop: self.should_stop.clone(),
             acked: Default::default(),
         }
     }
 
     /// Runs all phases. Returns the reason if the run got stuck.
-    fn live(&mut self, schedule: &Schedule) -> Result<Option<String>> {
-        let nodes = self.cluster.shape.nodes as usize;
-        let desk = self.desk.clone();
-        if !self.until(BIRTH, |_| desk.ready() == nodes)? {
-            return Ok(Some(format!("the cluster was not born: {} of {nodes} nodes are ready", desk.ready())));
+    fn run_phases(&mut self, schedule: &FaultSchedule) -> Result<Option<String>> {
+        let nodes = self.cluster.topology.nodes as usize;
+        let desk = self.operator.clone();
+        if !self.tick_until(BOOTSTRAP_TIMEOUT, |_| desk.ready_count() == nodes)? {
+            return Ok(Some(format!("the cluster was not born: {} of {nodes} nodes are ready", desk.ready_count())));
         }
-        self.phase(Phase::Baseline);
-        self.begin.set(true);
-        self.until(BASELINE, |_| false)?;
+        self.start_phase(RunPhase::Baseline);
+        self.should_start.set(true);
+        self.tick_until(BASELINE_DURATION, |_| false)?;
         // Train a first model as the faults start, because no response is personalized without one. There is no
         // holdout: the clients' likes are random, and a version that failed to beat popularity would need manual
         // activation.
         let settings = json!({ "dim": 8, "epochs": 3, "holdout": 0.0, "seed": schedule.seed });
-        self.desk.order(Order { fault: None, path: "/v1/jobs".to_owned(), body: settings });
-        self.phase(Phase::Chaos);
-        self.chaos(schedule)?;
-        self.phase(Phase::Heal);
+        self.operator.submit(OperatorRequest { fault: None, path: "/v1/jobs".to_owned(), body: settings });
+        self.start_phase(RunPhase::Chaos);
+        self.run_chaos_phase(schedule)?;
+        self.start_phase(RunPhase::Heal);
         self.heal();
-        self.until(Duration::from_millis(100), |_| false)?;
-        self.phase(Phase::Converge);
-        self.until(CONVERGE, |_| false)?;
-        self.is_over.set(true);
-        let left = self.left.clone();
-        if !self.until(AUDIT, |_| left.get() == 0)? {
+        self.tick_until(Duration::from_millis(100), |_| false)?;
+        self.start_phase(RunPhase::Converge);
+        self.tick_until(CONVERGE_DURATION, |_| false)?;
+        self.should_stop.set(true);
+        let left = self.running_clients.clone();
+        if !self.tick_until(AUDIT_TIMEOUT, |_| left.get() == 0)? {
             bail!("clients did not end: {} are left", left.get());
         }
-        self.come_to_rest()?;
-        self.phase(Phase::Audit);
+        self.wait_until_quiescent()?;
+        self.start_phase(RunPhase::Audit);
         self.audit()
     }
 
@@ -231,19 +239,19 @@ impl Run {
     fn close_logs(&mut self) {
         let now = self.cluster.now();
         for member in self.cluster.hosts.keys() {
-            let lines = self.recorder.log_lines(*member);
-            self.recorder.see(now, Observed::LogEnd { member: *member, lines });
+            let lines = self.recorder.log_line_count(*member);
+            self.recorder.observe(now, Observation::LogEnd { member: *member, lines });
         }
     }
 
-    fn phase(&mut self, phase: Phase) {
+    fn start_phase(&mut self, phase: RunPhase) {
         let at = self.cluster.now();
-        self.cluster.note("phase", format_args!("{phase}"));
-        self.recorder.phase(PhaseMark { at_us: us(at), phase });
+        self.cluster.record_trace("phase", format_args!("{phase}"));
+        self.recorder.record_phase(PhaseRecord { at_us: to_micros(at), phase });
     }
 
     /// Advances the simulation until the condition holds or the timeout expires. Returns true if the condition was met.
-    fn until(&mut self, within: Duration, is_so: impl Fn(&Cluster) -> bool) -> Result<bool> {
+    fn tick_until(&mut self, within: Duration, is_so: impl Fn(&SimCluster) -> bool) -> Result<bool> {
         let end = self.cluster.now() + within;
         while self.cluster.now() < end {
             self.tick()?;
@@ -256,108 +264,113 @@ impl Run {
 
     fn tick(&mut self) -> Result<()> {
         self.cluster.tick()?;
-        self.pass_on();
+        self.forward_pending();
         let now = self.cluster.now();
-        if now >= self.scene.0 + LOOK {
-            let scene = self.cluster.scene();
-            if scene != self.scene.1 || now >= self.scene.0 + LOOK_ANYWAY {
-                self.recorder.see(now, Observed::Scene { scene: scene.clone() });
-                self.scene = (now, scene);
+        if now >= self.last_roles.0 + ROLES_POLL_INTERVAL {
+            let scene = self.cluster.cluster_roles();
+            if scene != self.last_roles.1 || now >= self.last_roles.0 + ROLES_RECORD_INTERVAL {
+                self.recorder.observe(now, Observation::Scene { scene: scene.clone() });
+                self.last_roles = (now, scene);
             }
         }
         Ok(())
     }
 
     /// Forwards new requests to the operator, and records finished requests and new observations in the history.
-    fn pass_on(&mut self) {
-        for order in std::mem::take(&mut self.cluster.orders) {
-            self.desk.order(order);
+    fn forward_pending(&mut self) {
+        for order in std::mem::take(&mut self.cluster.operator_requests) {
+            self.operator.submit(order);
         }
         let now = self.cluster.now();
-        for Done { order: Order { fault, path, body }, from, refusal } in self.desk.take_done() {
+        for OperatorResult { request: OperatorRequest { fault, path, body }, sent_at: from, error: refusal } in
+            self.operator.take_results()
+        {
             let told = format!("POST {path} {body}: {}", refusal.as_deref().unwrap_or("done"));
-            self.cluster.note("order", format_args!("{told}"));
+            self.cluster.record_trace("order", format_args!("{told}"));
             let Some(fault) = fault else {
-                self.cluster.seen.push((now, Observed::Note { text: told }));
+                self.cluster.observations.push((now, Observation::Note { text: told }));
                 continue;
             };
             let applied = match refusal {
-                None => Applied::installed(told, []),
-                Some(_) => Applied::indeterminate(told),
+                None => InjectionResult::injected(told, []),
+                Some(_) => InjectionResult::indeterminate(told),
             };
-            let (from_us, at_us) = (us(from), us(now));
-            self.recorder.fault(FaultMark { from_us, at_us, step: None, fault, is_end: false, applied });
+            let (from_us, at_us) = (to_micros(from), to_micros(now));
+            self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, applied });
         }
-        for (at, what) in std::mem::take(&mut self.cluster.seen) {
-            self.recorder.see(at, what);
+        for (at, what) in std::mem::take(&mut self.cluster.observations) {
+            self.recorder.observe(at, what);
         }
     }
 
-    fn chaos(&mut self, schedule: &Schedule) -> Result<()> {
+    fn run_chaos_phase(&mut self, schedule: &FaultSchedule) -> Result<()> {
         let begun = self.cluster.now();
-        let mut conductor = Conductor::new(schedule.clone());
+        let mut conductor = Nemesis::new(schedule.clone());
         let length = Duration::from_millis(CHAOS_MS.max(schedule.length_ms()));
         while self.cluster.now() < begun + length {
             self.tick()?;
             let now = self.cluster.now();
             let done = conductor.advance(&mut self.cluster, (now - begun).as_millis() as u64);
-            self.mark(done);
+            self.record_nemesis_actions(done);
         }
         let never = conductor.finish();
-        self.mark(never);
+        self.record_nemesis_actions(never);
         Ok(())
     }
 
-    fn mark(&mut self, done: Vec<docent_trial::schedule::Done>) {
-        let at_us = us(self.cluster.now());
-        for docent_trial::schedule::Done { step, fault, is_end, applied } in done {
-            self.recorder.fault(FaultMark { from_us: at_us, at_us, step: Some(step), fault, is_end, applied });
+    fn record_nemesis_actions(&mut self, done: Vec<docent_trial::schedule::NemesisAction>) {
+        let at_us = to_micros(self.cluster.now());
+        for docent_trial::schedule::NemesisAction { step, fault, is_end, result: applied } in done {
+            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: Some(step), fault, is_end, applied });
         }
     }
 
     fn heal(&mut self) {
-        let at_us = us(self.cluster.now());
-        for layer in [Layer::Disk, Layer::Clock, Layer::Network, Layer::Process] {
-            let fault = Fault::Heal { on: Target::All, layer };
-            let applied = self.cluster.apply(&fault, 0);
-            self.recorder.fault(FaultMark { from_us: at_us, at_us, step: None, fault, is_end: true, applied });
+        let at_us = to_micros(self.cluster.now());
+        for layer in [FaultLayer::Disk, FaultLayer::Clock, FaultLayer::Network, FaultLayer::Process] {
+            let fault = Fault::Heal { on: FaultTarget::All, layer };
+            let applied = self.cluster.inject(&fault, 0);
+            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: true, applied });
         }
-        let lost = self.cluster.links.retransmitted();
-        self.cluster.count(Sight::MessagesLost, lost);
-        let queued = self.cluster.links.queued();
-        self.cluster.count(Sight::MessagesQueued, queued);
+        let lost = self.cluster.links.retransmitted_count();
+        self.cluster.count(ObservationKind::MessagesLost, lost);
+        let queued = self.cluster.links.queued_count();
+        self.cluster.count(ObservationKind::MessagesQueued, queued);
     }
 
     /// Waits until the cluster is quiescent. After a timeout the run continues, and the checkers examine the state as
     /// it is.
-    fn come_to_rest(&mut self) -> Result<()> {
-        let end = self.cluster.now() + REST_WITHIN;
+    fn wait_until_quiescent(&mut self) -> Result<()> {
+        let end = self.cluster.now() + QUIESCENCE_TIMEOUT;
         let mut busy = (self.cluster.now(), String::new());
-        while self.cluster.now() < end && self.cluster.now() < busy.0 + REST {
+        while self.cluster.now() < end && self.cluster.now() < busy.0 + QUIET_PERIOD {
             // Poll at the same interval at which roles are sampled.
-            self.until(LOOK, |_| false)?;
-            if let Some(why) = self.cluster.unrest() {
+            self.tick_until(ROLES_POLL_INTERVAL, |_| false)?;
+            if let Some(why) = self.cluster.pending_work() {
                 busy = (self.cluster.now(), why);
             }
         }
         if self.cluster.now() >= end {
             let now = self.cluster.now();
-            let text = format!("not at rest {} s after the last call: {}", REST_WITHIN.as_secs(), busy.1);
-            self.cluster.note("unrest", format_args!("{text}"));
-            self.recorder.see(now, Observed::Note { text });
+            let text = format!("not at rest {} s after the last call: {}", QUIESCENCE_TIMEOUT.as_secs(), busy.1);
+            self.cluster.record_trace("unrest", format_args!("{text}"));
+            self.recorder.observe(now, Observation::Note { text });
         }
         Ok(())
     }
 
     fn audit(&mut self) -> Result<Option<String>> {
         let nodes = self.cluster.nodes().len();
-        let (desk, asked) = (self.desk.clone(), self.desk.rounds());
-        if !self.until(AUDIT, |_| desk.rounds() > asked + 1 && desk.ready() == nodes)? {
-            return Ok(Some(format!("{} of {nodes} nodes are ready long after everything was healed", desk.ready())));
+        let (desk, asked) = (self.operator.clone(), self.operator.poll_count());
+        if !self.tick_until(AUDIT_TIMEOUT, |_| desk.poll_count() > asked + 1 && desk.ready_count() == nodes)? {
+            return Ok(Some(format!(
+                "{} of {nodes} nodes are ready long after everything was healed",
+                desk.ready_count()
+            )));
         }
         self.begin_identity_audit.set(true);
         self.read_everything()?;
-        match self.wait_within(AUDIT, &self.identity_audit.clone())? {
+        match self.wait_with_timeout(AUDIT_TIMEOUT, &self.identity_audit.clone())? {
             Some(Ok(())) => {}
             Some(Err(why)) => return Ok(Some(why)),
             None => return Ok(Some("the audit of merged users did not end".to_owned())),
@@ -365,38 +378,38 @@ impl Run {
         if let Some(why) = self.export()? {
             return Ok(Some(format!("the events cannot be exported: {why}")));
         }
-        Ok(self.compare()?.map(|why| format!("the replicas cannot be compared: {why}")))
+        Ok(self.compare_replicas()?.map(|why| format!("the replicas cannot be compared: {why}")))
     }
 
     /// Reads every user and item through random gateways, so that the history contains their final state.
     fn read_everything(&mut self) -> Result<()> {
         let is_done = Rc::new(Cell::new(false));
-        let mut client = self.new_client("auditor", self.cluster.shape.clients, 0);
+        let mut client = self.new_client("auditor", self.cluster.topology.clients, 0);
         let done = is_done.clone();
-        self.cluster.client("auditor", async move {
-            let users = workload::users().map(|user| Call::ReadUser { user });
-            let items = (0..ITEMS).map(|number| Call::ReadItem { item: workload::item(number) });
+        self.cluster.add_client("auditor", async move {
+            let users = workload::users().map(|user| ClientCall::ReadUser { user });
+            let items = (0..ITEM_COUNT).map(|number| ClientCall::ReadItem { item: workload::item(number) });
             for call in users.chain(items) {
                 for _ in 0..5 {
-                    if matches!(client.call(call.clone()).await, Outcome::Ok(_)) {
+                    if matches!(client.call(call.clone()).await, CallOutcome::Ok(_)) {
                         break;
                     }
                 }
             }
             done.set(true);
         });
-        self.until(AUDIT, |_| is_done.get()).map(drop)
+        self.tick_until(AUDIT_TIMEOUT, |_| is_done.get()).map(drop)
     }
 
     fn export(&mut self) -> Result<Option<String>> {
         let mut last = String::new();
         for node in self.cluster.nodes() {
-            let slot = Slot::default();
-            self.cluster.send(node, audit::export(slot.clone()));
+            let slot = ResultSlot::default();
+            self.cluster.send_task(node, audit::export_task(slot.clone()));
             let found = self.wait(&slot)?;
             match found {
                 Some(Ok(events)) => {
-                    self.cluster.note_exported(&events);
+                    self.cluster.record_exported_events(&events);
                     return Ok(None);
                 }
                 Some(Err(why)) => last = why,
@@ -406,14 +419,14 @@ impl Run {
         Ok(Some(last))
     }
 
-    fn compare(&mut self) -> Result<Option<String>> {
+    fn compare_replicas(&mut self) -> Result<Option<String>> {
         let mut last = String::new();
         for node in self.cluster.nodes() {
-            let slot = Slot::default();
-            self.cluster.send(node, audit::compare(slot.clone()));
+            let slot = ResultSlot::default();
+            self.cluster.send_task(node, audit::compare_replicas_task(slot.clone()));
             match self.wait(&slot)? {
                 Some(Ok(found)) => {
-                    self.cluster.note_digests(&found);
+                    self.cluster.record_digests(&found);
                     return Ok(None);
                 }
                 Some(Err(why)) => last = why,
@@ -423,11 +436,11 @@ impl Run {
         Ok(Some(last))
     }
 
-    fn wait<T>(&mut self, slot: &Slot<T>) -> Result<Option<T>> {
-        self.wait_within(Duration::from_secs(12), slot)
+    fn wait<T>(&mut self, slot: &ResultSlot<T>) -> Result<Option<T>> {
+        self.wait_with_timeout(Duration::from_secs(12), slot)
     }
 
-    fn wait_within<T>(&mut self, timeout: Duration, slot: &Slot<T>) -> Result<Option<T>> {
+    fn wait_with_timeout<T>(&mut self, timeout: Duration, slot: &ResultSlot<T>) -> Result<Option<T>> {
         let end = self.cluster.now() + timeout;
         while self.cluster.now() < end {
             self.tick()?;

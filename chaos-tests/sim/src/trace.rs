@@ -7,25 +7,25 @@ use std::time::Duration;
 
 /// The trace of a run. Clones append to the same trace.
 #[derive(Clone)]
-pub struct Trace {
-    shared: Arc<Mutex<Shared>>,
+pub struct RunTrace {
+    shared: Arc<Mutex<TraceState>>,
 }
 
-struct Shared {
+struct TraceState {
     hasher: blake3::Hasher,
     lines: u64,
     file: Option<std::io::BufWriter<std::fs::File>>,
 }
 
-impl Trace {
+impl RunTrace {
     /// Creates an empty trace. If `file` is given, every line is also written to it.
-    pub fn new(file: Option<std::fs::File>) -> Trace {
-        let shared = Shared { hasher: blake3::Hasher::new(), lines: 0, file: file.map(std::io::BufWriter::new) };
-        Trace { shared: Arc::new(Mutex::new(shared)) }
+    pub fn new(file: Option<std::fs::File>) -> RunTrace {
+        let shared = TraceState { hasher: blake3::Hasher::new(), lines: 0, file: file.map(std::io::BufWriter::new) };
+        RunTrace { shared: Arc::new(Mutex::new(shared)) }
     }
 
     /// Appends a line with the simulated time, the kind of entry and its description.
-    pub fn note(&self, at: Duration, kind: &str, words: std::fmt::Arguments<'_>) {
+    pub fn record(&self, at: Duration, kind: &str, words: std::fmt::Arguments<'_>) {
         let line = format!("{:>9.3} {kind} {words}\n", at.as_secs_f64());
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         shared.hasher.update(line.as_bytes());

@@ -9,8 +9,8 @@
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
 use docent_chaos::docs;
-use docent_chaos::lab::{self, Lab, Options};
 use docent_chaos::leaders;
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use nix::sys::signal::{SigSet, Signal};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, IsTerminal, Write};
@@ -21,13 +21,13 @@ use std::time::{Duration, Instant};
 /// The number of nodes, and also the number of coordinators.
 const NODES: usize = 3;
 /// How long the user has to choose the node to kill.
-const CHOICE: Duration = Duration::from_secs(20);
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for every wait.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Kills a node and wipes its disk during training, then checks that no data was lost.
 #[derive(Debug, Parser)]
-struct Args {
+struct ProofArgs {
     /// Node to kill, 1 to 3 [default: prompt on a terminal, otherwise the node that leads the most shards]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES as i64))]
     victim: Option<u8>,
@@ -43,25 +43,30 @@ struct Args {
 }
 
 /// Executes the audit client's commands on the test cluster.
-struct Keeper {
-    lab: Lab,
+struct AuditCommandRunner {
+    cluster: TestCluster,
     /// The node to kill, if the user chose it on the command line.
-    victim: Option<u8>,
+    target: Option<u8>,
     /// The id of the training job in progress.
     job: Option<u64>,
 }
 
 fn main() -> Result<ExitCode> {
-    let args = Args::parse();
+    let args = ProofArgs::parse();
     // Let only the script handle Ctrl-C. When it exits, the cluster is shut down cleanly.
     SigSet::from(Signal::SIGINT).thread_block()?;
     let started = Instant::now();
     let nodes = NODES;
     println!("starting {NODES} coordinators and {NODES} nodes, each a process of its own");
-    let lab = Lab::start(&Options { nodes, coordinators: NODES, binary: args.binary.clone(), ..Options::default() })?;
+    let lab = TestCluster::start(&TestClusterOptions {
+        nodes,
+        coordinators: NODES,
+        binary: args.binary.clone(),
+        ..TestClusterOptions::default()
+    })?;
     let dir = args.keep.clone().unwrap_or_else(|| lab.dir().join("proof"));
     std::fs::create_dir_all(&dir)?;
-    let mut keeper = Keeper { lab, victim: args.victim, job: None };
+    let mut keeper = AuditCommandRunner { cluster: lab, target: args.victim, job: None };
     let is_seen = keeper.serve(&dir, args.short)?;
     let is_green = is_seen && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
     drop(keeper);
@@ -77,14 +82,14 @@ fn main() -> Result<ExitCode> {
 
 fn script(name: &str) -> Command {
     let mut command = Command::new("python3");
-    command.arg(docs::root().join("chaos-tests/proof").join(name));
+    command.arg(docs::workspace_root().join("chaos-tests/proof").join(name));
     command
 }
 
 /// A child process that is killed when it is dropped.
-struct Script(Child);
+struct ScriptProcess(Child);
 
-impl Drop for Script {
+impl Drop for ScriptProcess {
     fn drop(&mut self) {
         // Errors are ignored, because the process may already have exited.
         let _gone = self.0.kill();
@@ -92,16 +97,16 @@ impl Drop for Script {
     }
 }
 
-impl Keeper {
+impl AuditCommandRunner {
     /// Runs the audit client and executes its commands. Returns true if it exited successfully.
     fn serve(&mut self, dir: &Path, is_short: bool) -> Result<bool> {
-        let nodes = self.lab.nodes.iter().map(|node| format!("{}={}", node.name, node.query_addr));
+        let nodes = self.cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.query_addr));
         let mut command = script("sceptic.py");
-        command.arg(dir).arg(lab::docent()?).args(nodes).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg(dir).arg(test_cluster::docent_binary()?).args(nodes).stdin(Stdio::piped()).stdout(Stdio::piped());
         if is_short {
             command.env("SHORT", "1");
         }
-        let mut running = Script(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
+        let mut running = ScriptProcess(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
         let mut answers = running.0.stdin.take().context("no pipe to the script")?;
         let said = running.0.stdout.take().context("no pipe from the script")?;
         for line in BufReader::new(said).lines() {
@@ -110,7 +115,7 @@ impl Keeper {
                 println!("{line}");
                 continue;
             };
-            let done = self.obey(order).with_context(|| format!("{order}\n{}", self.lab.logs(8)))?;
+            let done = self.execute(order).with_context(|| format!("{order}\n{}", self.cluster.log_tails(8)))?;
             writeln!(answers, "{done}")?;
         }
         let status = running.0.wait()?;
@@ -121,11 +126,11 @@ impl Keeper {
     }
 
     /// Executes one command from the audit client and returns the reply.
-    fn obey(&mut self, order: &str) -> Result<String> {
+    fn execute(&mut self, order: &str) -> Result<String> {
         match order.split_whitespace().collect::<Vec<_>>()[..] {
-            ["choose", ..] => self.choose(),
+            ["choose", ..] => self.choose_target(),
             ["train", epochs] => self.train(epochs, true).map(|_| "done".to_owned()),
-            ["begin", "training", epochs] => self.begin_training(epochs),
+            ["begin", "training", epochs] => self.start_training(epochs),
             ["kill", name] => self.kill(name),
             ["replace", name] => self.replace(name),
             ["finish", "training"] => self.finish_training(),
@@ -135,19 +140,21 @@ impl Keeper {
 
     /// Returns the node that the user chose, or else the one that leads the most user shards, since those receive the
     /// events.
-    fn choose(&self) -> Result<String> {
-        let led = |index: usize| leaders::replicas(&self.lab.client(index)).map(|own| leaders::led(&own));
+    fn choose_target(&self) -> Result<String> {
+        let led = |index: usize| {
+            leaders::fetch_replica_gauges(&self.cluster.client(index)).map(|own| leaders::led_groups(&own))
+        };
         let led: Vec<Vec<u64>> = (0..NODES).map(led).collect::<Result<_>>()?;
         let of_users =
-            |index: usize| led[index].iter().filter(|group| leaders::shard(**group).starts_with("users")).count();
+            |index: usize| led[index].iter().filter(|group| leaders::shard_name(**group).starts_with("users")).count();
         let counts: Vec<usize> = (0..NODES).map(of_users).collect();
         let most = (0..NODES).max_by_key(|index| (counts[*index], led[*index].len())).unwrap_or(0);
-        let chosen = match self.victim {
+        let chosen = match self.target {
             Some(number) => usize::from(number) - 1,
-            None if std::io::stdin().is_terminal() => ask_viewer(&counts).unwrap_or(most),
+            None if std::io::stdin().is_terminal() => prompt_for_target(&counts).unwrap_or(most),
             None => most,
         };
-        let name = self.lab.nodes[chosen].name.clone();
+        let name = self.cluster.nodes[chosen].name.clone();
         println!(
             "{:11}{name} shall die: it leads {} of {} user shards",
             "",
@@ -161,82 +168,84 @@ impl Keeper {
         let mut arguments =
             vec!["train", "--dim", "16", "--epochs", epochs, "--holdout", "0", "--seed", "7", "--output", "json"];
         arguments.extend(waits.then_some("--wait"));
-        self.lab.docent(&arguments)
+        self.cluster.run_cli(&arguments)
     }
 
     /// Starts a training job and returns once it has completed a twentieth of its epochs.
-    fn begin_training(&mut self, epochs: &str) -> Result<String> {
+    fn start_training(&mut self, epochs: &str) -> Result<String> {
         self.train(epochs, false)?;
         let newest = self.jobs()?.iter().filter_map(|job| job["id"].as_u64()).max().context("there is no job")?;
         self.job = Some(newest);
         let enough = epochs.parse::<u64>()? / 20;
         let epoch = |job: &Value| job["progress"]["epoch"].as_u64().unwrap_or(0);
-        let job =
-            self.wait("the training's progress", |keeper| Ok(Some(keeper.job()?).filter(|job| epoch(job) >= enough)))?;
+        let job = self.poll_until("the training's progress", |keeper| {
+            Ok(Some(keeper.job()?).filter(|job| epoch(job) >= enough))
+        })?;
         ensure!(job["state"] == "running", "the training ended too early: {job}");
         Ok(format!("epoch {} of {epochs}, led by node {}", epoch(&job), job["driver"]))
     }
 
     /// Waits until the model of the job is live on every node, and every shard has all its replicas.
     fn finish_training(&mut self) -> Result<String> {
-        let job = self.wait("the end of the training", |keeper| {
+        let job = self.poll_until("the end of the training", |keeper| {
             Ok(Some(keeper.job()?).filter(|job| job["state"] != "running" && job["state"] != "queued"))
         })?;
         ensure!(job["state"] == "succeeded", "the training failed: {job}");
         let version = job["version"].clone();
-        self.wait("the new model on every node, and every replica in its place", |keeper| {
+        self.poll_until("the new model on every node, and every replica in its place", |keeper| {
             let live = |index: usize| -> Result<bool> {
-                let models = keeper.get(index, "/v1/models", "models")?;
+                let models = keeper.get_list(index, "/v1/models", "models")?;
                 Ok(models.iter().any(|model| model["state"] == "live" && model["version"] == version))
             };
-            let is_live = keeper.living().into_iter().map(live).collect::<Result<Vec<_>>>()?.into_iter().all(|is| is);
-            let shards = keeper.get(keeper.living()[0], "/v1/cluster", "shards")?;
+            let is_live =
+                keeper.alive_nodes().into_iter().map(live).collect::<Result<Vec<_>>>()?.into_iter().all(|is| is);
+            let shards = keeper.get_list(keeper.alive_nodes()[0], "/v1/cluster", "shards")?;
             let is_at_rest = shards.iter().all(|shard| shard["move"].is_null());
             Ok((is_live && is_at_rest).then_some(()))
         })?;
-        self.lab.wait_ready(PATIENCE)?;
+        self.cluster.wait_ready(WAIT_TIMEOUT)?;
         Ok(format!("training has finished in attempt {}, version {version} is live on every node", job["attempt"]))
     }
 
-    fn index(&self, name: &str) -> Result<usize> {
-        self.lab.nodes.iter().position(|node| node.name == name).with_context(|| format!("there is no {name}"))
+    fn node_index(&self, name: &str) -> Result<usize> {
+        self.cluster.nodes.iter().position(|node| node.name == name).with_context(|| format!("there is no {name}"))
     }
 
     fn kill(&mut self, name: &str) -> Result<String> {
-        let index = self.index(name)?;
-        self.lab.nodes[index].kill()?;
-        std::fs::remove_dir_all(self.lab.dir().join(name)).with_context(|| format!("the disk of {name}"))?;
+        let index = self.node_index(name)?;
+        self.cluster.nodes[index].kill()?;
+        std::fs::remove_dir_all(self.cluster.dir().join(name)).with_context(|| format!("the disk of {name}"))?;
         Ok("done".to_owned())
     }
 
     /// Removes a dead node from the cluster and starts a new one with its own join token and an empty disk. Returns the
     /// new node's `name=address`.
     fn replace(&mut self, name: &str) -> Result<String> {
-        let address = self.lab.nodes[self.index(name)?].query_addr.clone();
-        let member = |keeper: &Keeper| -> Result<Value> {
-            let nodes = keeper.get(keeper.living()[0], "/v1/cluster", "nodes")?;
+        let address = self.cluster.nodes[self.node_index(name)?].query_addr.clone();
+        let member = |keeper: &AuditCommandRunner| -> Result<Value> {
+            let nodes = keeper.get_list(keeper.alive_nodes()[0], "/v1/cluster", "nodes")?;
             nodes
                 .into_iter()
                 .find(|node| node["query_addr"] == address.as_str())
                 .with_context(|| format!("{name} is no member"))
         };
-        let dead = self.wait("the cluster's finding out", |keeper| {
+        let dead = self.poll_until("the cluster's finding out", |keeper| {
             Ok(Some(member(keeper)?).filter(|node| node["is_alive"] == false))
         })?;
-        self.lab.docent(&["nodes", "remove", &dead["id"].to_string()])?;
-        self.lab.add_node()?;
-        let new = self.lab.nodes.last().context("no node was added")?;
+        self.cluster.run_cli(&["nodes", "remove", &dead["id"].to_string()])?;
+        self.cluster.add_node()?;
+        let new = self.cluster.nodes.last().context("no node was added")?;
         Ok(format!("{}={}", new.name, new.query_addr))
     }
 
-    fn living(&self) -> Vec<usize> {
-        self.lab.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index).collect()
+    fn alive_nodes(&self) -> Vec<usize> {
+        self.cluster.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index).collect()
     }
 
     /// Fetches `path` from a node and returns the array under `key`.
-    fn get(&self, index: usize, path: &str, key: &str) -> Result<Vec<Value>> {
-        let (status, mut body) = self.lab.client(index).get(path)?;
-        ensure!(status == 200, "{} answered {status} to {path}: {body}", self.lab.nodes[index].name);
+    fn get_list(&self, index: usize, path: &str, key: &str) -> Result<Vec<Value>> {
+        let (status, mut body) = self.cluster.client(index).get(path)?;
+        ensure!(status == 200, "{} answered {status} to {path}: {body}", self.cluster.nodes[index].name);
         match body[key].take() {
             Value::Array(list) => Ok(list),
             other => Err(anyhow!("{path} has no list of {key}: {other}")),
@@ -244,7 +253,7 @@ impl Keeper {
     }
 
     fn jobs(&self) -> Result<Vec<Value>> {
-        self.get(self.living()[0], "/v1/jobs", "jobs")
+        self.get_list(self.alive_nodes()[0], "/v1/jobs", "jobs")
     }
 
     fn job(&self) -> Result<Value> {
@@ -253,16 +262,16 @@ impl Keeper {
     }
 
     /// Polls until the callback returns a value. Errors are retried too, because leaders may change in the meantime.
-    fn wait<T>(&self, what: &str, mut look: impl FnMut(&Keeper) -> Result<Option<T>>) -> Result<T> {
+    fn poll_until<T>(&self, what: &str, mut look: impl FnMut(&AuditCommandRunner) -> Result<Option<T>>) -> Result<T> {
         let start = Instant::now();
         loop {
             let seen = look(self);
             if let Ok(Some(found)) = seen {
                 return Ok(found);
             }
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > WAIT_TIMEOUT {
                 return Err(seen.err().unwrap_or_else(|| anyhow!("waited in vain")))
-                    .context(format!("{what} took more than {PATIENCE:?}"));
+                    .context(format!("{what} took more than {WAIT_TIMEOUT:?}"));
             }
             std::thread::sleep(Duration::from_millis(50)); // between polls of another process
         }
@@ -270,14 +279,17 @@ impl Keeper {
 }
 
 /// Prompts for the node to kill. Returns `None` if no valid node number is entered in time.
-fn ask_viewer(led: &[usize]) -> Option<usize> {
+fn prompt_for_target(led: &[usize]) -> Option<usize> {
     let list = led
         .iter()
         .enumerate()
         .map(|(index, led)| format!("{} (leads {led} user shards)", index + 1))
         .collect::<Vec<_>>()
         .join(", ");
-    print!("           which node shall die? {list}; Enter or {} s for the one that leads most: ", CHOICE.as_secs());
+    print!(
+        "           which node shall die? {list}; Enter or {} s for the one that leads most: ",
+        CHOICE_TIMEOUT.as_secs()
+    );
     std::io::stdout().flush().ok()?;
     let (tell, told) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || {
@@ -285,6 +297,6 @@ fn ask_viewer(led: &[usize]) -> Option<usize> {
         let read = std::io::stdin().lock().read_line(&mut line);
         tell.send(read.ok().and_then(|_| line.trim().parse::<usize>().ok()))
     });
-    let answer = told.recv_timeout(CHOICE).inspect_err(|_| println!());
+    let answer = told.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
     answer.ok().flatten()?.checked_sub(1).filter(|index| *index < led.len())
 }

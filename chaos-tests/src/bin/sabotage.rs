@@ -3,13 +3,13 @@
 
 use anyhow::Result;
 use clap::Parser;
-use docent_chaos::prove::{Subject, carry_out, drive};
+use docent_chaos::mutation_test::{ProbeInput, run_probe, runner};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Verifies the tests themselves: every planted bug must be caught, and the same build must pass with no bug active.
 #[derive(Debug, Parser)]
-struct Args {
+struct SabotageArgs {
     /// Binary built with the planted bugs
     #[arg(long, default_value = "target/sabotage/docent", value_name = "FILE")]
     binary: PathBuf,
@@ -31,16 +31,16 @@ struct Args {
 }
 
 fn main() -> Result<ExitCode> {
-    let args = Args::parse();
+    let args = SabotageArgs::parse();
     if let Some(name) = &args.probe {
-        let found = carry_out(name, &Subject { binary: Some(args.binary), round: args.round })?;
+        let found = run_probe(name, &ProbeInput { binary: Some(args.binary), round: args.round })?;
         println!("{}", serde_json::to_string(&found)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let table = drive::run(&args.binary, &args.bugs, !args.no_control)?;
+    let table = runner::run(&args.binary, &args.bugs, !args.no_control)?;
     println!("{table}");
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_string_pretty(&table)?)?;
     }
-    Ok(if table.is_proof() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if table.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -7,24 +7,24 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
-use docent_chaos::cost::load_average;
-use docent_chaos::gateways::Gateways;
+use docent_chaos::cpu_usage::load_average;
+use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::jobs;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::soak::{self, Figure, Record, Trend};
-use docent_chaos::traffic::{Load, Traffic};
-use docent_chaos::visitors::Visitors;
+use docent_chaos::soak::{self, GrowthTrend, ResourceChart, UsageHistory};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
+use docent_chaos::visitors::VisitorLoad;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 /// The timeout for one training job, allowing for a busy machine.
-const JOB_MAX: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs a soak test on a local cluster of three coordinators and three nodes.
 #[derive(Debug, Parser)]
-struct Args {
+struct SoakArgs {
     /// Duration of the load
     #[arg(long, default_value_t = 30.0)]
     minutes: f64,
@@ -61,26 +61,29 @@ struct Args {
 }
 
 fn main() -> Result<()> {
-    let args = Args::parse();
+    let args = SoakArgs::parse();
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
     ensure!(args.merges > 0.0, "--merges must be above 0");
-    let mut lab = Lab::start(&Options { node_settings: args.set.join("\n"), ..Options::default() })?;
-    let gateways = Gateways::new(&lab.addresses());
-    let load = Load {
-        events: args.events,
-        batch: args.batch.max(1),
-        queries: args.queries,
-        n: 10,
-        users: args.users,
-        items: args.items,
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        node_settings: args.set.join("\n"),
+        ..TestClusterOptions::default()
+    })?;
+    let gateways = GatewayPool::new(&lab.addresses());
+    let load = TrafficSpec {
+        events_per_s: args.events,
+        batch_size: args.batch.max(1),
+        queries_per_s: args.queries,
+        page_size: 10,
+        user_count: args.users,
+        item_count: args.items,
     };
-    let traffic = Traffic::new("soak", &gateways, load);
-    let visitors = Visitors::new(&gateways, load);
+    let traffic = TrafficGenerator::new("soak", &gateways, load);
+    let visitors = VisitorLoad::new(&gateways, load);
     let like = json!({ "meaning": "positive", "weight": 1, "hides": "always" });
     let schema = json!({ "types": { "like": like }, "recommendations": { "keep_days": 30 } });
     let (status, body) = lab.client(0).put("/v1/schema", &schema)?;
     ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
-    traffic.seed(&lab.client(0), 10)?;
+    traffic.seed_histories(&lab.client(0), 10)?;
     println!(
         "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job each {} minutes; load average {}",
         args.minutes,
@@ -94,8 +97,8 @@ fn main() -> Result<()> {
         let clients = scope.spawn(|| traffic.run());
         let visits = scope.spawn(|| visitors.run(args.merges));
         let (end, ended) = sync_channel::<()>(0);
-        let trainings = scope.spawn(|| train(&lab, &args, ended));
-        let record = watch(&lab, &traffic, &args, end);
+        let trainings = scope.spawn(|| train_periodically(&lab, &args, ended));
+        let record = sample_usage(&lab, &traffic, &args, end);
         traffic.stop();
         visitors.stop();
         let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
@@ -104,7 +107,7 @@ fn main() -> Result<()> {
         println!("{jobs} training jobs");
         anyhow::Ok((report, visits, record?))
     })?;
-    report.tell();
+    report.print();
     println!(
         "visitors: {} merged, {} failed; a visit of four requests took p50 {:.1} ms, p99 {:.1} ms",
         visits.latencies.len(),
@@ -112,16 +115,17 @@ fn main() -> Result<()> {
         visits.percentile_ms(0.5),
         visits.percentile_ms(0.99),
     );
-    let figures = record.figures();
-    std::fs::write(&args.out, soak::page(&figures)?).with_context(|| format!("cannot write {}", args.out.display()))?;
-    let mut wrong = report.wrong();
+    let figures = record.charts();
+    std::fs::write(&args.out, soak::render_page(&figures)?)
+        .with_context(|| format!("cannot write {}", args.out.display()))?;
+    let mut wrong = report.violations();
     wrong.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
     wrong.extend(check_store_and_model(&lab)?);
-    figures.iter().for_each(|figure| wrong.extend(judge(figure)));
-    wrong.extend(figures[0].above(args.memory_max));
+    figures.iter().for_each(|figure| wrong.extend(print_and_check_growth(figure)));
+    wrong.extend(figures[0].limit_violations(args.memory_max));
     println!("drawn in {}", args.out.display());
     lab.wait_ready(Duration::from_secs(90))?;
-    traffic.ledger().audit_of(&lab, "soak")?;
+    traffic.acked_events().audit_with_prefix(&lab, "soak")?;
     visitors.audit(&lab)?;
     if !wrong.is_empty() {
         bail!("{}", wrong.join("; "));
@@ -131,7 +135,7 @@ fn main() -> Result<()> {
 
 /// Prints the number of stored recommendations and the live model version. Returns a violation if either is missing,
 /// because the run then did not exercise that feature.
-fn check_store_and_model(lab: &Lab) -> Result<Vec<String>> {
+fn check_store_and_model(lab: &TestCluster) -> Result<Vec<String>> {
     let mut stored = 0.0;
     for node in 0..lab.nodes.len() {
         stored += lab.client(node).metric("docent_recommendations_written_total")?;
@@ -150,25 +154,30 @@ fn check_store_and_model(lab: &Lab) -> Result<Vec<String>> {
 }
 
 /// Samples every member's usage for the duration of the run. Returning drops the sender, which stops the training loop.
-fn watch(lab: &Lab, traffic: &Traffic<'_>, args: &Args, _end: SyncSender<()>) -> Result<Record> {
+fn sample_usage(
+    lab: &TestCluster,
+    traffic: &TrafficGenerator<'_>,
+    args: &SoakArgs,
+    _end: SyncSender<()>,
+) -> Result<UsageHistory> {
     let (start, length) = (Instant::now(), Duration::from_secs_f64(args.minutes * 60.0));
-    let mut record = Record::default();
+    let mut record = UsageHistory::default();
     while start.elapsed() < length {
-        let events = traffic.ledger().acked() as u64;
-        record.look(lab, start.elapsed().as_secs_f64(), events)?;
+        let events = traffic.acked_events().acked_count() as u64;
+        record.sample(lab, start.elapsed().as_secs_f64(), events)?;
         std::thread::sleep((length / 180).min(Duration::from_secs(10))); // between two looks
     }
     Ok(record)
 }
 
 /// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
-fn train(lab: &Lab, args: &Args, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
+fn train_periodically(lab: &TestCluster, args: &SoakArgs, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
     let (client, every) = (lab.client(0), Duration::from_secs_f64(args.train_every * 60.0));
     let mut done = 0;
     loop {
         let start = Instant::now();
         let id = jobs::start(&client, &json!({}))?;
-        let job = jobs::finished(&client, id, JOB_MAX)?;
+        let job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
         println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
         done += 1;
         if ended.recv_timeout(every.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
@@ -178,17 +187,15 @@ fn train(lab: &Lab, args: &Args, ended: std::sync::mpsc::Receiver<()>) -> Result
 }
 
 /// Prints each member's trend for one metric, and returns a violation for each that does not level off.
-fn judge(figure: &Figure) -> Vec<String> {
+fn print_and_check_growth(figure: &ResourceChart) -> Vec<String> {
     println!("\n{}: medians of four windows after the first third", figure.name);
-    let of_member = |(member, curve): &(String, soak::Curve)| {
-        let Some(trend) = Trend::of(curve) else {
+    let of_member = |(member, curve): &(String, soak::TimeSeries)| {
+        let Some(trend) = GrowthTrend::from_series(curve) else {
             return Some(format!("{member}: too few looks to judge its {}", figure.name));
         };
         let medians = trend.medians.map(|median| format!("{median:>8.1}"));
         println!("  {member:<14}{}", medians.join(""));
-        trend
-            .has_no_ceiling()
-            .then(|| format!("{member}: {} grows without a ceiling: {}", figure.name, medians.join("")))
+        trend.is_unbounded().then(|| format!("{member}: {} grows without a ceiling: {}", figure.name, medians.join("")))
     };
     figure.curves.iter().filter_map(of_member).collect()
 }

@@ -1,8 +1,8 @@
 //! Kills, pauses and starts one process in a drill, using the operator's shell commands or a local process id.
 
-use crate::drill::file::{Cluster, Commands, Named};
+use crate::drill::cluster_file::{ClusterFile, MemberEntry, ProcessCommands};
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::Member;
+use docent_trial::MemberName;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -10,60 +10,66 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The pause between checks of whether a process has exited.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state in which our last action left the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Runs,
+enum DrillProcessState {
+    Running,
     Dead,
     Paused,
 }
 
 /// Controls one member's process.
 #[derive(Debug)]
-pub struct Process {
-    pub member: Member,
-    named: Named,
-    cluster: Cluster,
-    state: State,
+pub struct DrillProcess {
+    pub member: MemberName,
+    entry: MemberEntry,
+    cluster: ClusterFile,
+    state: DrillProcessState,
     timeout: Duration,
 }
 
-impl Process {
+impl DrillProcess {
     /// Creates the controller for a member, which is assumed to be running.
-    pub fn of(cluster: &Cluster, named: &Named) -> Process {
+    pub fn new(cluster: &ClusterFile, named: &MemberEntry) -> DrillProcess {
         let timeout = Duration::from_millis(cluster.command_timeout_ms);
-        Process { member: named.name, named: named.clone(), cluster: cluster.clone(), state: State::Runs, timeout }
+        DrillProcess {
+            member: named.name,
+            entry: named.clone(),
+            cluster: cluster.clone(),
+            state: DrillProcessState::Running,
+            timeout,
+        }
     }
 
     /// Returns true unless the drill has killed or paused the process. The process itself is not inspected.
     pub fn is_up(&self) -> bool {
-        self.state == State::Runs
+        self.state == DrillProcessState::Running
     }
 
     /// Returns true if the member has a `kill` command or a pid file.
     pub fn can_kill(&self) -> bool {
-        self.has(|commands| &commands.kill)
+        self.has_command_or_pid(|commands| &commands.kill)
     }
 
     /// Returns true if the member has a `stop` command or a pid file.
     pub fn can_stop(&self) -> bool {
-        self.has(|commands| &commands.stop)
+        self.has_command_or_pid(|commands| &commands.stop)
     }
 
     /// Returns true if the member has both `pause` and `resume` commands, or a pid file.
     pub fn can_pause(&self) -> bool {
-        self.has(|commands| &commands.pause) && self.has(|commands| &commands.resume)
+        self.has_command_or_pid(|commands| &commands.pause) && self.has_command_or_pid(|commands| &commands.resume)
     }
 
     /// Returns true if the member has a `start` command.
     pub fn can_start(&self) -> bool {
-        self.cluster.command(&self.named, |commands| &commands.start).is_some()
+        self.cluster.command(&self.entry, |commands| &commands.start).is_some()
     }
 
-    fn has(&self, pick: fn(&Commands) -> &Option<String>) -> bool {
-        self.named.pid_file.is_some() || self.cluster.command(&self.named, pick).is_some()
+    fn has_command_or_pid(&self, pick: fn(&ProcessCommands) -> &Option<String>) -> bool {
+        self.entry.pid_file.is_some() || self.cluster.command(&self.entry, pick).is_some()
     }
 
     /// Kills the process, by default with SIGKILL, and waits for it to exit.
@@ -71,11 +77,11 @@ impl Process {
     /// # Errors
     /// Fails if the command or signal fails, or if the process is still running after the timeout.
     pub fn kill(&mut self) -> Result<String> {
-        let pid = self.named.pid().ok();
+        let pid = self.entry.pid().ok();
         self.signal(|commands| &commands.kill, Signal::SIGKILL)?;
-        self.state = State::Dead;
-        self.await_end(pid)?;
-        Ok(format!("killed {}", self.told(pid)))
+        self.state = DrillProcessState::Dead;
+        self.wait_for_exit(pid)?;
+        Ok(format!("killed {}", self.describe(pid)))
     }
 
     /// Pauses the process, by default with SIGSTOP.
@@ -84,8 +90,8 @@ impl Process {
     /// Fails if the command or signal fails.
     pub fn pause(&mut self) -> Result<String> {
         self.signal(|commands| &commands.pause, Signal::SIGSTOP)?;
-        self.state = State::Paused;
-        Ok(format!("paused {}", self.told(self.named.pid().ok())))
+        self.state = DrillProcessState::Paused;
+        Ok(format!("paused {}", self.describe(self.entry.pid().ok())))
     }
 
     /// Resumes the process, by default with SIGCONT.
@@ -94,8 +100,8 @@ impl Process {
     /// Fails if the command or signal fails.
     pub fn resume(&mut self) -> Result<String> {
         self.signal(|commands| &commands.resume, Signal::SIGCONT)?;
-        self.state = State::Runs;
-        Ok(format!("resumed {}", self.told(self.named.pid().ok())))
+        self.state = DrillProcessState::Running;
+        Ok(format!("resumed {}", self.describe(self.entry.pid().ok())))
     }
 
     /// Starts the process. If it is running or paused, it is stopped gracefully first.
@@ -103,20 +109,20 @@ impl Process {
     /// # Errors
     /// Fails if there is no `start` command, if a command or signal fails, or if the process does not exit in time.
     pub fn restart(&mut self) -> Result<String> {
-        if self.state == State::Paused {
+        if self.state == DrillProcessState::Paused {
             self.resume()?;
         }
-        if self.state == State::Runs {
-            let pid = self.named.pid().ok();
+        if self.state == DrillProcessState::Running {
+            let pid = self.entry.pid().ok();
             self.signal(|commands| &commands.stop, Signal::SIGTERM)?;
-            self.state = State::Dead;
-            self.await_end(pid)?;
+            self.state = DrillProcessState::Dead;
+            self.wait_for_exit(pid)?;
         }
         let start =
-            self.cluster.command(&self.named, |commands| &commands.start).context("there is no `start` command")?;
-        self.shell(&start)?;
-        self.state = State::Runs;
-        Ok(format!("started {}", self.told(self.named.pid().ok())))
+            self.cluster.command(&self.entry, |commands| &commands.start).context("there is no `start` command")?;
+        self.run_shell(&start)?;
+        self.state = DrillProcessState::Running;
+        Ok(format!("started {}", self.describe(self.entry.pid().ok())))
     }
 
     /// Resumes or restarts the process and describes the action; `None` if it was running. Also restarts one that
@@ -125,29 +131,29 @@ impl Process {
     /// # Errors
     /// Fails if the process cannot be resumed or restarted.
     pub fn heal(&mut self) -> Result<Option<String>> {
-        if self.state == State::Runs && self.has_ended() {
-            self.state = State::Dead;
+        if self.state == DrillProcessState::Running && self.has_exited() {
+            self.state = DrillProcessState::Dead;
         }
         match self.state {
-            State::Runs => Ok(None),
-            State::Paused => self.resume().map(Some),
-            State::Dead => self.restart().map(Some),
+            DrillProcessState::Running => Ok(None),
+            DrillProcessState::Paused => self.resume().map(Some),
+            DrillProcessState::Dead => self.restart().map(Some),
         }
     }
 
     /// Returns true if the `is_running` command or the pid file shows that the process has exited.
-    fn has_ended(&self) -> bool {
-        if let Some(command) = self.cluster.command(&self.named, |commands| &commands.is_running) {
-            return self.shell(&command).is_err();
+    fn has_exited(&self) -> bool {
+        if let Some(command) = self.cluster.command(&self.entry, |commands| &commands.is_running) {
+            return self.run_shell(&command).is_err();
         }
-        self.named.pid().is_ok_and(|pid| !is_alive(pid))
+        self.entry.pid().is_ok_and(|pid| !is_alive(pid))
     }
 
-    fn signal(&self, pick: fn(&Commands) -> &Option<String>, signal: Signal) -> Result<()> {
-        match self.cluster.command(&self.named, pick) {
-            Some(command) => self.shell(&command),
+    fn signal(&self, pick: fn(&ProcessCommands) -> &Option<String>, signal: Signal) -> Result<()> {
+        match self.cluster.command(&self.entry, pick) {
+            Some(command) => self.run_shell(&command),
             None => {
-                let pid = self.named.pid()?;
+                let pid = self.entry.pid()?;
                 match kill(Pid::from_raw(pid), signal) {
                     Err(Errno::ESRCH) if signal == Signal::SIGKILL => Ok(()), // it is gone already
                     other => other.with_context(|| format!("{signal} to process {pid}")),
@@ -157,21 +163,21 @@ impl Process {
     }
 
     /// Waits for a local process to exit. Without a pid it returns immediately, relying on the command to have waited.
-    fn await_end(&self, pid: Option<i32>) -> Result<()> {
+    fn wait_for_exit(&self, pid: Option<i32>) -> Result<()> {
         let start = Instant::now();
         while pid.is_some_and(is_alive) {
             ensure!(start.elapsed() < self.timeout, "it still runs after {:?}", self.timeout);
-            std::thread::sleep(POLL); // between looks at another process
+            std::thread::sleep(POLL_INTERVAL); // between looks at another process
         }
         Ok(())
     }
 
-    fn told(&self, pid: Option<i32>) -> String {
+    fn describe(&self, pid: Option<i32>) -> String {
         pid.map_or_else(|| self.member.to_string(), |pid| format!("{} (pid {pid})", self.member))
     }
 
     /// Runs a shell command with empty input. If it fails, the error includes its output.
-    fn shell(&self, command: &str) -> Result<()> {
+    fn run_shell(&self, command: &str) -> Result<()> {
         let file = tempfile::tempfile()?;
         // Output goes to a file, because a daemon started by the command would keep a pipe open.
         let mut child = Command::new("sh")
@@ -184,19 +190,19 @@ impl Process {
         let start = Instant::now();
         loop {
             if let Some(status) = child.try_wait()? {
-                ensure!(status.success(), "`{command}` ended with {status}: {}", said(file).trim());
+                ensure!(status.success(), "`{command}` ended with {status}: {}", read_output(file).trim());
                 return Ok(());
             }
             if start.elapsed() > self.timeout {
                 child.kill().and_then(|()| child.wait())?;
                 bail!("`{command}` did not end in {:?}", self.timeout);
             }
-            std::thread::sleep(POLL); // between looks at another process
+            std::thread::sleep(POLL_INTERVAL); // between looks at another process
         }
     }
 }
 
-fn said(mut file: std::fs::File) -> String {
+fn read_output(mut file: std::fs::File) -> String {
     use std::io::{Read, Seek};
     let mut bytes = Vec::new();
     // The output only adds detail to an error that is reported anyway, so a failed read is ignored.

@@ -1,22 +1,22 @@
 //! Renders the HTML page around the charts. `maud` escapes all text that comes from a cluster, a file or a log.
 
-use super::chart::Charts;
-use super::figure::drawings;
-use super::story::Story;
-use crate::run::Trial;
-use crate::run::figures::Felt;
-use docent_trial::check::{Checker, Verdict, Violation};
-use docent_trial::{Applied, WorldKind};
+use super::chart::ReportCharts;
+use super::chart_data::ChartData;
+use super::figure::render_figures;
+use crate::run::ChaosRun;
+use crate::run::metrics::FaultImpact;
+use docent_trial::check::{CheckVerdict, CheckerKind, Violation};
+use docent_trial::{BackendKind, InjectionResult};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The maximum number of rows in a list or table.
-pub(super) const ROWS_MAX: usize = 200;
+pub(super) const MAX_TABLE_ROWS: usize = 200;
 /// The maximum length of external text, such as an error message, in characters.
-const TEXT_MAX: usize = 300;
-const SCHEDULE_MAX: usize = 20_000;
+const MAX_TEXT_CHARS: usize = 300;
+const MAX_SCHEDULE_CHARS: usize = 20_000;
 
 /// Truncates text to `max` characters, and appends a marker if anything was removed.
-fn cut(text: &str, max: usize) -> String {
+fn truncate(text: &str, max: usize) -> String {
     let mut cut: String = text.chars().take(max).collect();
     if cut.len() < text.len() {
         cut.push_str(" [...]");
@@ -24,13 +24,13 @@ fn cut(text: &str, max: usize) -> String {
     cut
 }
 
-fn seconds(time: Option<f64>) -> String {
+fn format_seconds(time: Option<f64>) -> String {
     time.map_or_else(|| "never".to_owned(), |time| format!("{time:.2} s"))
 }
 
 /// Renders the complete page.
-pub(super) fn render(trial: &Trial, story: &Story, charts: &Charts) -> Markup {
-    let name = cut(&trial.scenario, TEXT_MAX);
+pub(super) fn render(trial: &ChaosRun, story: &ChartData, charts: &ReportCharts) -> Markup {
+    let name = truncate(&trial.scenario, MAX_TEXT_CHARS);
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -43,51 +43,51 @@ pub(super) fn render(trial: &Trial, story: &Story, charts: &Charts) -> Markup {
             body {
                 (summary(trial, &name))
                 main {
-                    (faults(trial))
-                    (drawings(trial, story, charts))
-                    (verdicts(trial))
-                    (left_out(trial))
-                    (again(trial))
+                    (faults_section(trial))
+                    (render_figures(trial, story, charts))
+                    (verdicts_section(trial))
+                    (skipped_section(trial))
+                    (rerun_section(trial))
                 }
             }
         }
     }
 }
 
-fn summary(trial: &Trial, name: &str) -> Markup {
+fn summary(trial: &ChaosRun, name: &str) -> Markup {
     let (class, verdict) = if trial.is_passed { ("pass", "Passed") } else { ("fail", "Failed") };
     let header = &trial.history.header;
     html! {
         header {
             p class={ "verdict " (class) } { (verdict) }
             h1 { (name) }
-            p { (cut(&trial.shows, TEXT_MAX)) }
+            p { (truncate(&trial.shows, MAX_TEXT_CHARS)) }
             p class="soft" {
-                (place(trial.world)) ", seed " (trial.seed) ", " (format!("{:.1}", trial.figures.seconds)) " s: "
+                (describe_backend(trial.world)) ", seed " (trial.seed) ", " (format!("{:.1}", trial.figures.seconds)) " s: "
                 (header.nodes) " nodes, " (header.coordinators) " coordinators, " (header.replication) " replicas of each of "
                 (header.user_shards) " user and " (header.item_shards) " item shards."
             }
-            (figures(trial))
+            (metric_tiles(trial))
         }
     }
 }
 
-fn place(world: WorldKind) -> &'static str {
+fn describe_backend(world: BackendKind) -> &'static str {
     match world {
-        WorldKind::Sim => "In the simulation",
-        WorldKind::Lab => "In a lab of real processes",
-        WorldKind::Drill => "On a cluster that an engineer named",
+        BackendKind::Sim => "In the simulation",
+        BackendKind::Local => "In a lab of real processes",
+        BackendKind::Drill => "On a cluster that an engineer named",
     }
 }
 
-fn figures(trial: &Trial) -> Markup {
+fn metric_tiles(trial: &ChaosRun) -> Markup {
     let figures = &trial.figures;
     let felt = || figures.faults.iter().filter(|felt| felt.led > 0);
     // Show the worst case over all faults, because that is what an operator has to plan for.
-    let longest = |of: fn(&Felt) -> Option<f64>| {
+    let longest = |of: fn(&FaultImpact) -> Option<f64>| {
         let all: Option<Vec<f64>> = felt().map(of).collect();
         let longest = all.map(|all| all.into_iter().fold(0.0, f64::max));
-        if felt().next().is_none() { "no leader was lost".to_owned() } else { seconds(longest) }
+        if felt().next().is_none() { "no leader was lost".to_owned() } else { format_seconds(longest) }
     };
     let lost = figures.events_lost.map_or_else(|| "not audited".to_owned(), |lost| lost.to_string());
     let failed = format!("{} of {}", figures.queries_failed, figures.queries + figures.queries_failed);
@@ -108,7 +108,7 @@ fn figures(trial: &Trial) -> Markup {
     }
 }
 
-fn faults(trial: &Trial) -> Markup {
+fn faults_section(trial: &ChaosRun) -> Markup {
     let faults = &trial.figures.faults;
     html! {
         section {
@@ -120,22 +120,22 @@ fn faults(trial: &Trial) -> Markup {
                         th class="n" { "at" } th { "fault" } th { "what came of it" } th class="n" { "leaders lost" }
                         th class="n" { "another led" } th class="n" { "all took writes" }
                     } }
-                    tbody { @for felt in faults.iter().take(ROWS_MAX) { (fault(felt)) } }
+                    tbody { @for felt in faults.iter().take(MAX_TABLE_ROWS) { (fault_row(felt)) } }
                 } }
-                (more(faults.len()))
+                (omitted_rows_note(faults.len()))
             }
-            @for note in trial.figures.notes.iter().take(ROWS_MAX) { p { "Note: " (cut(note, TEXT_MAX)) } }
+            @for note in trial.figures.notes.iter().take(MAX_TABLE_ROWS) { p { "Note: " (truncate(note, MAX_TEXT_CHARS)) } }
         }
     }
 }
 
-fn fault(felt: &Felt) -> Markup {
-    let time = |time: Option<f64>| if felt.led == 0 { String::new() } else { seconds(time) };
+fn fault_row(felt: &FaultImpact) -> Markup {
+    let time = |time: Option<f64>| if felt.led == 0 { String::new() } else { format_seconds(time) };
     html! {
         tr {
             td class="n" { (format!("{:.2} s", felt.at_s)) }
-            td { @if felt.is_end { "end of " } (cut(&felt.fault, TEXT_MAX)) }
-            td { (cut(&felt.applied, TEXT_MAX)) }
+            td { @if felt.is_end { "end of " } (truncate(&felt.fault, MAX_TEXT_CHARS)) }
+            td { (truncate(&felt.applied, MAX_TEXT_CHARS)) }
             td class="n" { (felt.led) }
             td class="n" { (time(felt.detected_s)) }
             td class="n" { (time(felt.recovered_s)) }
@@ -143,28 +143,28 @@ fn fault(felt: &Felt) -> Markup {
     }
 }
 
-fn more(count: usize) -> Markup {
-    html! { @if count > ROWS_MAX { p class="soft" { "and " (count - ROWS_MAX) " more, which the history has" } } }
+fn omitted_rows_note(count: usize) -> Markup {
+    html! { @if count > MAX_TABLE_ROWS { p class="soft" { "and " (count - MAX_TABLE_ROWS) " more, which the history has" } } }
 }
 
-fn verdicts(trial: &Trial) -> Markup {
+fn verdicts_section(trial: &ChaosRun) -> Markup {
     html! {
         section {
             h2 { "Verdicts" }
             div class="scroll" { table {
                 thead { tr { th { "judge" } th { "verdict" } th { "evidence" } } }
-                tbody { @for (checker, verdict) in &trial.judgement.verdicts { (self::verdict(*checker, verdict)) } }
+                tbody { @for (checker, verdict) in &trial.judgement.verdicts { (self::verdict_row(*checker, verdict)) } }
             } }
         }
     }
 }
 
-fn verdict(checker: Checker, verdict: &Verdict) -> Markup {
+fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
     let (class, word) = match verdict {
-        Verdict::Pass { .. } => ("pass", "pass"),
-        Verdict::Fail { .. } => ("fail", "FAIL"),
-        Verdict::Unknown { .. } => ("open", "UNKNOWN: no pass"),
-        Verdict::NotApplicable { .. } => ("soft", "nothing to judge"),
+        CheckVerdict::Pass { .. } => ("pass", "pass"),
+        CheckVerdict::Fail { .. } => ("fail", "FAIL"),
+        CheckVerdict::Unknown { .. } => ("open", "UNKNOWN: no pass"),
+        CheckVerdict::NotApplicable { .. } => ("soft", "nothing to judge"),
     };
     html! {
         tr {
@@ -172,23 +172,23 @@ fn verdict(checker: Checker, verdict: &Verdict) -> Markup {
             td class=(class) { (word) }
             td {
                 @match verdict {
-                    Verdict::Pass { judged } => { (judged) " judged" }
-                    Verdict::Fail { count, evidence } => {
+                    CheckVerdict::Pass { judged } => { (judged) " judged" }
+                    CheckVerdict::Fail { count, evidence } => {
                         (count) " violations"
-                        ul { @for one in evidence { (violation(one)) } }
+                        ul { @for one in evidence { (violation_item(one)) } }
                     }
-                    Verdict::Unknown { why } | Verdict::NotApplicable { why } => (cut(why, TEXT_MAX)),
+                    CheckVerdict::Unknown { why } | CheckVerdict::NotApplicable { why } => (truncate(why, MAX_TEXT_CHARS)),
                 }
             }
         }
     }
 }
 
-fn violation(one: &Violation) -> Markup {
+fn violation_item(one: &Violation) -> Markup {
     let operations: Vec<String> = one.operations.iter().take(8).map(u64::to_string).collect();
     html! {
         li {
-            b { (cut(&one.kind, TEXT_MAX)) } ": " (cut(&one.what, TEXT_MAX))
+            b { (truncate(&one.kind, MAX_TEXT_CHARS)) } ": " (truncate(&one.what, MAX_TEXT_CHARS))
             @if let Some(at_us) = one.at_us { " (at " (format!("{:.3}", at_us as f64 / 1e6)) " s)" }
             @if !operations.is_empty() { span class="soft" { " operations " (operations.join(", ")) } }
         }
@@ -196,23 +196,23 @@ fn violation(one: &Violation) -> Markup {
 }
 
 /// Renders the skipped or indeterminate faults and the checks that were not made.
-fn left_out(trial: &Trial) -> Markup {
+fn skipped_section(trial: &ChaosRun) -> Markup {
     let faults: Vec<(String, &'static str, &str)> = trial
         .history
         .faults
         .iter()
         .filter_map(|mark| {
             let (word, why) = match &mark.applied {
-                Applied::Installed { .. } => return None,
-                Applied::Skipped { why } => ("skipped", why),
-                Applied::Indeterminate { why } => ("may have happened or not", why),
+                InjectionResult::Installed { .. } => return None,
+                InjectionResult::Skipped { why } => ("skipped", why),
+                InjectionResult::Indeterminate { why } => ("may have happened or not", why),
             };
             Some((mark.fault.to_string(), word, why.as_str()))
         })
         .collect();
     let verdicts = trial.judgement.verdicts.iter().filter_map(|(checker, verdict)| match verdict {
-        Verdict::Unknown { why } => Some((checker, "could not tell", why)),
-        Verdict::NotApplicable { why } => Some((checker, "had nothing to judge", why)),
+        CheckVerdict::Unknown { why } => Some((checker, "could not tell", why)),
+        CheckVerdict::NotApplicable { why } => Some((checker, "had nothing to judge", why)),
         _ => None,
     });
     let verdicts: Vec<_> = verdicts.collect();
@@ -221,39 +221,39 @@ fn left_out(trial: &Trial) -> Markup {
             h2 { "What was skipped, and why" }
             @if faults.is_empty() && verdicts.is_empty() { p { "Nothing: every fault was done, and every judge judged." } }
             ul {
-                @for (fault, word, why) in faults.iter().take(ROWS_MAX) {
-                    li { (cut(fault, TEXT_MAX)) " " b { (word) } ": " (cut(why, TEXT_MAX)) }
+                @for (fault, word, why) in faults.iter().take(MAX_TABLE_ROWS) {
+                    li { (truncate(fault, MAX_TEXT_CHARS)) " " b { (word) } ": " (truncate(why, MAX_TEXT_CHARS)) }
                 }
-                @for (checker, word, why) in verdicts { li { "judge " (checker) " " b { (word) } ": " (cut(why, TEXT_MAX)) } }
+                @for (checker, word, why) in verdicts { li { "judge " (checker) " " b { (word) } ": " (truncate(why, MAX_TEXT_CHARS)) } }
             }
-            (more(faults.len()))
+            (omitted_rows_note(faults.len()))
         }
     }
 }
 
-fn again(trial: &Trial) -> Markup {
+fn rerun_section(trial: &ChaosRun) -> Markup {
     html! {
         section {
             h2 { "To run it again" }
-            pre { (command(trial)) }
+            pre { (rerun_command(trial)) }
             p { "The schedule as it was planned; `docent-chaos replay --history FILE` does the same to another cluster." }
-            pre { (cut(&trial.history.header.schedule, SCHEDULE_MAX)) }
+            pre { (truncate(&trial.history.header.schedule, MAX_SCHEDULE_CHARS)) }
         }
     }
 }
 
 /// Quotes a word for a shell command line, if necessary.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
-fn command(trial: &Trial) -> String {
-    let (name, seed) = (quoted(&cut(&trial.scenario, TEXT_MAX)), trial.seed);
+fn rerun_command(trial: &ChaosRun) -> String {
+    let (name, seed) = (shell_quote(&truncate(&trial.scenario, MAX_TEXT_CHARS)), trial.seed);
     match trial.world {
-        WorldKind::Sim => format!("docent-sim run --seed {seed}"),
-        WorldKind::Lab => format!("docent-chaos run --scenario {name} --seed {seed}"),
-        WorldKind::Drill => {
+        BackendKind::Sim => format!("docent-sim run --seed {seed}"),
+        BackendKind::Local => format!("docent-chaos run --scenario {name} --seed {seed}"),
+        BackendKind::Drill => {
             format!("docent-chaos run --scenario {name} --seed {seed} --cluster FILE --yes-break-this-cluster")
         }
     }

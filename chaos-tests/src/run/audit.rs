@@ -1,12 +1,12 @@
 //! Reads the cluster's final state: events, replica digests, and every user and item.
 
-use crate::run::stage::Stage;
-use crate::run::tape::Tape;
-use crate::run::topology::Topology;
-use crate::workload::Clients;
+use crate::run::history_writer::HistoryWriter;
+use crate::run::process_backend::ProcessBackend;
+use crate::run::topology::ClusterTopology;
+use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, ensure};
-use docent_trial::history::{Call, Observed};
-use docent_trial::{Group, Member, Workload};
+use docent_trial::history::{ClientCall, Observation};
+use docent_trial::{GroupName, MemberName, Workload};
 use serde::Deserialize;
 use std::process::{Command, Output};
 
@@ -14,9 +14,9 @@ use std::process::{Command, Output};
 ///
 /// # Errors
 /// Fails if the CLI cannot be started.
-pub fn tool(stage: &dyn Stage, arguments: &[&str]) -> Result<Output> {
+pub fn run_cli(stage: &dyn ProcessBackend, arguments: &[&str]) -> Result<Output> {
     let nodes: Vec<String> = stage.gateways().into_iter().map(|(_, addr)| addr).collect();
-    let tool = stage.tool();
+    let tool = stage.cli_path();
     let output = Command::new(&tool).args(arguments).env("DOCENT_NODES", nodes.join(",")).output();
     output.with_context(|| format!("{} does not start", tool.display()))
 }
@@ -25,15 +25,15 @@ pub fn tool(stage: &dyn Stage, arguments: &[&str]) -> Result<Output> {
 ///
 /// # Errors
 /// Fails if the CLI cannot be started or exits with a non-zero status.
-pub fn printed(stage: &dyn Stage, arguments: &[&str]) -> Result<String> {
-    let output = tool(stage, arguments)?;
+pub fn cli_stdout(stage: &dyn ProcessBackend, arguments: &[&str]) -> Result<String> {
+    let output = run_cli(stage, arguments)?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "docent {} ended with {}: {}", arguments.join(" "), output.status, error.trim());
     Ok(String::from_utf8(output.stdout)?)
 }
 
 #[derive(Deserialize)]
-struct Event {
+struct ExportedEventLine {
     #[serde(default)]
     event_id: String,
     user_id: String,
@@ -44,36 +44,41 @@ struct Event {
 ///
 /// # Errors
 /// Fails if the export fails. The end of the export is then not recorded, so no event is reported as lost.
-pub fn events(stage: &dyn Stage, tape: &Tape, prefix: &str) -> Result<()> {
-    let exported = printed(stage, &["export", "events"])?;
+pub fn record_exported_events(stage: &dyn ProcessBackend, tape: &HistoryWriter, prefix: &str) -> Result<()> {
+    let exported = cli_stdout(stage, &["export", "events"])?;
     let mut events = 0;
     for (number, line) in exported.lines().enumerate() {
-        let event: Event = serde_json::from_str(line).with_context(|| format!("line {} of the export", number + 1))?;
+        let event: ExportedEventLine =
+            serde_json::from_str(line).with_context(|| format!("line {} of the export", number + 1))?;
         if event.user_id.starts_with(prefix) {
             events += 1;
-            tape.see(Observed::Exported { event_id: event.event_id, user: event.user_id, item: event.item_id });
+            tape.record_observation(Observation::Exported {
+                event_id: event.event_id,
+                user: event.user_id,
+                item: event.item_id,
+            });
         }
     }
-    tape.see(Observed::ExportEnd { events });
+    tape.record_observation(Observation::ExportEnd { events });
     Ok(())
 }
 
 #[derive(Deserialize)]
-struct Verified {
-    shards: Vec<Shard>,
+struct VerifyOutput {
+    shards: Vec<VerifyShardEntry>,
 }
 
 #[derive(Deserialize)]
-struct Shard {
-    shard: Group,
+struct VerifyShardEntry {
+    shard: GroupName,
     #[serde(default)]
     index: Option<u64>,
     error: Option<String>,
-    replicas: Vec<Replica>,
+    replicas: Vec<VerifyReplicaEntry>,
 }
 
 #[derive(Deserialize)]
-struct Replica {
+struct VerifyReplicaEntry {
     node: u64,
     replica: u64,
     state: Option<String>,
@@ -85,25 +90,29 @@ struct Replica {
 ///
 /// # Errors
 /// Fails if the CLI's output cannot be parsed. Divergent replicas are not an error here; the checker reports them.
-pub fn digests(stage: &dyn Stage, tape: &Tape, view: &Topology) -> Result<()> {
-    let output = tool(stage, &["verify", "--output", "json"])?;
-    let verified: Verified = serde_json::from_slice(&output.stdout)
+pub fn record_digests(stage: &dyn ProcessBackend, tape: &HistoryWriter, view: &ClusterTopology) -> Result<()> {
+    let output = run_cli(stage, &["verify", "--output", "json"])?;
+    let verified: VerifyOutput = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("docent verify: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     let gateways = stage.gateways();
     for shard in verified.shards {
         if let Some(error) = shard.error {
-            tape.see(Observed::Note { text: format!("{} could not be verified: {error}", shard.shard) });
+            tape.record_observation(Observation::Note {
+                text: format!("{} could not be verified: {error}", shard.shard),
+            });
         }
         for replica in shard.replicas {
-            let member = view.member(replica.node, &gateways).unwrap_or_else(|| Member::node(0));
+            let member = view.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
             match (replica.state, shard.index) {
                 (Some(digest), Some(index)) => {
                     let (group, replica) = (shard.shard, replica.replica);
-                    tape.see(Observed::Digest { group, member, replica, index, digest });
+                    tape.record_observation(Observation::Digest { group, member, replica, index, digest });
                 }
                 _ => {
                     let why = replica.error.unwrap_or_else(|| "it gave none".to_owned());
-                    tape.see(Observed::Note { text: format!("no digest of {} from {member}: {why}", shard.shard) });
+                    tape.record_observation(Observation::Note {
+                        text: format!("no digest of {} from {member}: {why}", shard.shard),
+                    });
                 }
             }
         }
@@ -112,21 +121,22 @@ pub fn digests(stage: &dyn Stage, tape: &Tape, view: &Topology) -> Result<()> {
 }
 
 /// Records the remaining observations from the logs, and the number of lines in each log.
-pub fn logs(stage: &mut dyn Stage, tape: &Tape) {
-    let ends: Vec<(Member, usize)> = stage
-        .logs()
+pub fn record_logs(stage: &mut dyn ProcessBackend, tape: &HistoryWriter) {
+    let ends: Vec<(MemberName, usize)> = stage
+        .log_paths()
         .into_iter()
         .filter_map(|(member, path)| Some((member, std::fs::read_to_string(path).ok()?.lines().count())))
         .collect();
-    stage.observe().into_iter().for_each(|seen| tape.see(seen));
-    ends.into_iter().for_each(|(member, lines)| tape.see(Observed::LogEnd { member, lines: lines as u64 }));
+    stage.observe().into_iter().for_each(|seen| tape.record_observation(seen));
+    ends.into_iter()
+        .for_each(|(member, lines)| tape.record_observation(Observation::LogEnd { member, lines: lines as u64 }));
 }
 
 /// Reads every user and item of the run, round-robin across the nodes, so that the history contains their final state.
-pub fn states(clients: &Clients<'_>, workload: &Workload) {
-    let users = (0..workload.users).map(|user| Call::ReadUser { user: format!("u{user}") });
-    let items = (0..workload.items).map(|item| Call::ReadItem { item: format!("i{item}") });
+pub fn read_users_and_items(clients: &WorkloadRunner<'_>, workload: &Workload) {
+    let users = (0..workload.users).map(|user| ClientCall::ReadUser { user: format!("u{user}") });
+    let items = (0..workload.items).map(|item| ClientCall::ReadItem { item: format!("i{item}") });
     for (number, call) in users.chain(items).enumerate() {
-        clients.one(number, &clients.named(call));
+        clients.send_one(number, &clients.with_prefix(call));
     }
 }

@@ -1,17 +1,18 @@
 //! Executes the phases of a run: injects the scheduled faults under load, heals them, and waits for the cluster to
 //! recover.
 
-use crate::run::gates::Gates;
-use crate::run::stage::Stage;
-use crate::run::tape::Tape;
-use crate::run::topology::{self, Topology};
-use crate::run::{Options, audit, described};
-use crate::workload::Clients;
+use crate::run::gateway_tracker::GatewayTracker;
+use crate::run::history_writer::HistoryWriter;
+use crate::run::process_backend::ProcessBackend;
+use crate::run::topology::{self, ClusterTopology};
+use crate::run::{RunOptions, audit, describe_phase};
+use crate::workload::WorkloadRunner;
 use anyhow::{Result, ensure};
-use docent_trial::history::{FaultMark, Observed, Record};
-use docent_trial::schedule::{Conductor, Done};
+use docent_trial::history::{FaultRecord, HistoryRecord, Observation};
+use docent_trial::schedule::{Nemesis, NemesisAction};
 use docent_trial::{
-    Applied, Fault, Group, Kind, Layer, Phase, Scenario, Scene, Schedule, Target, Trigger, World, WorldKind,
+    BackendKind, ChaosScenario, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultSchedule, FaultTarget,
+    FaultTrigger, GroupName, InjectionResult, RunPhase,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -20,87 +21,92 @@ use std::time::{Duration, Instant};
 /// The pause between checks for a step that is due.
 const TICK: Duration = Duration::from_millis(10);
 /// The interval at which the backend's roles and logs are polled.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for which the cluster must stay healthy to count as recovered.
-const MOMENT: Duration = Duration::from_secs(1);
+const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
 
 /// The state of a run in progress.
-pub(super) struct Run<'a> {
-    hands: Hands<'a>,
-    scenario: &'a Scenario,
-    options: Options<'a>,
-    clients: &'a Clients<'a>,
-    looked: Instant,
-    served: BTreeMap<Group, bool>,
-    scene: Scene,
+pub(super) struct PhaseRunner<'a> {
+    injector: FaultInjector<'a>,
+    scenario: &'a ChaosScenario,
+    options: RunOptions<'a>,
+    clients: &'a WorkloadRunner<'a>,
+    last_polled: Instant,
+    served: BTreeMap<GroupName, bool>,
+    roles: ClusterRoles,
 }
 
 /// Wraps a backend to record when each injection started and finished, and to report it to the gateway tracker.
-struct Hands<'a> {
-    stage: &'a mut dyn Stage,
-    tape: &'a Tape,
-    gates: &'a Gates,
-    done: VecDeque<(Fault, u64, u64)>,
+struct FaultInjector<'a> {
+    backend: &'a mut dyn ProcessBackend,
+    history_writer: &'a HistoryWriter,
+    gateway_tracker: &'a GatewayTracker,
+    injection_times: VecDeque<(Fault, u64, u64)>,
 }
 
-impl World for Hands<'_> {
-    fn kind(&self) -> WorldKind {
-        self.stage.kind()
+impl FaultBackend for FaultInjector<'_> {
+    fn kind(&self) -> BackendKind {
+        self.backend.kind()
     }
 
-    fn can(&self, kind: Kind) -> Result<(), String> {
-        self.stage.can(kind)
+    fn check_support(&self, kind: FaultKind) -> Result<(), String> {
+        self.backend.check_support(kind)
     }
 
-    fn scene(&mut self) -> Scene {
-        self.stage.scene()
+    fn cluster_roles(&mut self) -> ClusterRoles {
+        self.backend.cluster_roles()
     }
 
-    fn holds(&mut self, trigger: &Trigger) -> Result<bool, String> {
-        self.stage.holds(trigger)
+    fn is_triggered(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
+        self.backend.is_triggered(trigger)
     }
 
-    fn apply(&mut self, fault: &Fault, seed: u64) -> Applied {
-        let scene = self.stage.scene();
-        let from_us = self.tape.now_us();
-        let applied = self.gates.disturb(from_us, &scene, || {
-            let applied = self.stage.apply(fault, seed);
+    fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
+        let scene = self.backend.cluster_roles();
+        let from_us = self.history_writer.now_us();
+        let applied = self.gateway_tracker.track_injection(from_us, &scene, || {
+            let applied = self.backend.inject(fault, seed);
             (applied.clone(), vec![(fault.clone(), applied)])
         });
-        self.done.push_back((fault.clone(), from_us, self.tape.now_us()));
+        self.injection_times.push_back((fault.clone(), from_us, self.history_writer.now_us()));
         applied
     }
 }
 
-impl<'a> Run<'a> {
+impl<'a> PhaseRunner<'a> {
     pub(super) fn new(
-        stage: &'a mut dyn Stage,
-        scenario: &'a Scenario,
-        options: Options<'a>,
-        tape: &'a Tape,
-        gates: &'a Gates,
-        clients: &'a Clients<'a>,
-    ) -> Run<'a> {
-        let hands = Hands { stage, tape, gates, done: VecDeque::new() };
-        let (served, scene) = (BTreeMap::new(), Scene::default());
-        Run { hands, scenario, options, clients, looked: Instant::now(), served, scene }
+        stage: &'a mut dyn ProcessBackend,
+        scenario: &'a ChaosScenario,
+        options: RunOptions<'a>,
+        tape: &'a HistoryWriter,
+        gates: &'a GatewayTracker,
+        clients: &'a WorkloadRunner<'a>,
+    ) -> PhaseRunner<'a> {
+        let hands = FaultInjector {
+            backend: stage,
+            history_writer: tape,
+            gateway_tracker: gates,
+            injection_times: VecDeque::new(),
+        };
+        let (served, scene) = (BTreeMap::new(), ClusterRoles::default());
+        PhaseRunner { injector: hands, scenario, options, clients, last_polled: Instant::now(), served, roles: scene }
     }
 
     /// Runs the phases that take place under load: baseline, chaos, heal and converge.
-    pub(super) fn phases(&mut self, schedule: Schedule) -> Result<()> {
-        self.begin(Phase::Baseline);
-        self.look();
+    pub(super) fn run_phases(&mut self, schedule: FaultSchedule) -> Result<()> {
+        self.start_phase(RunPhase::Baseline);
+        self.poll();
         self.wait(Duration::from_millis(self.scenario.phases.baseline_ms));
-        self.begin(Phase::Chaos);
-        self.chaos(schedule);
-        self.begin(Phase::Heal);
-        let everything = Fault::Heal { on: Target::All, layer: Layer::Everything };
-        let applied = self.hands.apply(&everything, self.options.seed);
-        self.mark(Done { step: usize::MAX, fault: everything, is_end: true, applied });
-        let healed_us = self.hands.tape.now_us();
-        self.begin(Phase::Converge);
+        self.start_phase(RunPhase::Chaos);
+        self.run_chaos(schedule);
+        self.start_phase(RunPhase::Heal);
+        let everything = Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything };
+        let applied = self.injector.inject(&everything, self.options.seed);
+        self.record_fault(NemesisAction { step: usize::MAX, fault: everything, is_end: true, result: applied });
+        let healed_us = self.injector.history_writer.now_us();
+        self.start_phase(RunPhase::Converge);
         self.converge(healed_us);
-        ensure!(!self.hands.tape.is_full(), "the run is too long to be kept");
+        ensure!(!self.injector.history_writer.is_full(), "the run is too long to be kept");
         Ok(())
     }
 
@@ -110,12 +116,12 @@ impl<'a> Run<'a> {
         if self.is_cancelled() {
             return Ok(());
         }
-        self.begin(Phase::Audit);
-        let view = self.view()?;
-        audit::states(self.clients, &self.scenario.workload);
-        audit::digests(self.hands.stage, self.hands.tape, &view)?;
-        audit::events(self.hands.stage, self.hands.tape, self.options.prefix)?;
-        audit::logs(self.hands.stage, self.hands.tape);
+        self.start_phase(RunPhase::Audit);
+        let view = self.topology()?;
+        audit::read_users_and_items(self.clients, &self.scenario.workload);
+        audit::record_digests(self.injector.backend, self.injector.history_writer, &view)?;
+        audit::record_exported_events(self.injector.backend, self.injector.history_writer, self.options.prefix)?;
+        audit::record_logs(self.injector.backend, self.injector.history_writer);
         Ok(())
     }
 
@@ -123,90 +129,97 @@ impl<'a> Run<'a> {
         self.options.is_cancelled.load(Ordering::SeqCst)
     }
 
-    fn begin(&mut self, phase: Phase) {
-        self.say(&format!("{phase}: {}", described(phase)));
-        self.hands.tape.phase(phase);
+    fn start_phase(&mut self, phase: RunPhase) {
+        self.print_progress(&format!("{phase}: {}", describe_phase(phase)));
+        self.injector.history_writer.record_phase(phase);
     }
 
-    fn say(&self, what: &str) {
-        if self.options.is_loud {
-            eprintln!("{:>7.1} s  {what}", self.hands.tape.now_us() as f64 / 1e6);
+    fn print_progress(&self, what: &str) {
+        if self.options.is_verbose {
+            eprintln!("{:>7.1} s  {what}", self.injector.history_writer.now_us() as f64 / 1e6);
         }
     }
 
     fn wait(&mut self, length: Duration) {
         let start = Instant::now();
         while start.elapsed() < length && !self.is_cancelled() {
-            self.look_now_and_then();
+            self.poll_if_due();
             std::thread::sleep(TICK); // until the phase is over
         }
     }
 
-    fn chaos(&mut self, schedule: Schedule) {
+    fn run_chaos(&mut self, schedule: FaultSchedule) {
         let (start, length) = (Instant::now(), Duration::from_millis(self.scenario.phases.chaos_ms));
-        self.clients.begin_chaos();
-        let mut conductor = Conductor::new(schedule);
+        self.clients.start_chaos();
+        let mut conductor = Nemesis::new(schedule);
         while start.elapsed() < length && !self.is_cancelled() {
-            let done = conductor.advance(&mut self.hands, start.elapsed().as_millis() as u64);
+            let done = conductor.advance(&mut self.injector, start.elapsed().as_millis() as u64);
             let has_changed = !done.is_empty();
-            done.into_iter().for_each(|done| self.mark(done));
+            done.into_iter().for_each(|done| self.record_fault(done));
             if has_changed {
-                self.look();
+                self.poll();
             }
             // Polling takes time, so skip it while a step waits for its trigger or is due within 100 ms.
             if !conductor.is_waiting()
-                && conductor.next_ms().is_none_or(|next| next > start.elapsed().as_millis() as u64 + 100)
+                && conductor.next_due_ms().is_none_or(|next| next > start.elapsed().as_millis() as u64 + 100)
             {
-                self.look_now_and_then();
+                self.poll_if_due();
             }
             std::thread::sleep(TICK); // until the next step
         }
-        conductor.finish().into_iter().for_each(|done| self.mark(done));
+        conductor.finish().into_iter().for_each(|done| self.record_fault(done));
     }
 
-    fn mark(&mut self, done: Done) {
-        let Done { step, fault, is_end, applied } = done;
-        let timed = self.hands.done.front().is_some_and(|(one, ..)| *one == fault);
-        let now = self.hands.tape.now_us();
-        let (from_us, at_us) = match self.hands.done.pop_front().filter(|_| timed) {
+    fn record_fault(&mut self, done: NemesisAction) {
+        let NemesisAction { step, fault, is_end, result: applied } = done;
+        let timed = self.injector.injection_times.front().is_some_and(|(one, ..)| *one == fault);
+        let now = self.injector.history_writer.now_us();
+        let (from_us, at_us) = match self.injector.injection_times.pop_front().filter(|_| timed) {
             Some((_, from_us, at_us)) => (from_us, at_us),
             None => (now, now), // it was never tried
         };
-        self.say(&format!("{fault}: {applied}"));
+        self.print_progress(&format!("{fault}: {applied}"));
         let step = Some(step).filter(|step| *step != usize::MAX);
-        self.hands.tape.write(Record::Fault(FaultMark { from_us, at_us, step, fault, is_end, applied }));
+        self.injector.history_writer.write(HistoryRecord::Fault(FaultRecord {
+            from_us,
+            at_us,
+            step,
+            fault,
+            is_end,
+            applied,
+        }));
     }
 
-    fn look_now_and_then(&mut self) {
-        if self.looked.elapsed() > LOOK {
-            self.look();
+    fn poll_if_due(&mut self) {
+        if self.last_polled.elapsed() > POLL_INTERVAL {
+            self.poll();
         }
     }
 
     /// Polls the backend and records new log observations, role changes, and changes in whether a group has a running
     /// replica.
-    fn look(&mut self) {
-        let Hands { stage, tape, gates, .. } = &mut self.hands;
+    fn poll(&mut self) {
+        let FaultInjector { backend: stage, history_writer: tape, gateway_tracker: gates, .. } = &mut self.injector;
         gates.refresh(&stage.gateways(), tape.now_us());
-        stage.observe().into_iter().for_each(|seen| tape.see(seen));
-        let scene = stage.scene();
+        stage.observe().into_iter().for_each(|seen| tape.record_observation(seen));
+        let scene = stage.cluster_roles();
         let groups = scene.actors.iter().flat_map(|actor| &actor.holds).copied();
         for group in groups.collect::<std::collections::BTreeSet<_>>() {
             let is_served = scene.actors.iter().any(|actor| actor.is_up && actor.holds.contains(&group));
             if self.served.insert(group, is_served).unwrap_or(true) != is_served {
-                tape.see(Observed::Served { group, is_served });
+                tape.record_observation(Observation::Served { group, is_served });
             }
         }
-        if scene != self.scene {
-            tape.see(Observed::Scene { scene: scene.clone() });
-            self.scene = scene;
+        if scene != self.roles {
+            tape.record_observation(Observation::Scene { scene: scene.clone() });
+            self.roles = scene;
         }
-        self.looked = Instant::now();
+        self.last_polled = Instant::now();
     }
 
-    fn view(&self) -> Result<Topology> {
-        let usable = self.hands.gates.usable();
-        topology::look_through(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
+    fn topology(&self) -> Result<ClusterTopology> {
+        let usable = self.injector.gateway_tracker.usable();
+        topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str()))
     }
 
     /// Waits until the cluster has been continuously healthy for `MIN_HEALTHY_DURATION`. On timeout, records the reason
@@ -215,11 +228,11 @@ impl<'a> Run<'a> {
         let length = Duration::from_millis(self.scenario.phases.converge_ms);
         let (start, mut back) = (Instant::now(), None);
         let mut missing = String::new();
-        self.scene = Scene::default(); // told anew: who leads after healing is judged
+        self.roles = ClusterRoles::default(); // told anew: who leads after healing is judged
         while start.elapsed() < length && !self.is_cancelled() {
-            self.look_now_and_then();
-            match self.missing(healed_us) {
-                None if *back.get_or_insert_with(Instant::now) + MOMENT < Instant::now() => return,
+            self.poll_if_due();
+            match self.not_converged_reason(healed_us) {
+                None if *back.get_or_insert_with(Instant::now) + MIN_HEALTHY_DURATION < Instant::now() => return,
                 None => {}
                 Some(what) => {
                     back = None;
@@ -228,39 +241,42 @@ impl<'a> Run<'a> {
             }
             std::thread::sleep(TICK * 5); // between looks at other processes
         }
-        self.say(&format!("not everything came back: {missing}"));
-        self.hands.tape.see(Observed::Note { text: format!("not everything came back in time: {missing}") });
+        self.print_progress(&format!("not everything came back: {missing}"));
+        self.injector
+            .history_writer
+            .record_observation(Observation::Note { text: format!("not everything came back in time: {missing}") });
     }
 
     /// Returns the first reason why the cluster has not yet recovered, or `None` if it has.
-    fn missing(&self, healed_us: u64) -> Option<String> {
-        if !self.hands.gates.are_all_well() {
+    fn not_converged_reason(&self, healed_us: u64) -> Option<String> {
+        if !self.injector.gateway_tracker.are_all_healthy() {
             return Some("a node that was down is not ready".to_owned());
         }
-        let unready = self.hands.gates.usable().into_iter().find(|(_, gateway)| !gateway.client.is_ready());
+        let unready =
+            self.injector.gateway_tracker.usable().into_iter().find(|(_, gateway)| !gateway.client.is_ready());
         if let Some((member, _)) = unready {
             return Some(format!("{member} is not ready"));
         }
-        let view = match self.view() {
+        let view = match self.topology() {
             Ok(view) => view,
             Err(error) => return Some(format!("{error:#}")),
         };
         if let Some(shard) = view.shards.iter().find(|shard| shard.leader.is_none()) {
             return Some(format!("{} has no leader", shard.id));
         }
-        if let Some(shard) = view.shards.iter().find(|shard| shard.under_way.is_some()) {
+        if let Some(shard) = view.shards.iter().find(|shard| shard.active_move.is_some()) {
             return Some(format!("a replica of {} is on its way", shard.id));
         }
-        if let Some(shard) = view.shards.iter().find(|shard| view.is_thin(shard)) {
+        if let Some(shard) = view.shards.iter().find(|shard| view.is_under_replicated(shard)) {
             return Some(format!("{} has replicas on dead nodes", shard.id));
         }
-        let is_missed = |node: &&topology::Node| {
-            !node.is_alive && node.state != "removed" && !self.hands.gates.is_lost_at(&node.query_addr)
+        let is_missed = |node: &&topology::TopologyNode| {
+            !node.is_alive && node.state != "removed" && !self.injector.gateway_tracker.is_lost_at(&node.query_addr)
         };
         if let Some(node) = view.nodes.iter().find(is_missed) {
             return Some(format!("the coordinators have not heard of node {}", node.id));
         }
-        let late = self.clients.acked().into_iter().find(|(_, at_us)| *at_us < healed_us);
+        let late = self.clients.last_ack_us().into_iter().find(|(_, at_us)| *at_us < healed_us);
         late.filter(|_| self.scenario.workload.writes_per_s > 0.0)
             .map(|(group, _)| format!("no event of {group} was acked since everything was healed"))
     }

@@ -1,33 +1,33 @@
 //! Reads a cluster's members, shards, leaders, replica moves and jobs through the nodes' public HTTP API.
 
-use crate::client::Client;
-use crate::leaders::{self, Replicas};
+use crate::client::NodeClient;
+use crate::leaders::{self, GaugesByGroup};
 use anyhow::{Context, Result, ensure};
 use docent_trial::schedule::MovePhase;
-use docent_trial::target::Actor;
-use docent_trial::{Group, Member, Scene, Trigger};
+use docent_trial::target::MemberRole;
+use docent_trial::{ClusterRoles, FaultTrigger, GroupName, MemberName};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time-out for polling a node.
-const PATIENCE: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The response of `GET /v1/cluster`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Topology {
+pub struct ClusterTopology {
     pub cluster_id: Option<String>,
     /// The version of the live model, or 0 if there is none.
     pub live_version: u64,
     /// The desired number of replicas per shard.
     pub replication: u32,
-    pub coordinators: Vec<Coordinator>,
-    pub nodes: Vec<Node>,
-    pub shards: Vec<Shard>,
+    pub coordinators: Vec<TopologyCoordinator>,
+    pub nodes: Vec<TopologyNode>,
+    pub shards: Vec<TopologyShard>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Coordinator {
+pub struct TopologyCoordinator {
     /// The coordinator's id, which is also the number in its member name.
     pub id: u64,
     /// Whether the cluster has heard from this coordinator recently.
@@ -35,7 +35,7 @@ pub struct Coordinator {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Node {
+pub struct TopologyNode {
     /// The node id that the cluster assigned.
     pub id: u64,
     /// The client-facing address.
@@ -49,18 +49,18 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Shard {
-    pub id: Group,
+pub struct TopologyShard {
+    pub id: GroupName,
     /// The leader, as far as the queried node knows.
     pub leader: Option<u64>,
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<TopologyReplica>,
     /// The replica move in progress, if any.
     #[serde(rename = "move", default)]
-    pub under_way: Option<Move>,
+    pub active_move: Option<TopologyMove>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Replica {
+pub struct TopologyReplica {
     /// The replica id, which is never reused.
     pub id: u64,
     /// The id of the node that hosts the replica.
@@ -69,7 +69,7 @@ pub struct Replica {
 
 /// A replica move in progress.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub struct Move {
+pub struct TopologyMove {
     /// The source node; `None` if the shard only gains a replica.
     pub from: Option<u64>,
     /// The destination node.
@@ -77,19 +77,19 @@ pub struct Move {
 }
 
 #[derive(Deserialize)]
-struct Jobs {
-    jobs: Vec<Job>,
+struct JobListBody {
+    jobs: Vec<JobListEntry>,
 }
 
 #[derive(Deserialize)]
-struct Job {
+struct JobListEntry {
     state: String,
     driver: Option<u64>,
-    progress: Option<Progress>,
+    progress: Option<EpochProgress>,
 }
 
 #[derive(Deserialize)]
-struct Progress {
+struct EpochProgress {
     epoch: u64,
     epochs: u64,
 }
@@ -98,18 +98,18 @@ struct Progress {
 ///
 /// # Errors
 /// Fails if the node does not respond, returns an error, or sends a body that cannot be parsed.
-pub fn look(client: &Client) -> Result<Topology> {
-    read(client, "/v1/cluster")
+pub fn fetch(client: &NodeClient) -> Result<ClusterTopology> {
+    get_json(client, "/v1/cluster")
 }
 
 /// Tries the addresses in order and returns the topology from the first that responds.
 ///
 /// # Errors
 /// Returns the last error if none responds.
-pub fn look_through<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<Topology> {
+pub fn fetch_from_any<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<ClusterTopology> {
     let mut last = anyhow::anyhow!("no node is known");
     for addr in addrs {
-        match look(&Client::with_timeout(addr, PATIENCE)) {
+        match fetch(&NodeClient::with_timeout(addr, POLL_TIMEOUT)) {
             Ok(view) => return Ok(view),
             Err(error) => last = error.context(format!("{addr} does not tell its cluster")),
         }
@@ -117,28 +117,28 @@ pub fn look_through<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<Topology
     Err(last)
 }
 
-fn read<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> Result<T> {
+fn get_json<T: serde::de::DeserializeOwned>(client: &NodeClient, path: &str) -> Result<T> {
     let (status, body) = client.get(path)?;
     ensure!(status == 200, "{path} answered {status}: {body}");
     serde_json::from_value(body).with_context(|| format!("{path} answered something else"))
 }
 
-impl Topology {
+impl ClusterTopology {
     /// Returns the member with the given node id, matched by its query address.
-    pub fn member(&self, id: u64, gateways: &[(Member, String)]) -> Option<Member> {
+    pub fn member_for_node_id(&self, id: u64, gateways: &[(MemberName, String)]) -> Option<MemberName> {
         let node = self.nodes.iter().find(|node| node.id == id)?;
         gateways.iter().find(|(_, addr)| *addr == node.query_addr).map(|(member, _)| *member)
     }
 
     /// Returns the node id of a member, matched by its query address.
-    pub fn id(&self, member: Member, gateways: &[(Member, String)]) -> Option<u64> {
+    pub fn node_id(&self, member: MemberName, gateways: &[(MemberName, String)]) -> Option<u64> {
         let (_, addr) = gateways.iter().find(|(one, _)| *one == member)?;
         self.nodes.iter().find(|node| node.query_addr == *addr).map(|node| node.id)
     }
 
     /// Returns true if a shard has fewer replicas on live, active nodes than the replication factor and the number of
     /// such nodes allow.
-    pub fn is_thin(&self, shard: &Shard) -> bool {
+    pub fn is_under_replicated(&self, shard: &TopologyShard) -> bool {
         let living: BTreeSet<u64> =
             self.nodes.iter().filter(|node| node.is_alive && node.state == "active").map(|node| node.id).collect();
         let there = shard.replicas.iter().filter(|replica| living.contains(&replica.node)).count();
@@ -146,61 +146,61 @@ impl Topology {
     }
 
     /// Returns the replica moves in progress, by shard.
-    pub fn moves(&self) -> BTreeMap<Group, Move> {
-        self.shards.iter().filter_map(|shard| Some((shard.id, shard.under_way.clone()?))).collect()
+    pub fn moves(&self) -> BTreeMap<GroupName, TopologyMove> {
+        self.shards.iter().filter_map(|shard| Some((shard.id, shard.active_move.clone()?))).collect()
     }
 
     /// Builds the cluster roles against which fault targets are resolved. The backend supplies `is_up` and the
     /// coordinator leader; shard leaders are polled from every live node.
-    pub fn scene(
+    pub fn cluster_roles(
         &self,
-        gateways: &[(Member, String)],
-        is_up: impl Fn(Member) -> bool,
-        coordinator_leader: Option<Member>,
-    ) -> Scene {
-        let mut actors: Vec<Actor> =
-            gateways.iter().map(|(member, addr)| self.node_actor(*member, addr, is_up(*member))).collect();
+        gateways: &[(MemberName, String)],
+        is_up: impl Fn(MemberName) -> bool,
+        coordinator_leader: Option<MemberName>,
+    ) -> ClusterRoles {
+        let mut actors: Vec<MemberRole> =
+            gateways.iter().map(|(member, addr)| self.node_role(*member, addr, is_up(*member))).collect();
         for coordinator in &self.coordinators {
-            let member = Member::coordinator(u32::try_from(coordinator.id).unwrap_or(u32::MAX));
-            let leads = if coordinator_leader == Some(member) { [Group::Catalog].into() } else { BTreeSet::new() };
-            let holds = [Group::Catalog].into();
-            actors.push(Actor { member, zone: String::new(), is_up: is_up(member), leads, holds });
+            let member = MemberName::coordinator(u32::try_from(coordinator.id).unwrap_or(u32::MAX));
+            let leads = if coordinator_leader == Some(member) { [GroupName::Metadata].into() } else { BTreeSet::new() };
+            let holds = [GroupName::Metadata].into();
+            actors.push(MemberRole { member, zone: String::new(), is_up: is_up(member), leads, holds });
         }
-        let moving =
-            self.moves().into_values().next().map(|Move { from, to }| {
-                (from.and_then(|from| self.member(from, gateways)), self.member(to, gateways))
-            });
+        let moving = self.moves().into_values().next().map(|TopologyMove { from, to }| {
+            (from.and_then(|from| self.member_for_node_id(from, gateways)), self.member_for_node_id(to, gateways))
+        });
         let addrs = gateways.iter().filter(|(member, _)| is_up(*member)).map(|(_, addr)| addr.as_str());
-        let driver = running_job(addrs).and_then(|job| self.member(job.driver?, gateways));
-        Scene { actors, moving, driver }
+        let driver = running_job(addrs).and_then(|job| self.member_for_node_id(job.driver?, gateways));
+        ClusterRoles { actors, moving, driver }
     }
 
-    fn node_actor(&self, member: Member, addr: &str, is_up: bool) -> Actor {
+    fn node_role(&self, member: MemberName, addr: &str, is_up: bool) -> MemberRole {
         let node = self.nodes.iter().find(|node| node.query_addr == addr);
-        let holds =
-            |shard: &&Shard| shard.replicas.iter().any(|replica| Some(replica.node) == node.map(|node| node.id));
-        let gauges = if is_up { gauges(addr) } else { Replicas::new() };
-        Actor {
+        let holds = |shard: &&TopologyShard| {
+            shard.replicas.iter().any(|replica| Some(replica.node) == node.map(|node| node.id))
+        };
+        let gauges = if is_up { fetch_gauges(addr) } else { GaugesByGroup::new() };
+        MemberRole {
             member,
             zone: node.map(|node| node.zone.clone()).unwrap_or_default(),
             is_up,
-            leads: leaders::led(&gauges).into_iter().filter_map(group).collect(),
+            leads: leaders::led_groups(&gauges).into_iter().filter_map(group_from_number).collect(),
             holds: self.shards.iter().filter(holds).map(|shard| shard.id).collect(),
         }
     }
 }
 
-fn gauges(addr: &str) -> Replicas {
-    leaders::replicas(&Client::with_timeout(addr, PATIENCE)).unwrap_or_default()
+fn fetch_gauges(addr: &str) -> GaugesByGroup {
+    leaders::fetch_replica_gauges(&NodeClient::with_timeout(addr, POLL_TIMEOUT)).unwrap_or_default()
 }
 
 /// Converts the numeric group label of a gauge to its Raft group.
-pub fn group(number: u64) -> Option<Group> {
-    leaders::shard(number).parse().ok()
+pub fn group_from_number(number: u64) -> Option<GroupName> {
+    leaders::shard_name(number).parse().ok()
 }
 
-fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<Job> {
-    let jobs = |addr: &str| read::<Jobs>(&Client::with_timeout(addr, PATIENCE), "/v1/jobs").ok();
+fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<JobListEntry> {
+    let jobs = |addr: &str| get_json::<JobListBody>(&NodeClient::with_timeout(addr, POLL_TIMEOUT), "/v1/jobs").ok();
     addrs.filter_map(jobs).next()?.jobs.into_iter().find(|job| job.state == "running")
 }
 
@@ -208,23 +208,23 @@ fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<Job> {
 ///
 /// # Errors
 /// Fails if no node responds, or if the API does not expose the condition.
-pub fn holds(trigger: &Trigger, addrs: &[String]) -> Result<bool, String> {
+pub fn evaluate_trigger(trigger: &FaultTrigger, addrs: &[String]) -> Result<bool, String> {
     let each = || addrs.iter().map(String::as_str);
     match trigger {
-        Trigger::Training { percent } => {
+        FaultTrigger::Training { percent } => {
             let progress = running_job(each()).and_then(|job| job.progress);
             Ok(progress.is_some_and(|done| done.epoch * 100 >= done.epochs.max(1) * u64::from(*percent)))
         }
-        Trigger::Move(MovePhase::Begun) => {
-            let view = look_through(each()).map_err(|error| format!("{error:#}"))?;
+        FaultTrigger::Move(MovePhase::Begun) => {
+            let view = fetch_from_any(each()).map_err(|error| format!("{error:#}"))?;
             Ok(!view.moves().is_empty())
         }
-        Trigger::Move(phase) => {
+        FaultTrigger::Move(phase) => {
             Err(format!("nodes do not tell when a move is {phase}; `move begun` can be waited for"))
         }
-        Trigger::Staged => {
+        FaultTrigger::Staged => {
             let models: serde_json::Value = each()
-                .find_map(|addr| read(&Client::with_timeout(addr, PATIENCE), "/v1/models").ok())
+                .find_map(|addr| get_json(&NodeClient::with_timeout(addr, POLL_TIMEOUT), "/v1/models").ok())
                 .ok_or("no node answers")?;
             let states = models["models"].as_array().map(Vec::as_slice).unwrap_or_default();
             Ok(states.iter().any(|model| model["state"] == "staged"))
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn view() -> Topology {
+    fn view() -> ClusterTopology {
         let node = |id: u64| json!({ "id": id, "query_addr": format!("h{id}:1"), "zone": "a", "is_alive": true, "state": "active" });
         let body = json!({
             "cluster_id": "c", "live_version": 2, "replication": 3, "coordinators": [{ "id": 1, "is_alive": true }],
@@ -249,15 +249,15 @@ mod tests {
 
     #[test]
     fn members_are_found_by_their_addresses_and_roles_are_told() {
-        let gateways = [(Member::node(1), "h102:1".to_owned()), (Member::node(2), "h101:1".to_owned())];
+        let gateways = [(MemberName::node(1), "h102:1".to_owned()), (MemberName::node(2), "h101:1".to_owned())];
         let view = view();
         assert_eq!(
-            (view.member(101, &gateways), view.id(Member::node(1), &gateways)),
-            (Some(Member::node(2)), Some(102))
+            (view.member_for_node_id(101, &gateways), view.node_id(MemberName::node(1), &gateways)),
+            (Some(MemberName::node(2)), Some(102))
         );
-        let scene = view.scene(&gateways, |_| false, Some(Member::coordinator(1)));
-        assert_eq!(scene.moving, Some((Some(Member::node(2)), Some(Member::node(1)))));
-        assert_eq!(scene.actors[1].holds, [Group::Users(3)].into());
-        assert_eq!(scene.actors[2].leads, [Group::Catalog].into());
+        let scene = view.cluster_roles(&gateways, |_| false, Some(MemberName::coordinator(1)));
+        assert_eq!(scene.moving, Some((Some(MemberName::node(2)), Some(MemberName::node(1)))));
+        assert_eq!(scene.actors[1].holds, [GroupName::Users(3)].into());
+        assert_eq!(scene.actors[2].leads, [GroupName::Metadata].into());
     }
 }

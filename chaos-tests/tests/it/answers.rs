@@ -2,9 +2,9 @@
 
 use crate::{blend, graph};
 use anyhow::{Context, Result, ensure};
-use docent_chaos::client::ids;
+use docent_chaos::client::item_ids;
 use docent_chaos::jobs;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ const ORACLE_USERS: usize = 100;
 const TIED_ITEMS: usize = 40;
 
 /// Imports a generated dataset, and adds a group of items with tied scores.
-fn fill(lab: &Lab) -> Result<()> {
-    lab.docent(&["import", "generated", "--users", "500", "--items", "250", "--events", "10000", "--seed", "7"])?;
+fn fill(lab: &TestCluster) -> Result<()> {
+    lab.run_cli(&["import", "generated", "--users", "500", "--items", "250", "--events", "10000", "--seed", "7"])?;
     // Use one of the generator's categories. The model learns those, so a new item in one gets an initial vector.
     let category = trained_category(lab)?;
     let items =
@@ -26,20 +26,20 @@ fn fill(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn trained_category(lab: &Lab) -> Result<String> {
-    let exported = lab.docent(&["export", "items"])?;
+fn trained_category(lab: &TestCluster) -> Result<String> {
+    let exported = lab.run_cli(&["export", "items"])?;
     let item: Value = serde_json::from_str(exported.lines().next().context("no items")?)?;
     Ok(item["categories"][0].as_str().context("an item without a category")?.to_owned())
 }
 
-fn train(lab: &Lab) -> Result<()> {
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--seed", "3", "--force", "--wait"])
+fn train(lab: &TestCluster) -> Result<()> {
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--seed", "3", "--force", "--wait"])
         .map(drop)
 }
 
 /// Exports the vectors of a keyspace, keyed by id.
-fn vectors(lab: &Lab, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
-    let exported = lab.docent(&["export", "vectors", "--of", keyspace])?;
+fn vectors(lab: &TestCluster, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
+    let exported = lab.run_cli(&["export", "vectors", "--keyspace", keyspace])?;
     let parse = |line: &str| -> Result<(String, Vec<f32>)> {
         let line: Value = serde_json::from_str(line)?;
         let values = line["values"].as_array().context("no values")?;
@@ -50,9 +50,9 @@ fn vectors(lab: &Lab, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
 }
 
 /// Returns each user's hidden items, which are the rated ones. The generator's purchases are too old to hide anything.
-fn seen(lab: &Lab) -> Result<BTreeMap<String, BTreeSet<String>>> {
+fn seen(lab: &TestCluster) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let mut seen: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for line in lab.docent(&["export", "events"])?.lines() {
+    for line in lab.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         let hidden = seen.entry(text("user_id")).or_default();
@@ -92,7 +92,7 @@ pub(crate) fn answered(answer: &Value) -> Vec<(String, f32)> {
 
 /// Queries the gateways in turn, and compares ids, order and scores exactly with the oracle. It checks the top 20, and
 /// for every twentieth user the top 500, which includes the tied items. Returns the number of ties encountered.
-fn compare_with_oracle(lab: &Lab) -> Result<usize> {
+fn compare_with_oracle(lab: &TestCluster) -> Result<usize> {
     let (users, items, seen) = (vectors(lab, "users")?, vectors(lab, "items")?, seen(lab)?);
     ensure!(items.len() >= 250 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
     let nothing = BTreeSet::new();
@@ -117,7 +117,7 @@ fn compare_with_oracle(lab: &Lab) -> Result<usize> {
 }
 
 /// Returns the BLAKE3 hash of every part of the live model.
-pub(crate) fn part_hashes(lab: &Lab) -> Result<Vec<(u64, String)>> {
+pub(crate) fn part_hashes(lab: &TestCluster) -> Result<Vec<(u64, String)>> {
     let client = lab.client(0);
     let (_, body) = client.get("/v1/models")?;
     let live = body["models"].as_array().context("no models")?.iter().find(|model| model["state"] == "live");
@@ -129,23 +129,28 @@ pub(crate) fn part_hashes(lab: &Lab) -> Result<Vec<(u64, String)>> {
 /// number of ties encountered.
 fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     let replication = nodes.min(3);
-    let mut lab = Lab::start(&Options { nodes, coordinators: 1, replication, ..Options::default() })?;
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        nodes,
+        coordinators: 1,
+        replication,
+        ..TestClusterOptions::default()
+    })?;
     fill(&lab)?;
     train(&lab)?;
     let ties = compare_with_oracle(&lab)?;
     let mut hashes = part_hashes(&lab)?;
     let steps = ["--dim", "16", "--epochs", "3", "--batch", "4096", "--negatives", "128"];
-    let layers = ["--user-hidden", "16", "--item-hidden", "32", "--dense-rate", "0.01"];
+    let layers = ["--user-hidden", "16", "--item-hidden", "32", "--dense-learning-rate", "0.01"];
     let bias = ["--popularity-bias", "0.5"];
     for family in [&[&["tower"][..], &layers].concat(), &["softmax"][..], &[&["softmax"][..], &bias].concat()] {
-        lab.docent(&[&["train", "--force", "--wait", "--algorithm"][..], family, &steps].concat())?;
+        lab.run_cli(&[&["train", "--force", "--wait", "--algorithm"][..], family, &steps].concat())?;
         compare_with_oracle(&lab)?;
         hashes.extend(part_hashes(&lab)?);
     }
-    let of_softmax = blend::Vectors { users: vectors(&lab, "users")?, items: vectors(&lab, "items")? };
+    let of_softmax = blend::VectorModelExport { users: vectors(&lab, "users")?, items: vectors(&lab, "items")? };
     hashes.extend(graph::compare_with_formula(&lab)?);
     hashes.extend(blend::compare_with_formula(&lab, &of_softmax, &[&steps[..], &bias].concat())?);
-    let complaints = lab.complaints();
+    let complaints = lab.logged_problems();
     ensure!(complaints.is_empty(), "{complaints:#?}");
     lab.members().try_for_each(|member| member.kill())?;
     Ok((hashes, ties))
@@ -165,25 +170,27 @@ fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
 /// after a shard is lost.
 #[test]
 fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
-    let mut lab = Lab::start(&Options { coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let mut lab =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() })
+            .unwrap();
     fill(&lab).unwrap();
     let healthy = lab.client(0).get("/v1/popular?n=1000").unwrap().1;
     let total = healthy["coverage"]["items"].as_u64().unwrap();
     assert_eq!(healthy["coverage"]["answered"], healthy["coverage"]["asked"]);
-    assert_eq!(ids(&healthy).len() as u64, total.min(1_000));
+    assert_eq!(item_ids(&healthy).len() as u64, total.min(1_000));
 
     let victim = lab.nodes.len() - 1;
     lab.nodes[victim].kill().unwrap();
     let broken = lab.client(0).get("/v1/popular?n=1000&deadline_ms=3000").unwrap().1;
     let coverage = &broken["coverage"];
     let missing =
-        coverage["degraded"].as_array().unwrap().iter().filter(|what| what["what"] == "missing_shard").count() as u64;
+        coverage["degraded"].as_array().unwrap().iter().filter(|what| what["kind"] == "missing_shard").count() as u64;
     assert!(missing > 0, "{coverage}");
     assert_eq!(coverage["asked"].as_u64().unwrap(), coverage["answered"].as_u64().unwrap() + missing);
     // The response contains exactly the items of the shards that responded.
-    let left = ids(&broken);
+    let left = item_ids(&broken);
     assert_eq!(left.len() as u64, coverage["items"].as_u64().unwrap());
-    let all: BTreeSet<String> = ids(&healthy).into_iter().collect();
+    let all: BTreeSet<String> = item_ids(&healthy).into_iter().collect();
     assert!(left.len() < all.len() && left.iter().all(|id| all.contains(id)));
 
     lab.nodes[victim].start().unwrap();
@@ -195,7 +202,7 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
 #[test]
 fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     const ITEMS: usize = 3_200;
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let like = |user: &str, item: usize| json!({ "event_id": format!("{user}-{item}"), "user_id": user, "item_id": format!("i{item}"), "type": "like" });
     let everybody = (0..ITEMS).map(|item| like(&format!("u{}", item % 150), item));
@@ -203,12 +210,12 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     for batch in everybody.chain(crawler).collect::<Vec<_>>().chunks(1_000) {
         client.ingest(batch).unwrap();
     }
-    let left = |client: &docent_chaos::client::Client| -> BTreeSet<String> {
-        ids(&client.recommend("crawler", 20).unwrap()).into_iter().collect()
+    let left = |client: &docent_chaos::client::NodeClient| -> BTreeSet<String> {
+        item_ids(&client.recommend("crawler", 20).unwrap()).into_iter().collect()
     };
     let expected = |from: usize| (from..ITEMS).map(|item| format!("i{item}")).collect::<BTreeSet<_>>();
     for algorithm in ["ials", "graph"] {
-        lab.docent(&["train", "--algorithm", algorithm, "--holdout", "0", "--wait"]).unwrap();
+        lab.run_cli(&["train", "--algorithm", algorithm, "--holdout", "0", "--wait"]).unwrap();
         for node in 0..3 {
             assert_eq!(left(&lab.client(node)), expected(ITEMS - 5), "{algorithm}");
         }

@@ -1,9 +1,9 @@
 //! Tests replica verification, backup and restore on clusters of real processes.
 
 use anyhow::{Context, Result, ensure};
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::ledger::Ledger;
+use docent_chaos::acked_events::AckedEvents;
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -23,21 +23,21 @@ fn event(number: u64) -> Value {
 }
 
 /// Sends a batch and records the outcomes. If the request fails, the outcome of all its events is unknown.
-fn send(client: &Client, numbers: std::ops::Range<u64>, ledger: &mut Ledger) {
+fn send(client: &NodeClient, numbers: std::ops::Range<u64>, ledger: &mut AckedEvents) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
-    numbers.zip(outcomes).for_each(|(number, outcome)| ledger.note(&format!("e{number}"), &outcome));
+    numbers.zip(outcomes).for_each(|(number, outcome)| ledger.record(&format!("e{number}"), &outcome));
 }
 
-fn exported(lab: &Lab) -> Vec<Value> {
-    let text = lab.docent(&["export", "events"]).unwrap();
+fn exported(lab: &TestCluster) -> Vec<Value> {
+    let text = lab.run_cli(&["export", "events"]).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Returns the digest of each shard. Fails if any replicas diverge.
-fn digests(lab: &Lab) -> Result<BTreeMap<String, String>> {
-    let told: Value = serde_json::from_str(&lab.docent(&["verify", "--output", "json"])?)?;
-    ensure!(told["agrees"] == true, "{told:#}");
+fn digests(lab: &TestCluster) -> Result<BTreeMap<String, String>> {
+    let told: Value = serde_json::from_str(&lab.run_cli(&["verify", "--output", "json"])?)?;
+    ensure!(told["is_consistent"] == true, "{told:#}");
     let shards = told["shards"].as_array().context("no shards")?;
     shards.iter().map(|shard| digest_of(shard, "digest")).collect()
 }
@@ -47,8 +47,8 @@ fn digest_of(shard: &Value, key: &str) -> Result<(String, String)> {
     Ok((text("shard")?, text(key)?))
 }
 
-fn refusal(lab: &Lab, arguments: &[&str]) -> String {
-    let output = lab.docent_output(arguments).unwrap();
+fn refusal(lab: &TestCluster, arguments: &[&str]) -> String {
+    let output = lab.run_cli_unchecked(arguments).unwrap();
     assert!(!output.status.success(), "{arguments:?} succeeded");
     String::from_utf8(output.stderr).unwrap()
 }
@@ -62,20 +62,20 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The source cluster's state, against which restored clusters are checked.
-struct Source {
+struct SourceClusterState {
     /// Events acknowledged before the backup started must be restored exactly once. Later events may be missing.
-    ledger: Ledger,
+    ledger: AckedEvents,
     /// Each shard's digest, from the backup's manifest.
     digests: BTreeMap<String, String>,
 }
 
 /// Starts a cluster of three nodes, and backs it up into `dir/b` while two writers are sending events.
-fn back_up(dir: &Path) -> Source {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+fn back_up(dir: &Path) -> SourceClusterState {
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
-    let mut ledger = Ledger::default();
+    let mut ledger = AckedEvents::default();
     (0..40).for_each(|batch| send(&client, batch * BATCH..(batch + 1) * BATCH, &mut ledger));
-    assert_eq!(ledger.acked() as u64, 40 * BATCH);
+    assert_eq!(ledger.acked_count() as u64, 40 * BATCH);
     for (path, body) in [
         ("/v1/users/u1/consent", json!({ "collect": true, "recommend": false, "train": false })),
         ("/v1/users/u2/blocks", json!({ "item_ids": ["i7"] })),
@@ -87,7 +87,7 @@ fn back_up(dir: &Path) -> Source {
     assert_eq!(client.post("/v1/items/i5:take-down", &json!({})).unwrap().0, 200);
     let file = dir.join("mistake.csv");
     std::fs::write(&file, "user_id,item_id\nu1,i1\nu2,i2\n").unwrap();
-    lab.docent(&["import", "csv", file.to_str().unwrap()]).unwrap();
+    lab.run_cli(&["import", "csv", file.to_str().unwrap()]).unwrap();
     assert_eq!(digests(&lab).unwrap().len(), 12, "a healthy cluster agrees on every shard");
 
     let (next, stop) = (AtomicU64::new(40), AtomicBool::new(false));
@@ -97,31 +97,31 @@ fn back_up(dir: &Path) -> Source {
             scope.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
                     let batch = next.fetch_add(1, Ordering::Relaxed);
-                    send(client, batch * BATCH..(batch + 1) * BATCH, &mut Ledger::default());
+                    send(client, batch * BATCH..(batch + 1) * BATCH, &mut AckedEvents::default());
                 }
             });
         }
         while next.load(Ordering::Relaxed) < 50 {
             std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
-        lab.docent(&["backup", "create", dir.to_str().unwrap(), "--name", "b"]).unwrap();
+        lab.run_cli(&["backup", "create", dir.to_str().unwrap(), "--name", "b"]).unwrap();
         assert_eq!(digests(&lab).unwrap().len(), 12, "replicas are compared at one index, under load too");
         stop.store(true, Ordering::Relaxed);
     });
-    (40 * BATCH..next.load(Ordering::Relaxed) * BATCH).for_each(|i| ledger.note(&format!("e{i}"), "unknown"));
+    (40 * BATCH..next.load(Ordering::Relaxed) * BATCH).for_each(|i| ledger.record(&format!("e{i}"), "unknown"));
 
     let backup = dir.join("b");
     let refused = refusal(&lab, &["backup", "restore", backup.to_str().unwrap()]);
     assert!(refused.contains("is not empty") && refused.contains("new, empty cluster"), "{refused}");
-    assert_eq!(lab.complaints(), Vec::<String>::new());
+    assert_eq!(lab.logged_problems(), Vec::<String>::new());
     let manifest: Value = serde_json::from_slice(&std::fs::read(backup.join("manifest.json")).unwrap()).unwrap();
     let shards = manifest["shards"].as_array().unwrap();
     let digests = shards.iter().map(|shard| digest_of(shard, "content").unwrap()).collect();
-    Source { ledger, digests }
+    SourceClusterState { ledger, digests }
 }
 
 /// Asserts that a backup with a missing or corrupt file is rejected, naming the file, before any data is sent.
-fn refuses_damage(lab: &Lab, dir: &Path) {
+fn refuses_damage(lab: &TestCluster, dir: &Path) {
     let damaged = dir.join(format!("damaged-{}", lab.nodes.len()));
     copy(&dir.join("b"), &damaged);
     let path = damaged.to_str().unwrap();
@@ -139,8 +139,8 @@ fn refuses_damage(lab: &Lab, dir: &Path) {
 }
 
 /// Kills a restore midway, asserts that the cluster rejects writes, and then kills and restarts all processes.
-fn interrupt(lab: &mut Lab, backup: &str) {
-    let mut child = lab.docent_spawn(&["backup", "restore", backup]).unwrap();
+fn interrupt(lab: &mut TestCluster, backup: &str) {
+    let mut child = lab.spawn_cli(&["backup", "restore", backup]).unwrap();
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(said.any(|line| line.unwrap().contains("sending")), "the restore ended before it began");
     child.kill().unwrap();
@@ -165,10 +165,10 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
 
 /// Asserts that the restored cluster matches the backup's digests, has every acknowledged event exactly once, serves
 /// the data from every node, and accepts new writes.
-fn judge(lab: &Lab, source: &Source) {
+fn judge(lab: &TestCluster, source: &SourceClusterState) {
     assert_eq!(digests(lab).unwrap(), source.digests);
     // An import made before the backup can still be undone by its number.
-    let undone = lab.docent(&["imports", "undo", "1", "--output", "json"]).unwrap();
+    let undone = lab.run_cli(&["imports", "undo", "1", "--output", "json"]).unwrap();
     assert_eq!(serde_json::from_str::<Value>(&undone).unwrap()["sources"][0]["accepted"], 2, "{undone}");
     let events = exported(lab);
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
@@ -189,12 +189,12 @@ fn judge(lab: &Lab, source: &Source) {
     for i in 0..lab.nodes.len() {
         let client = lab.client(i);
         eventually("the popular items of the backup", || {
-            client.get("/v1/popular?n=100").is_ok_and(|(_, answer)| ids(&answer) == expected)
+            client.get("/v1/popular?n=100").is_ok_and(|(_, answer)| item_ids(&answer) == expected)
         });
     }
     let again = client.ingest(&[event(1), json!({ "event_id": "new", "user_id": "u3", "item_id": "i9" })]).unwrap();
     assert_eq!(again, ["duplicate", "accepted"]);
-    assert_eq!(lab.docent(&["verify"]).unwrap().matches("agree").count(), 12);
+    assert_eq!(lab.run_cli(&["verify"]).unwrap().matches("agree").count(), 12);
 }
 
 #[test]
@@ -205,18 +205,23 @@ fn a_backup_under_load_is_restored_into_five_nodes_and_into_one() {
     let backup = backup.to_str().unwrap();
     for nodes in [5, 1] {
         let node_settings = "[gateway]\nwrite_deadline_ms = 3000\n".to_owned();
-        let options =
-            Options { nodes, replication: nodes.min(3), coordinators: 1, node_settings, ..Options::default() };
-        let mut lab = Lab::start(&options).unwrap();
+        let options = TestClusterOptions {
+            nodes,
+            replication: nodes.min(3),
+            coordinators: 1,
+            node_settings,
+            ..TestClusterOptions::default()
+        };
+        let mut lab = TestCluster::start(&options).unwrap();
         refuses_damage(&lab, dir.path());
         if nodes == 5 {
             interrupt(&mut lab, backup);
         }
-        lab.docent(&["backup", "restore", backup]).unwrap();
+        lab.run_cli(&["backup", "restore", backup]).unwrap();
         lab.wait_ready(Duration::from_secs(60)).unwrap();
-        assert!(lab.docent(&["backup", "restore", backup]).unwrap().contains("nothing was done"));
+        assert!(lab.run_cli(&["backup", "restore", backup]).unwrap().contains("nothing was done"));
         judge(&lab, &source);
-        assert!(!lab.logs(10_000).contains("different states"), "replicas disagree");
+        assert!(!lab.log_tails(10_000).contains("different states"), "replicas disagree");
     }
 }
 
@@ -225,28 +230,34 @@ fn a_backup_under_load_is_restored_into_five_nodes_and_into_one() {
 fn a_backup_is_refused_by_a_cluster_of_another_key_or_layout() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
-    let small =
-        || Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 2, item_shards: 1, ..Options::default() };
+    let small = || TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 2,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    };
     {
-        let lab = Lab::start(&small()).unwrap();
-        send(&lab.client(0), 0..50, &mut Ledger::default());
-        lab.docent(&["backup", "create", path, "--name", "b"]).unwrap();
+        let lab = TestCluster::start(&small()).unwrap();
+        send(&lab.client(0), 0..50, &mut AckedEvents::default());
+        lab.run_cli(&["backup", "create", path, "--name", "b"]).unwrap();
         assert!(refusal(&lab, &["backup", "create", path, "--name", "b"]).contains("is there already"));
         assert!(refusal(&lab, &["backup", "create", path, "--name", "../x"]).contains("--name"));
         let listed: Value =
-            serde_json::from_str(&lab.docent(&["backup", "list", path, "--output", "json"]).unwrap()).unwrap();
+            serde_json::from_str(&lab.run_cli(&["backup", "list", path, "--output", "json"]).unwrap()).unwrap();
         assert_eq!(listed["backups"][0]["name"], "b", "{listed}");
-        let settings = lab.docent(&["backup", "show", path, "--settings"]).unwrap();
+        let settings = lab.run_cli(&["backup", "show", path, "--settings"]).unwrap();
         assert_eq!(
             settings,
             "placement_key = \"000102030405060708090a0b0c0d0e0f\"\nuser_shards = 2\nitem_shards = 1\n"
         );
     }
-    let other = Options { placement_key: "ff".repeat(16), ..small() };
-    let told = refusal(&Lab::start(&other).unwrap(), &["backup", "restore", path]);
+    let other = TestClusterOptions { placement_key: "ff".repeat(16), ..small() };
+    let told = refusal(&TestCluster::start(&other).unwrap(), &["backup", "restore", path]);
     assert!(told.contains("another placement key") && told.contains("--settings"), "{told}");
-    let other = Options { user_shards: 3, ..small() };
-    let told = refusal(&Lab::start(&other).unwrap(), &["backup", "restore", path]);
+    let other = TestClusterOptions { user_shards: 3, ..small() };
+    let told = refusal(&TestCluster::start(&other).unwrap(), &["backup", "restore", path]);
     assert!(told.contains("2 of users and 1 of items"), "{told}");
 }
 
@@ -254,16 +265,21 @@ fn a_backup_is_refused_by_a_cluster_of_another_key_or_layout() {
 /// replicas.
 #[test]
 fn verify_names_a_node_that_gives_no_digest() {
-    let mut lab =
-        Lab::start(&Options { coordinators: 1, user_shards: 2, item_shards: 1, ..Options::default() }).unwrap();
-    send(&lab.client(0), 0..500, &mut Ledger::default());
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        coordinators: 1,
+        user_shards: 2,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
+    send(&lab.client(0), 0..500, &mut AckedEvents::default());
     lab.nodes[2].kill().unwrap();
-    let output = lab.docent_output(&["verify", "--within", "20", "--output", "json"]).unwrap();
+    let output = lab.run_cli_unchecked(&["verify", "--shard-timeout", "20", "--output", "json"]).unwrap();
     assert_eq!(output.status.code(), Some(1));
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
     for shard in told["shards"].as_array().unwrap() {
         let answered = shard["replicas"].as_array().unwrap().iter().filter(|replica| replica["error"].is_null());
-        assert_eq!((answered.count(), shard["agrees"].as_bool()), (2, Some(false)), "{shard:#}");
+        assert_eq!((answered.count(), shard["is_consistent"].as_bool()), (2, Some(false)), "{shard:#}");
     }
     assert!(String::from_utf8(output.stderr).unwrap().contains("gave no digest"));
 }

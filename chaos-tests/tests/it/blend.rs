@@ -1,21 +1,22 @@
 //! Tests blends on a cluster: their scores match the documented formula, and they react to new events and take-downs.
 
 use crate::answers::{answered, dot, part_hashes};
-use crate::graph::{self, Formula, Norm, source};
+use crate::graph::{self, GraphFormula, GraphNormalization, source};
 use anyhow::{Context, Result, ensure};
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The export of the vector model trained alone. A blend with the same settings has the same vectors.
-pub(crate) struct Vectors {
+pub(crate) struct VectorModelExport {
     pub(crate) users: BTreeMap<String, Vec<f32>>,
     pub(crate) items: BTreeMap<String, Vec<f32>>,
 }
 
 /// A graph filter that penalizes popular items so strongly that the other channels get non-zero weights.
-const FORMULA: Formula = Formula { exponents: [0.5, 0.75, 1.0, 1.25, 0.0, 0.0], idf_power: 0.0, norm: Norm::Positives };
+const FORMULA: GraphFormula =
+    GraphFormula { exponents: [0.5, 0.75, 1.0, 1.25, 0.0, 0.0], idf_power: 0.0, norm: GraphNormalization::Positives };
 
 /// Returns the unit, weight and slope of a blend's channel, from the model's metrics.
 fn channel(shown: &Value, name: &str) -> Result<[f64; 3]> {
@@ -25,7 +26,7 @@ fn channel(shown: &Value, name: &str) -> Result<[f64; 3]> {
     Ok([unit, weight, slope])
 }
 
-fn live(lab: &Lab) -> Result<Value> {
+fn live(lab: &TestCluster) -> Result<Value> {
     let (_, body) = lab.client(0).get("/v1/models")?;
     let models = body["models"].as_array().context("no models")?;
     models.iter().find(|model| model["state"] == "live").cloned().context("no live model")
@@ -33,11 +34,15 @@ fn live(lab: &Lab) -> Result<Value> {
 
 /// Trains a blend of the graph filter and sampled softmax and compares what it recommends, through every node, with
 /// `ln(1 + g / (h unit)) + w cosine / unit + w' ln(1 + positives)` over all items, each weight `base + slope ln(h / 20)`.
-pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&str]) -> Result<Vec<(u64, String)>> {
+pub(crate) fn compare_with_formula(
+    lab: &TestCluster,
+    of_softmax: &VectorModelExport,
+    steps: &[&str],
+) -> Result<Vec<(u64, String)>> {
     let of_graph = graph::flags(FORMULA);
     let mut command = vec!["train", "--force", "--wait", "--algorithm", "blend", "--blend-with", "softmax"];
     command.extend(of_graph.iter().map(String::as_str).chain(steps.iter().copied()));
-    lab.docent(&command)?;
+    lab.run_cli(&command)?;
     let shown = live(lab)?;
     let [graph, with, popularity] = ["graph", "with", "popularity"].map(|name| channel(&shown, name));
     let ([unit, ..], [temperature, with, with_slope], [_, popular, popular_slope]) = (graph?, with?, popularity?);
@@ -46,7 +51,7 @@ pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&st
     let weights = graph::weights(&histories, FORMULA);
     let mut positives: BTreeMap<&str, f64> = BTreeMap::new();
     histories.values().flat_map(|user| &user.positives).for_each(|item| *positives.entry(item).or_default() += 1.0);
-    let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let mut compared = 0;
     let users = histories.iter().filter(|(user, _)| of_softmax.users.contains_key(*user)).take(60);
     for (i, (user, history)) in users.enumerate() {
@@ -82,10 +87,10 @@ pub(crate) fn compare_with_formula(lab: &Lab, of_softmax: &Vectors, steps: &[&st
 
 #[test]
 fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
-    lab.docent(&[
+    lab.run_cli(&[
         "train",
         "--algorithm",
         "blend",
@@ -99,16 +104,16 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
         "--wait",
     ])
     .unwrap();
-    let shown: Value = serde_json::from_str(&lab.docent(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     assert!(shown["metrics"]["ndcg@20"].as_f64().unwrap() > 0.05, "{shown}");
     assert_eq!(channel(&shown, "graph").unwrap()[1..], [1.0, 0.0]);
-    assert!(lab.docent(&["evaluate", "1"]).unwrap().contains("channel of the blend"));
+    assert!(lab.run_cli(&["evaluate", "1"]).unwrap().contains("channel of the blend"));
     let settings = &shown["settings"];
     assert_eq!((&settings["blend_with"], &settings["dim"]), (&json!("ials"), &json!(8)), "{shown}");
 
-    let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
-    let clicked = ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
+    let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
     let answer = clients[1].recommend_with(json!({ "user_id": "newcomer", "n": 5, "explain": true })).unwrap();
@@ -116,19 +121,19 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
     let reasons = answer["items"][0]["reasons"].as_array().unwrap();
     assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{answer}");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
-    assert_eq!((source(&similar, 0), ids(&similar).len()), ("similar", 5), "{similar}");
+    assert_eq!((source(&similar, 0), item_ids(&similar).len()), ("similar", 5), "{similar}");
 
     // Once a take-down is acknowledged, no node may return the item from any channel until it is restored.
-    let best = ids(&answer).remove(0);
+    let best = item_ids(&answer).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in &clients {
-        assert!(!ids(&client.recommend("newcomer", 50).unwrap()).contains(&best));
-        assert!(!ids(&client.get(&format!("/v1/items/{clicked}/similar?n=50")).unwrap().1).contains(&best));
+        assert!(!item_ids(&client.recommend("newcomer", 50).unwrap()).contains(&best));
+        assert!(!item_ids(&client.get(&format!("/v1/items/{clicked}/similar?n=50")).unwrap().1).contains(&best));
     }
     let (status, body) = clients[0].post(&format!("/v1/items/{best}:restore"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
-    assert!(ids(&clients[1].recommend("newcomer", 50).unwrap()).contains(&best));
+    assert!(item_ids(&clients[1].recommend("newcomer", 50).unwrap()).contains(&best));
 
     for (settings, field) in [
         (json!({ "algorithm": "blend", "holdout": 0.0 }), "holdout"),
@@ -139,6 +144,6 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
         let refused = clients[0].post("/v1/jobs", &settings).unwrap();
         assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!(field)), "{}", refused.1);
     }
-    let refused = lab.docent(&["export", "vectors", "--of", "users"]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
     assert!(refused.contains("ranks by more than vectors"), "{refused}");
 }

@@ -1,15 +1,16 @@
 //! Checks that blocks still apply while the leader of a user's shard is paused, and after the shard loses its quorum.
 
-use docent_chaos::client::ids;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::item_ids;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[test]
 fn a_blocked_item_is_not_shown_while_the_users_shard_has_no_leader() {
-    let options = Options { coordinators: 1, user_shards: 1, item_shards: 1, ..Options::default() };
-    let mut lab = Lab::start(&options).unwrap();
+    let options =
+        TestClusterOptions { coordinators: 1, user_shards: 1, item_shards: 1, ..TestClusterOptions::default() };
+    let mut lab = TestCluster::start(&options).unwrap();
     let items = json!({ "items": [{ "item_id": "allowed" }, { "item_id": "blocked" }] });
     assert_eq!(lab.client(0).put("/v1/items", &items).unwrap().0, 200);
     let started = Instant::now();
@@ -17,7 +18,7 @@ fn a_blocked_item_is_not_shown_while_the_users_shard_has_no_leader() {
         let cluster = lab.client(0).get("/v1/cluster").unwrap().1;
         let shard = cluster["shards"].as_array().unwrap().iter().find(|shard| shard["id"] == "users/0").unwrap();
         let is_leader = |index: &usize| lab.client(*index).get("/v1/cluster").unwrap().1["node"] == shard["leader"];
-        let has_items = |index| lab.client(index).recommend("ann", 2).is_ok_and(|answer| ids(&answer).len() == 2);
+        let has_items = |index| lab.client(index).recommend("ann", 2).is_ok_and(|answer| item_ids(&answer).len() == 2);
         if let Some(leader) = (0..3).find(is_leader).filter(|_| (0..3).all(has_items)) {
             break leader;
         }
@@ -31,10 +32,10 @@ fn a_blocked_item_is_not_shown_while_the_users_shard_has_no_leader() {
     assert_eq!(client.put("/v1/users/ann/blocks", &json!({ "item_ids": ["blocked"] })).unwrap().0, 200);
     lab.nodes[leader].signal(Signal::SIGSTOP).unwrap();
     let answer = client.recommend("ann", 2).unwrap();
-    assert_eq!(ids(&answer), ["allowed"], "{answer}");
+    assert_eq!(item_ids(&answer), ["allowed"], "{answer}");
 
     lab.nodes[leader].kill().unwrap();
     lab.nodes[(leader + 2) % 3].kill().unwrap();
     let answer = client.recommend("ann", 2).unwrap();
-    assert!(!ids(&answer).contains(&"blocked".to_owned()), "{answer}");
+    assert!(!item_ids(&answer).contains(&"blocked".to_owned()), "{answer}");
 }

@@ -1,7 +1,7 @@
 //! Tests migrating data to another cluster by export and import, which a format change requires (decision 0012).
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -14,7 +14,7 @@ fn must(answer: anyhow::Result<(u16, Value)>) -> Value {
 }
 
 /// Creates users who opt out before and after their events, an item that is taken down, and one that is deleted.
-fn fill(client: &Client) {
+fn fill(client: &NodeClient) {
     let event = |i: u64| {
         json!({
             "event_id": format!("e{i}"), "user_id": format!("u{}", i % 40), "item_id": format!("i{}", i % 30), "type": "rating",
@@ -41,8 +41,8 @@ fn fill(client: &Client) {
 
 /// Exports all data and returns each file's lines. They are sorted, because their order depends on the cluster's
 /// placement.
-fn export(lab: &Lab, dir: &Path) -> [Vec<String>; 3] {
-    lab.docent(&["export", "all", "--out", dir.to_str().unwrap()]).unwrap();
+fn export(lab: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
+    lab.run_cli(&["export", "all", "--out", dir.to_str().unwrap()]).unwrap();
     FILES.map(|file| {
         let text = std::fs::read_to_string(dir.join(file)).unwrap();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -53,7 +53,7 @@ fn export(lab: &Lab, dir: &Path) -> [Vec<String>; 3] {
 
 #[test]
 fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refused_comes_back() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     fill(&lab.client(0));
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
@@ -65,10 +65,11 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     let first = export(&lab, &dir.join("first"));
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
 
-    let next = lab.beside(&Options { coordinators: 1, nodes: 1, ..Options::default() }).unwrap();
+    let next =
+        lab.start_another(&TestClusterOptions { coordinators: 1, nodes: 1, ..TestClusterOptions::default() }).unwrap();
     let source = dir.join("first");
     for round in ["once", "again, as after an interruption"] {
-        let said = next.docent(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
+        let said = next.run_cli(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
         let found = export(&next, &dir.join(round));
         for ((found, first), file) in found.iter().zip(&first).zip(FILES) {
             assert_eq!(found, first, "{file}, imported {round}: {said}");
@@ -87,7 +88,7 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
     // Importing an older export must not revert later opt-outs and take-downs.
     must(client.put("/v1/users/u9/consent", &json!({ "collect": true, "recommend": false, "train": true })));
     must(client.post("/v1/items/i9:take-down", &json!({})));
-    next.docent(&["import", "all", source.to_str().unwrap()]).unwrap();
+    next.run_cli(&["import", "all", source.to_str().unwrap()]).unwrap();
     assert_eq!(must(client.get("/v1/users/u9/consent"))["recommend"], false);
     assert_eq!(must(client.get("/v1/items/i9"))["is_taken_down"], true);
 }
@@ -95,14 +96,14 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
 /// Regression test: `export items` wrote the take-down flag, but `import items` ignored it.
 #[test]
 fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
-    let options = Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() };
-    let lab = Lab::start(&options).unwrap();
+    let options = TestClusterOptions { nodes: 1, coordinators: 1, replication: 1, ..TestClusterOptions::default() };
+    let lab = TestCluster::start(&options).unwrap();
     must(lab.client(0).put("/v1/items/lamp", &json!({ "title": "Lamp" })));
     must(lab.client(0).post("/v1/items/lamp:take-down", &json!({})));
     let file = lab.dir().join("items.jsonl");
-    std::fs::write(&file, lab.docent(&["export", "items"]).unwrap()).unwrap();
-    let next = lab.beside(&options).unwrap();
-    next.docent(&["import", "items", file.to_str().unwrap()]).unwrap();
+    std::fs::write(&file, lab.run_cli(&["export", "items"]).unwrap()).unwrap();
+    let next = lab.start_another(&options).unwrap();
+    next.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap();
     let item = must(next.client(0).get("/v1/items/lamp"));
     assert_eq!(item["is_taken_down"], true, "{item}");
 }

@@ -4,9 +4,9 @@
 //! To print the other clients' latencies and each member's peak memory during every attack, run:
 //! `cargo test --release --locked -p docent-chaos --test cluster clients:: -- --nocapture --test-threads 1`
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Member, Options, docent};
-use docent_chaos::load::{self, Outcome};
+use docent_chaos::client::NodeClient;
+use docent_chaos::load::{self, LoadResult};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions, docent_binary};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -37,13 +37,13 @@ const SLOW_BYTES: usize = 1_000;
 /// Writes a wrapper script that starts `docent` with the file descriptor limit, and returns its path.
 fn limited(dir: &tempfile::TempDir) -> PathBuf {
     let path = dir.path().join("docent");
-    let script = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec {:?} \"$@\"\n", docent().unwrap());
+    let script = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec {:?} \"$@\"\n", docent_binary().unwrap());
     std::fs::write(&path, script).unwrap();
     std::fs::set_permissions(&path, PermissionsExt::from_mode(0o700)).unwrap();
     path
 }
 
-fn fill(client: &Client) {
+fn fill(client: &NodeClient) {
     let text = "x".repeat(2_000);
     for first in (0..ITEMS).step_by(50) {
         let attributes: serde_json::Map<String, Value> = (0..50).map(|i| (format!("a{i}"), json!(text))).collect();
@@ -56,7 +56,7 @@ fn fill(client: &Client) {
 }
 
 /// Sends normal queries and events through two nodes, for at least the minimum time and for as long as the flag is set.
-fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
+fn others(clients: &[NodeClient], goes_on: &AtomicBool) -> LoadResult {
     let begun = Instant::now();
     let send = |number: usize| {
         let (client, user) = (&clients[number % 2], format!("u{}", number % 50));
@@ -70,14 +70,14 @@ fn others(clients: &[Client], goes_on: &AtomicBool) -> Outcome {
 }
 
 /// Returns a member's peak resident memory since the peak was last reset, in MiB.
-fn peak_mib(member: &Member) -> usize {
+fn peak_mib(member: &MemberProcess) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid().unwrap())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() >> 10
 }
 
 /// Resets a member's peak memory. See `clear_refs` in proc(5).
-fn forget_peak(member: &Member) {
+fn forget_peak(member: &MemberProcess) {
     std::fs::write(format!("/proc/{}/clear_refs", member.pid().unwrap()), "5").unwrap();
 }
 
@@ -146,14 +146,14 @@ fn hardly_read(addr: &str) -> Vec<TcpStream> {
 }
 
 /// The effect of an attack on other clients and on memory.
-struct Figures {
+struct ExtraLoadImpact {
     what: &'static str,
-    beside: Outcome,
+    beside: LoadResult,
     /// Each member's name, its memory before the attack, and its peak.
     memory_mib: Vec<(String, usize, usize)>,
 }
 
-impl Figures {
+impl ExtraLoadImpact {
     fn print(&self) {
         let p50 = self.beside.percentile_ms(0.5);
         let p99 = self.beside.percentile_ms(0.99);
@@ -170,7 +170,7 @@ impl Figures {
 
 /// Runs an attack, and asserts that other clients are served and that every member keeps running within its memory
 /// bound.
-fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
+fn beside(lab: &mut TestCluster, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
     let clients = [lab.client(0), lab.client(1)];
     let mut memory_mib = Vec::new();
     for member in lab.members() {
@@ -191,13 +191,13 @@ fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStr
         while_it_comes
     });
     for (member, (name, _, peak)) in lab.members().zip(&mut memory_mib) {
-        assert!(member.ended().unwrap().is_none(), "{what}: {name} ended\n{}", member.tail(20));
+        assert!(member.take_exit_status().unwrap().is_none(), "{what}: {name} ended\n{}", member.log_tail(20));
         *peak = peak_mib(member);
     }
-    let figures = Figures { what, beside, memory_mib };
+    let figures = ExtraLoadImpact { what, beside, memory_mib };
     figures.print();
     let failures = &figures.beside.failures;
-    assert!(failures.is_empty(), "{what}: {} failed, as {:?}\n{}", failures.len(), failures.first(), lab.logs(10));
+    assert!(failures.is_empty(), "{what}: {} failed, as {:?}\n{}", failures.len(), failures.first(), lab.log_tails(10));
     for (name, before, peak) in &figures.memory_mib {
         assert!(*peak <= before + GROWTH_MIB, "{what}: {name} went from {before} to {peak} MiB");
     }
@@ -207,8 +207,13 @@ fn beside(lab: &mut Lab, what: &'static str, gather: impl FnOnce() -> Vec<TcpStr
 fn a_crowd_of_bad_clients_ends_no_process_and_takes_nothing_from_others() {
     let dir = tempfile::tempdir().unwrap();
     let node_settings = format!("gateway.memory_bytes_max = {}\nverify_interval_s = 0", MEMORY_MIB << 20);
-    let options = Options { coordinators: 1, node_settings, binary: Some(limited(&dir)), ..Options::default() };
-    let mut lab = Lab::start(&options).unwrap();
+    let options = TestClusterOptions {
+        coordinators: 1,
+        node_settings,
+        binary: Some(limited(&dir)),
+        ..TestClusterOptions::default()
+    };
+    let mut lab = TestCluster::start(&options).unwrap();
     fill(&lab.client(0));
     others(&[lab.client(0), lab.client(1)], &AtomicBool::new(false)); // connections and caches are warm
     let addr = |file: &str, key: &str| {

@@ -2,9 +2,9 @@
 //! only one replica.
 
 use crate::membership::{cluster, id_of, is_at_rest, is_dead, options, replica_ids, shards, wait_for};
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::traffic::{Load, Traffic};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -12,11 +12,18 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const LOAD: Load = Load { events: 100.0, batch: 3, queries: 10.0, n: 10, users: 400, items: 200 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 100.0,
+    batch_size: 3,
+    queries_per_s: 10.0,
+    page_size: 10,
+    user_count: 400,
+    item_count: 200,
+};
 
-fn seed(lab: &Lab, name: &str) {
-    let gateways = Gateways::new(&[]);
-    Traffic::new(name, &gateways, LOAD).seed(&lab.client(0), 8).unwrap();
+fn seed(lab: &TestCluster, name: &str) {
+    let gateways = GatewayPool::new(&[]);
+    TrafficGenerator::new(name, &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
 }
 
 /// Copies a directory with its attributes, as `rsync -a` or a machine snapshot would.
@@ -30,7 +37,7 @@ fn has_no_problems(state: &Value) -> bool {
 }
 
 /// Asserts that every user shard accepts writes, by sending events for enough users to cover all shards.
-fn assert_writes(lab: &Lab, name: &str) {
+fn assert_writes(lab: &TestCluster, name: &str) {
     seed(lab, name);
     let (status, text) = lab.client(0).get("/readyz").unwrap();
     assert_eq!(status, 200, "{text}");
@@ -38,20 +45,20 @@ fn assert_writes(lab: &Lab, name: &str) {
 
 #[test]
 fn a_node_on_an_old_copy_of_its_directory_says_so_catches_up_and_carries_writes_after_the_next_death() {
-    let mut lab = Lab::start(&options("")).unwrap();
+    let mut lab = TestCluster::start(&options("")).unwrap();
     seed(&lab, "first");
     let (old, saved) = (id_of(&lab, 2), lab.dir().join("saved"));
     lab.nodes[2].kill().unwrap();
-    copy(&lab.nodes[2].data, &saved);
+    copy(&lab.nodes[2].data_dir, &saved);
     lab.nodes[2].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
     seed(&lab, "second");
     // Wait until every replica has the new writes, which makes the saved copy stale.
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
     let before = replica_ids(&wait_for(&lab, "rest", has_no_problems));
     lab.nodes[2].kill().unwrap();
-    std::fs::remove_dir_all(&lab.nodes[2].data).unwrap();
-    copy(&saved, &lab.nodes[2].data);
+    std::fs::remove_dir_all(&lab.nodes[2].data_dir).unwrap();
+    copy(&saved, &lab.nodes[2].data_dir);
     lab.nodes[2].start().unwrap();
     let healed = wait_for(&lab, "new replicas on that node", |state| {
         let anew = |shard: &Value| {
@@ -61,35 +68,35 @@ fn a_node_on_an_old_copy_of_its_directory_says_so_catches_up_and_carries_writes_
         has_no_problems(state) && shards(state).any(anew)
     });
     assert!(shards(&healed).all(|shard| shard["nodes"].as_array().unwrap().len() == 3), "{healed:#}");
-    assert!(lab.nodes[2].tail(10_000).contains("is an old copy"), "{}", lab.nodes[2].tail(30));
-    lab.docent(&["verify"]).unwrap();
+    assert!(lab.nodes[2].log_tail(10_000).contains("is an old copy"), "{}", lab.nodes[2].log_tail(30));
+    lab.run_cli(&["verify"]).unwrap();
     let next = id_of(&lab, 1);
     lab.nodes[1].kill().unwrap();
     let state = wait_for(&lab, "the next death", |state| is_dead(state, next));
     let told = state["problems"].as_array().unwrap();
-    assert!(told.iter().any(|problem| problem["trouble"] == "endangered"), "{told:#?}");
+    assert!(told.iter().any(|problem| problem["kind"] == "under_replicated"), "{told:#?}");
     assert_writes(&lab, "third");
 }
 
 #[test]
 fn a_coordinator_whose_disk_is_gone_comes_back_on_an_empty_one_and_counts_again() {
-    let mut lab = Lab::start(&options("")).unwrap();
+    let mut lab = TestCluster::start(&options("")).unwrap();
     lab.coordinators[2].kill().unwrap();
-    std::fs::remove_dir_all(&lab.coordinators[2].data).unwrap();
+    std::fs::remove_dir_all(&lab.coordinators[2].data_dir).unwrap();
     lab.coordinators[2].start().unwrap();
     // The line is logged once at bootstrap, and once after this restart.
-    let votes = |_: &Value| lab.coordinators[2].tail(10_000).matches("this coordinator has a vote").count() == 2;
+    let votes = |_: &Value| lab.coordinators[2].log_tail(10_000).matches("this coordinator has a vote").count() == 2;
     wait_for(&lab, "the coordinator's vote", votes);
     lab.coordinators[0].kill().unwrap();
     wait_for(&lab, "a coordinator's death", |state| {
         state["coordinators"].as_array().unwrap().iter().any(|coordinator| coordinator["is_alive"] == false)
     });
-    lab.docent(&["nodes", "resume", "101"]).unwrap();
+    lab.run_cli(&["nodes", "resume", "101"]).unwrap();
 }
 
 #[test]
 fn a_node_that_dies_with_replicas_on_their_way_to_it_ends_no_repair() {
-    let mut lab = Lab::start(&options("")).unwrap();
+    let mut lab = TestCluster::start(&options("")).unwrap();
     lab.launch_node(None).unwrap();
     let to = |state: &Value, node: u64| shards(state).filter(|shard| shard["move"]["to"] == node).count();
     wait_for(&lab, "a move", |state| to(state, 104) > 0);
@@ -99,7 +106,7 @@ fn a_node_that_dies_with_replicas_on_their_way_to_it_ends_no_repair() {
     lab.nodes[3].kill().unwrap();
     wait_for(&lab, "its death", |state| is_dead(state, 104));
     lab.launch_node(None).unwrap();
-    lab.docent(&["nodes", "remove", "104"]).unwrap();
+    lab.run_cli(&["nodes", "remove", "104"]).unwrap();
     let state = wait_for(&lab, "the next node's share", |state| {
         is_at_rest(state)
             && state["nodes"].as_array().unwrap().len() == 4
@@ -110,12 +117,12 @@ fn a_node_that_dies_with_replicas_on_their_way_to_it_ends_no_repair() {
 
 #[test]
 fn the_only_replica_of_a_shard_moves_and_a_node_with_such_can_be_drained() {
-    let lab = Lab::start(&Options { nodes: 2, replication: 1, ..options("") }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { nodes: 2, replication: 1, ..options("") }).unwrap();
     seed(&lab, "first");
     let held = |state: &Value, node: u64| shards(state).filter(|shard| shard["nodes"][0] == node).count();
     let before = cluster(&lab);
     assert!(held(&before, 102) > 0, "{before:#}");
-    lab.docent(&["nodes", "drain", "102", "--wait", "--wait-timeout", "60"]).unwrap();
+    lab.run_cli(&["nodes", "drain", "102", "--wait", "--wait-timeout", "60"]).unwrap();
     let state = wait_for(&lab, "an empty node", is_at_rest);
     assert_eq!((held(&state, 101), held(&state, 102)), (shards(&state).count(), 0));
     assert_writes(&lab, "second");

@@ -1,7 +1,7 @@
 //! Checks that deleted items and erased users do not reappear through old events, the live model or a restart.
 
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,17 +21,17 @@ fn file() -> String {
     (0..USERS).flat_map(of).collect()
 }
 
-fn import(lab: &Lab, path: &str) -> Value {
-    let told = lab.docent(&["import", "jsonl", path, "--output", "json"]).unwrap();
+fn import(lab: &TestCluster, path: &str) -> Value {
+    let told = lab.run_cli(&["import", "jsonl", path, "--output", "json"]).unwrap();
     serde_json::from_str::<Value>(&told).unwrap()["sources"][0].clone()
 }
 
-fn events_of(client: &Client, item: &str) -> u64 {
+fn events_of(client: &NodeClient, item: &str) -> u64 {
     client.get(&format!("/v1/items/{item}")).unwrap().1["events"].as_u64().unwrap_or_default()
 }
 
 /// Asserts that no node returns a deleted item, either as a result or as a reason, and that none knows the erased user.
-fn nothing_is_back(lab: &Lab) {
+fn nothing_is_back(lab: &TestCluster) {
     for client in (0..3).map(|node| lab.client(node)) {
         let mut answers = vec![client.get("/v1/popular?n=1000").unwrap().1];
         answers.extend((0..8).map(|item| client.get(&format!("/v1/items/i{item}/similar?n=50")).unwrap().1));
@@ -43,7 +43,7 @@ fn nothing_is_back(lab: &Lab) {
             for answer in &answers {
                 let reasons = answer["items"].as_array().unwrap().iter().flat_map(|item| item["reasons"].as_array());
                 let mut named = reasons.flatten().map(|reason| reason["item_id"].as_str().unwrap());
-                assert!(!ids(answer).iter().any(|id| id == item), "{item} is shown: {answer}");
+                assert!(!item_ids(answer).iter().any(|id| id == item), "{item} is shown: {answer}");
                 assert!(named.all(|id| id != item), "{item} is a reason: {answer}");
             }
         }
@@ -53,13 +53,13 @@ fn nothing_is_back(lab: &Lab) {
 
 #[test]
 fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("events.jsonl");
     std::fs::write(&path, file()).unwrap();
     let path = path.to_str().unwrap();
     let first = import(&lab, path);
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "3", "--force", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "3", "--force", "--wait"]).unwrap();
     let client = lab.client(0);
     let start = Instant::now();
     while GONE.iter().any(|item| events_of(&client, item) < USERS) {
@@ -67,9 +67,9 @@ fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
     let of_erased = client.get(&format!("/v1/users/{ERASED}")).unwrap().1["events"].as_u64().unwrap();
-    lab.docent(&["items", "take-down", GONE[1]]).unwrap();
-    GONE.iter().for_each(|item| drop(lab.docent(&["items", "delete", item]).unwrap()));
-    lab.docent(&["users", "delete", ERASED]).unwrap();
+    lab.run_cli(&["items", "take-down", GONE[1]]).unwrap();
+    GONE.iter().for_each(|item| drop(lab.run_cli(&["items", "delete", item]).unwrap()));
+    lab.run_cli(&["users", "delete", ERASED]).unwrap();
     nothing_is_back(&lab);
 
     let again = import(&lab, path);
@@ -89,18 +89,24 @@ fn what_was_deleted_stays_so_when_the_same_file_is_imported_again() {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "title": item })).unwrap().0, 200);
         assert!(events_of(&client, item) >= USERS - 1, "{item} is back without its events");
     }
-    let popular = ids(&client.get("/v1/popular?n=1000").unwrap().1);
+    let popular = item_ids(&client.get("/v1/popular?n=1000").unwrap().1);
     assert!(popular[0] == GONE[0] && !popular.contains(&GONE[1].to_owned()), "{popular:?}");
 }
 
 /// Regression test: a client that resent its queued events undid the erasure.
 #[test]
 fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
-    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let client = lab.client(0);
     let old = [json!({ "event_id": "e", "user_id": "ann", "item_id": "lamp", "timestamp": 1_600_000_000_000u64 })];
     assert_eq!(client.ingest(&old).unwrap(), ["accepted"]);
-    lab.docent(&["users", "delete", "ann"]).unwrap();
+    lab.run_cli(&["users", "delete", "ann"]).unwrap();
     assert_eq!(client.get("/v1/users/ann").unwrap().0, 404);
     client.ingest(&old).unwrap();
     let (status, user) = client.get("/v1/users/ann").unwrap();
@@ -110,10 +116,16 @@ fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
 /// Regression test: a late event must not recreate the deleted item that it refers to.
 #[test]
 fn a_deleted_item_stays_deleted_when_a_late_event_names_it() {
-    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let client = lab.client(0);
     assert_eq!(client.put("/v1/items/lamp", &json!({ "title": "Lamp" })).unwrap().0, 200);
-    lab.docent(&["items", "delete", "lamp"]).unwrap();
+    lab.run_cli(&["items", "delete", "lamp"]).unwrap();
     assert_eq!(client.get("/v1/items/lamp").unwrap().0, 404);
     assert_eq!(client.ingest(&[json!({ "user_id": "ann", "item_id": "lamp" })]).unwrap(), ["accepted"]);
     let (status, item) = client.get("/v1/items/lamp").unwrap();

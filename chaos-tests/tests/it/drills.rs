@@ -1,15 +1,15 @@
 //! Tests the chaos runner, the `docent-chaos` command, and drills against an existing cluster.
 
 use anyhow::{Context, Result};
-use docent_chaos::client::Client;
-use docent_chaos::docs::{block, blocks};
-use docent_chaos::drill::file::Cluster;
-use docent_chaos::lab::world::LabWorld;
-use docent_chaos::lab::{self, Lab, Options};
-use docent_chaos::run::{self, Trial};
+use docent_chaos::client::NodeClient;
+use docent_chaos::docs::{code_block, code_blocks};
+use docent_chaos::drill::cluster_file::ClusterFile;
+use docent_chaos::run::{self, ChaosRun};
 use docent_chaos::scenarios;
-use docent_trial::check::Checker;
-use docent_trial::{History, Scenario};
+use docent_chaos::test_cluster::backend::LocalBackend;
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
+use docent_trial::check::CheckerKind;
+use docent_trial::{ChaosScenario, History};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -35,23 +35,25 @@ fn the_death_of_a_leader_costs_nothing_that_was_acked_and_every_judge_says_so() 
     let scenario = scenarios::find("leader-loss").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("history.jsonl");
-    let mut world = LabWorld::for_needs(&scenario.cluster).unwrap();
+    let mut world = LocalBackend::for_requirements(&scenario.cluster).unwrap();
     let is_cancelled = AtomicBool::new(false);
     let options =
-        run::Options { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_loud: false };
+        run::RunOptions { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_verbose: false };
     let trial = run::run(&mut world, &scenario, &options).unwrap();
     // Only the simulation's workload has merges and backups.
-    for checker in Checker::ALL.iter().filter(|checker| !matches!(checker, Checker::Merges | Checker::Backups)) {
-        let verdict = trial.judgement.of(*checker).unwrap();
-        assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", world.lab().logs(10));
+    for checker in
+        CheckerKind::ALL.iter().filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups))
+    {
+        let verdict = trial.judgement.verdict(*checker).unwrap();
+        assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", world.cluster().log_tails(10));
     }
-    let Trial { figures, history, judgement, .. } = trial;
+    let ChaosRun { figures, history, judgement, .. } = trial;
     assert_eq!((figures.events_lost, figures.queries_failed), (Some(0), 0));
     let death = &figures.faults[0];
     assert!(death.led > 0 && death.detected_s.is_some() && death.recovered_s >= death.detected_s, "{death:?}");
     let again = History::read(std::io::BufReader::new(std::fs::File::open(&file).unwrap())).unwrap();
     assert_eq!(again.operations.len(), history.operations.len());
-    assert_eq!(run::judged(&scenario, again).judgement, judgement, "the file is judged as the run was");
+    assert_eq!(run::check_recorded_run(&scenario, again).judgement, judgement, "the file is judged as the run was");
     let checked = chaos(&["check", "--history", file.to_str().unwrap()]);
     assert!(checked.status.success(), "{}", said(&checked));
 }
@@ -120,33 +122,33 @@ fn the_list_counts_what_is_missing_as_missing() {
 
 #[test]
 fn the_files_of_the_guide_are_files_and_its_commands_are_commands() {
-    let names: Vec<String> = blocks(DOCUMENT).unwrap().into_iter().map(|block| block.name).collect();
+    let names: Vec<String> = code_blocks(DOCUMENT).unwrap().into_iter().map(|block| block.name).collect();
     assert_eq!(names, ["cluster.toml", "dry", "drill", "check", "scenario.toml", "skip"]);
-    let cluster = Cluster::parse(&block(DOCUMENT, "cluster.toml").unwrap()).unwrap();
+    let cluster = ClusterFile::parse(&code_block(DOCUMENT, "cluster.toml").unwrap()).unwrap();
     assert_eq!(cluster.members.len(), 4);
-    let scenario = Scenario::from_toml(&block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
+    let scenario = ChaosScenario::from_toml(&code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
     assert_eq!(scenario.steps.len(), 2);
     // The guide must mention every kind of fault.
-    let guide = std::fs::read_to_string(docent_chaos::docs::root().join(DOCUMENT)).unwrap();
-    for kind in docent_trial::Kind::ALL {
+    let guide = std::fs::read_to_string(docent_chaos::docs::workspace_root().join(DOCUMENT)).unwrap();
+    for kind in docent_trial::FaultKind::ALL {
         assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not tell of {kind}");
     }
 }
 
 /// Describes a test cluster in a cluster file as an operator would, with a pid file and a start command for each
 /// member.
-fn name_cluster(lab: &Lab, dir: &Path) -> Result<String> {
+fn name_cluster(lab: &TestCluster, dir: &Path) -> Result<String> {
     let id = lab.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
-    let mut text = format!("cluster_id = {id}\ntool = {:?}\n", lab::docent()?);
+    let mut text = format!("cluster_id = {id}\ntool = {:?}\n", test_cluster::docent_binary()?);
     for member in lab.coordinators.iter().chain(&lab.nodes) {
         let name = &member.name;
         let pid_file = dir.join(format!("{name}.pid"));
         std::fs::write(&pid_file, member.pid().context("not running")?.to_string())?;
         let kind = name.split('-').next().unwrap_or_default();
-        let log = member.log().display();
+        let log = member.log_path().display();
         let start = format!(
             "{} {kind} --config {} >> {log} 2>&1 & echo $! > {}",
-            lab::docent()?.display(),
+            test_cluster::docent_binary()?.display(),
             lab.dir().join(format!("{name}.toml")).display(),
             pid_file.display()
         );
@@ -163,9 +165,9 @@ fn name_cluster(lab: &Lab, dir: &Path) -> Result<String> {
 
 /// Kills the processes that a drill restarted when it is dropped. They are not children of the test, so nothing else
 /// would.
-struct Ended<'a>(&'a Path);
+struct ProcessCleanupGuard<'a>(&'a Path);
 
-impl Drop for Ended<'_> {
+impl Drop for ProcessCleanupGuard<'_> {
     fn drop(&mut self) {
         for entry in std::fs::read_dir(self.0)
             .into_iter()
@@ -182,14 +184,14 @@ impl Drop for Ended<'_> {
 
 #[test]
 fn a_drill_breaks_the_named_cluster_only_when_told_to_heals_it_and_leaves_nothing_behind() {
-    let lab = Lab::start(&Options::default()).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let _ended = Ended(dir.path());
+    let _ended = ProcessCleanupGuard(dir.path());
     let (cluster, scenario, report) =
         (dir.path().join("cluster.toml"), dir.path().join("scenario.toml"), dir.path().join("report.json"));
     let text = name_cluster(&lab, dir.path()).unwrap();
     std::fs::write(&cluster, &text).unwrap();
-    std::fs::write(&scenario, block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
+    std::fs::write(&scenario, code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
     let (file, plan) = (cluster.to_str().unwrap(), scenario.to_str().unwrap());
     let run = |more: &[&str]| chaos(&[&["run", "--scenario", plan, "--cluster", file], more].concat());
 
@@ -212,13 +214,13 @@ fn a_drill_breaks_the_named_cluster_only_when_told_to_heals_it_and_leaves_nothin
     );
 
     let done = run(&["--yes-break-this-cluster", "--report", report.to_str().unwrap()]);
-    assert!(done.status.success(), "{}\n{}", said(&done), lab.logs(10));
+    assert!(done.status.success(), "{}\n{}", said(&done), lab.log_tails(10));
     let trial: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
     assert_eq!((&trial["world"], &trial["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{trial:#}");
     assert_eq!(trial["figures"]["events_lost"], 0);
-    let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
-    assert!(clients.iter().all(Client::is_ready), "everybody is back");
-    assert_eq!(lab.docent(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");
+    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    assert!(clients.iter().all(NodeClient::is_ready), "everybody is back");
+    assert_eq!(lab.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");
 }
 
 fn is_alive(pid: i32) -> bool {

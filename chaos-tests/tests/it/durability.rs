@@ -1,9 +1,9 @@
 //! Checks that acknowledged writes survive crashes and restarts, and that the remaining nodes keep serving queries.
 
 use anyhow::{Context, Result, ensure};
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::ledger::Ledger;
+use docent_chaos::acked_events::AckedEvents;
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,21 +16,21 @@ fn event(number: u64) -> Value {
 }
 
 /// Sends a batch and records the outcomes. If the request fails, the outcome of all its events is unknown.
-fn send(client: &Client, numbers: std::ops::Range<u64>, ledger: &mut Ledger) {
+fn send(client: &NodeClient, numbers: std::ops::Range<u64>, ledger: &mut AckedEvents) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
-    numbers.zip(outcomes).for_each(|(number, outcome)| ledger.note(&format!("e{number}"), &outcome));
+    numbers.zip(outcomes).for_each(|(number, outcome)| ledger.record(&format!("e{number}"), &outcome));
 }
 
-fn audit(lab: &Lab, ledger: &Ledger) -> Result<()> {
-    let exported = lab.docent(&["export", "events"])?;
+fn audit(lab: &TestCluster, ledger: &AckedEvents) -> Result<()> {
+    let exported = lab.run_cli(&["export", "events"])?;
     let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
     let violations = ledger.violations(events.into_iter());
     ensure!(
         violations.is_empty(),
         "{} of {} acked: {:#?}",
         violations.len(),
-        ledger.acked(),
+        ledger.acked_count(),
         &violations[..violations.len().min(10)]
     );
     Ok(())
@@ -40,19 +40,19 @@ fn audit(lab: &Lab, ledger: &Ledger) -> Result<()> {
 /// once, both after the restart and after all events have been resent.
 #[test]
 fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
     const BATCH: u64 = 50;
     const BATCHES: u64 = 60;
     let next = AtomicU64::new(0);
-    let mut ledger = Ledger::default();
+    let mut ledger = AckedEvents::default();
     let stop = AtomicBool::new(false);
-    let clients: Vec<Client> = (0..4).map(|i| lab.client(i % 3)).collect();
+    let clients: Vec<NodeClient> = (0..4).map(|i| lab.client(i % 3)).collect();
     std::thread::scope(|scope| {
         let writers: Vec<_> = clients
             .iter()
             .map(|client| {
                 scope.spawn(|| {
-                    let mut ledger = Ledger::default();
+                    let mut ledger = AckedEvents::default();
                     while !stop.load(Ordering::Relaxed) {
                         let batch = next.fetch_add(1, Ordering::Relaxed);
                         if batch >= BATCHES {
@@ -69,15 +69,15 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
         }
         lab.members().try_for_each(|member| member.kill()).unwrap();
         stop.store(true, Ordering::Relaxed);
-        writers.into_iter().for_each(|writer| ledger.absorb(writer.join().unwrap()));
+        writers.into_iter().for_each(|writer| ledger.merge(writer.join().unwrap()));
     });
-    assert!(ledger.acked() > 0, "nothing was acked before the kill: the test proves nothing");
+    assert!(ledger.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
     lab.members().try_for_each(|member| member.start()).unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
     audit(&lab, &ledger).unwrap();
     let client = lab.client(1);
     (0..BATCHES).for_each(|batch| send(&client, batch * BATCH..(batch + 1) * BATCH, &mut ledger));
-    assert_eq!(ledger.acked() as u64, BATCH * BATCHES);
+    assert_eq!(ledger.acked_count() as u64, BATCH * BATCHES);
     audit(&lab, &ledger).unwrap();
 }
 
@@ -85,15 +85,15 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
 /// event may be lost, and the node must catch up after its restart.
 #[test]
 fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
-    let mut ledger = Ledger::default();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let mut ledger = AckedEvents::default();
     send(&lab.client(0), 0..2_000, &mut ledger);
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let stop = AtomicBool::new(false);
     let asked = AtomicU64::new(0);
     let survivors = [lab.client(0), lab.client(1)];
     std::thread::scope(|scope| {
-        let ask = |client: &Client| -> Result<()> {
+        let ask = |client: &NodeClient| -> Result<()> {
             let mut user = 0;
             while !stop.load(Ordering::Relaxed) {
                 user = (user + 1) % 97;
@@ -114,7 +114,7 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
         queries.into_iter().for_each(|query| query.join().unwrap().unwrap());
     });
     (40..60).for_each(|batch| send(&survivors[1], batch * 50..(batch + 1) * 50, &mut ledger));
-    assert_eq!(ledger.acked(), 3_000);
+    assert_eq!(ledger.acked_count(), 3_000);
     lab.nodes[2].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
     audit(&lab, &ledger).unwrap();
@@ -132,12 +132,12 @@ fn wait_for(counter: &AtomicU64, value: u64) {
 /// Every process shuts down gracefully and in time on SIGTERM, and no data is missing after the restart.
 #[test]
 fn a_graceful_stop_ends_with_success_and_loses_nothing() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let mut ledger = Ledger::default();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut ledger = AckedEvents::default();
     send(&lab.client(0), 0..500, &mut ledger);
     for member in lab.nodes.iter_mut().chain(&mut lab.coordinators) {
         let status = member.terminate().unwrap();
-        assert!(status.success(), "{} ended with {status}:\n{}", member.name, member.tail(20));
+        assert!(status.success(), "{} ended with {status}:\n{}", member.name, member.log_tail(20));
     }
     lab.members().try_for_each(|member| member.start()).unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
@@ -147,28 +147,28 @@ fn a_graceful_stop_ends_with_success_and_loses_nothing() {
 /// Events and queries are still served without a coordinator quorum.
 #[test]
 fn events_and_queries_go_on_without_the_coordinators() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let mut ledger = Ledger::default();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut ledger = AckedEvents::default();
     send(&lab.client(0), 0..200, &mut ledger);
     lab.coordinators[0].kill().unwrap();
     send(&lab.client(1), 200..400, &mut ledger);
-    assert_eq!(ledger.acked(), 400);
+    assert_eq!(ledger.acked_count(), 400);
     (0..3).for_each(|i| drop(lab.client(i).recommend("u1", 5).unwrap()));
     audit(&lab, &ledger).unwrap();
 }
 
 /// Returns the number of searches that a node has run on its local indexes.
-fn own_searches(client: &Client) -> u64 {
+fn own_searches(client: &NodeClient) -> u64 {
     client.metric("docent_index_search_seconds_count").unwrap() as u64
 }
 
 /// After all six processes are killed with SIGKILL, every node reloads the model and serves it from its local indexes.
 #[test]
 fn a_restarted_cluster_answers_with_its_model_from_every_node() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
-    let mut ledger = Ledger::default();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let mut ledger = AckedEvents::default();
     send(&lab.client(0), 0..3_000, &mut ledger);
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let before = lab.client(0).recommend("u3", 10).unwrap();
     assert_eq!(before["items"][0]["source"], "model");
     lab.kill_all_and_restart().unwrap();
@@ -176,7 +176,7 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
         let client = lab.client(i);
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
         while own_searches(&client) == 0 {
-            assert!(std::time::Instant::now() < deadline, "node {i} has no index of its own:\n{}", lab.logs(20));
+            assert!(std::time::Instant::now() < deadline, "node {i} has no index of its own:\n{}", lab.log_tails(20));
             client.recommend("u3", 10).unwrap();
         }
         let after = client.recommend("u3", 10).unwrap();
@@ -188,11 +188,11 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
 /// A replica that was down during a take-down must not return the item after its restart, however far it lags.
 #[test]
 fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let mut ledger = Ledger::default();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut ledger = AckedEvents::default();
     send(&lab.client(0), 0..3_000, &mut ledger);
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
-    let victim = docent_chaos::client::ids(&lab.client(0).recommend("u7", 1).unwrap())[0].clone();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    let victim = docent_chaos::client::item_ids(&lab.client(0).recommend("u7", 1).unwrap())[0].clone();
     lab.nodes[2].kill().unwrap();
     // The kill may break the connection that carries the write, leaving its outcome unknown. A take-down is safe to
     // retry.
@@ -211,12 +211,12 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     let mut answers = 0;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while answers < 100 {
-        assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", lab.logs(20));
+        assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", lab.log_tails(20));
         for answer in
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()
         {
             assert!(
-                !docent_chaos::client::ids(&answer).contains(&victim),
+                !docent_chaos::client::item_ids(&answer).contains(&victim),
                 "{victim} is taken down and shown: {answer}"
             );
             answers += 1;

@@ -1,8 +1,8 @@
 //! Tests traffic splits, the recommendation store, fatigue and outcomes on a cluster.
 
-use docent_chaos::client::{Client, ids};
+use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::docs;
-use docent_chaos::lab::{self, Lab, Options};
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -34,41 +34,42 @@ fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
 }
 
 /// Waits until every node has caught up with the latest cluster metadata that any node has.
-fn settle(lab: &Lab) {
-    let indexes = || [0, 1, 2].map(|node| must(lab.client(node).get("/v1/cluster"))["catalog_index"].as_u64().unwrap());
+fn settle(lab: &TestCluster) {
+    let indexes =
+        || [0, 1, 2].map(|node| must(lab.client(node).get("/v1/cluster"))["metadata_index"].as_u64().unwrap());
     let newest = indexes().into_iter().max().unwrap();
     until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
 }
 
 /// Starts a cluster with version 1 live and version 2 staged. Their dimensions differ, so a query vector of one version
 /// cannot be used with the other.
-fn shop() -> Lab {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+fn shop() -> TestCluster {
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
     let events = (0..USERS).flat_map(|user| (0..8).map(move |k| like(user, k)));
     lab.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
     for flags in ["--dim 8", "--dim 16 --no-activate"] {
         let command = format!("train --wait --algorithm ials --holdout 0 {flags}");
-        lab.docent(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        lab.run_cli(&command.split(' ').collect::<Vec<_>>()).unwrap();
     }
     settle(&lab);
     lab
 }
 
-fn declare(lab: &Lab, recommendations: Value) {
+fn declare(lab: &TestCluster, recommendations: Value) {
     let mut schema = must(lab.client(0).get("/v1/schema"));
     schema["recommendations"] = recommendations;
     must(lab.client(0).put("/v1/schema", &schema));
     settle(lab);
 }
 
-fn split(lab: &Lab, version: u64, percent: u32) {
+fn split(lab: &TestCluster, version: u64, percent: u32) {
     must(lab.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
     settle(lab);
 }
 
 /// Requests recommendations for every user, and returns the users who were served by version 2.
-fn challengers(client: &Client) -> BTreeSet<String> {
+fn challengers(client: &NodeClient) -> BTreeSet<String> {
     let is_challenger = |user: &String| {
         let answer = client.recommend(user, 5).unwrap();
         assert_eq!(answer["items"][0]["source"], "model", "{answer}");
@@ -79,12 +80,12 @@ fn challengers(client: &Client) -> BTreeSet<String> {
 
 /// Waits until a user has `count` stored recommendations, and returns them.
 #[track_caller]
-fn history(client: &Client, user: &str, count: usize) -> Value {
+fn history(client: &NodeClient, user: &str, count: usize) -> Value {
     let read = || client.get(&format!("/v1/users/{user}/recommendations/history")).unwrap().1;
     until(read, |body| body["recommendations"].as_array().map(Vec::len) == Some(count))["recommendations"].take()
 }
 
-fn react(client: &Client, user: &str, kind: &str, answer: &Value, index: usize) {
+fn react(client: &NodeClient, user: &str, kind: &str, answer: &Value, index: usize) {
     let (item, id) = (&answer["items"][index]["id"], &answer["recommendation_id"]);
     let event = json!({ "user_id": user, "item_id": item, "type": kind, "recommendation_id": id });
     assert_eq!(client.ingest(&[event]).unwrap(), ["accepted"]);
@@ -107,7 +108,7 @@ fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
     let refusal = json!({ "collect": true, "recommend": true, "train": false });
     (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &refusal))));
 
-    let said = lab.docent(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    let said = lab.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     assert!(said.contains("it read 588 stored answers, position bias"), "{said}");
     let models = must(client.get("/v1/models"));
     let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
@@ -127,7 +128,7 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     let few = challengers(&client);
     assert!((12..=72).contains(&few.len()), "{} is five standard deviations from 40", few.len());
     assert_eq!(challengers(&lab.client(1)), few);
-    lab.docent(&["export", "recommendations"]).unwrap();
+    lab.run_cli(&["export", "recommendations"]).unwrap();
 
     split(&lab, 2, 50);
     let half = challengers(&lab.client(2));
@@ -140,7 +141,7 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
         react(&client, user, kind, &answer, index);
     }
     let row = |group: &Value| {
-        let fields = ["/version", "/scenario", "/shown", "/clicks/count", "/purchases/count"];
+        let fields = ["/version", "/scenario", "/impressions", "/clicks/count", "/purchases/count"];
         json!(fields.map(|field| group.pointer(field)))
     };
     let rows = || must(client.get("/v1/outcomes"))["groups"].as_array().unwrap().iter().map(row).collect::<Value>();
@@ -156,15 +157,15 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     assert_eq!(challengers(&client).len(), USERS);
 }
 
-fn ignored_items_step_back(client: &Client) {
-    let ranking = ids(&client.recommend("u1", 4).unwrap());
+fn ignored_items_step_back(client: &NodeClient) {
+    let ranking = item_ids(&client.recommend("u1", 4).unwrap());
     let answers = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
     history(client, "u1", 3);
-    assert_eq!(ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
+    assert_eq!(item_ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
     let verdict = || must(client.get(&format!("/v1/explain/u1/{}", ranking[0])))["verdict"].take();
     assert_eq!(verdict(), "fatigued");
     let all = client.recommend_with(json!({ "user_id": "u1", "candidates": ranking })).unwrap();
-    assert_eq!(ids(&all), [&ranking[2..], &ranking[..2]].concat());
+    assert_eq!(item_ids(&all), [&ranking[2..], &ranking[..2]].concat());
     react(client, "u1", "click", &answers[0], 0);
     assert_ne!(verdict(), "fatigued");
 }
@@ -201,7 +202,7 @@ fn answers_are_stored_with_their_user_until_erased_or_expired() {
     }
     must(client.post("/v1/users/u4/merge", &json!({ "from": "u0" })));
     assert_eq!(history(&client, "u4", 2)[0]["items"][1]["events"][0]["type"], "click");
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
 
     declare(&lab, Value::Null);
     let expired = |node| lab.client(node).metric("docent_recommendations_expired_total").unwrap();
@@ -231,10 +232,14 @@ const GUIDE: &[(&str, bool, &[&str])] = &[
 
 #[test]
 fn a_shop_runs_an_experiment_by_the_guide() {
-    let blocks = docs::blocks("docs/experiments.md").unwrap();
+    let blocks = docs::code_blocks("docs/experiments.md").unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(GUIDE.iter().map(|(name, ..)| name)));
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let path = format!("{}:{}", lab::docent().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let path = format!(
+        "{}:{}",
+        test_cluster::docent_binary().unwrap().parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let node = &lab.addresses()[0];
     for (block, (name, may_lag, wanted)) in blocks.iter().zip(GUIDE) {
         let run = || {

@@ -1,19 +1,19 @@
 //! Tests `docent train` with default settings, which every user tries first.
 
 use docent_chaos::jobs;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
-fn lab() -> Lab {
-    Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap()
+fn lab() -> TestCluster {
+    TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap()
 }
 
 #[test]
 fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_was_compared_with() {
     let lab = lab();
-    lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
+    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
-    let said = lab.docent(&["train", "--wait"]).unwrap();
+    let said = lab.run_cli(&["train", "--wait"]).unwrap();
     for part in
         ["version 1 is live", "hybrid (", "the learned ranker is", "; popularity 0.", "graph alone 0.", "ials alone 0."]
     {
@@ -24,12 +24,12 @@ fn with_nothing_set_the_settings_follow_the_data_and_the_version_says_what_it_wa
     let decided = |settings: &Value| ["unobserved_weight", "regularization"].map(|name| settings[name].as_f64());
     assert!(decided(settings).iter().all(Option::is_some), "{settings}");
     // The job reports the same derived settings as its model version, also through another node.
-    let job = jobs::job(&lab.client(2), 1).unwrap();
+    let job = jobs::fetch_job(&lab.client(2), 1).unwrap();
     assert_eq!(decided(&job["settings"]), decided(settings));
 
     // Explicit settings are respected, and the others are derived from the data.
-    lab.docent(&["train", "--dim", "8", "--regularization", "0.5", "--wait", "--force"]).unwrap();
-    let settings = jobs::job(&lab.client(1), 2).unwrap()["settings"].clone();
+    lab.run_cli(&["train", "--dim", "8", "--regularization", "0.5", "--wait", "--force"]).unwrap();
+    let settings = jobs::fetch_job(&lab.client(1), 2).unwrap()["settings"].clone();
     assert_eq!((&settings["algorithm"], &settings["dim"]), (&json!("hybrid"), &json!(8)), "{settings}");
     assert_eq!(settings["regularization"], 0.5);
     assert!(settings["unobserved_weight"].as_f64().is_some_and(|weight| weight != 0.0), "{settings}");
@@ -41,8 +41,8 @@ fn ids_alone_get_the_very_model_of_the_blend_and_one_title_brings_the_hybrid() {
     let line = |user: usize| (0..12).fold(format!("u{user}"), |line, k| format!("{line} i{}", (user + k * k) % 151));
     let file = lab.dir().join("likes.txt");
     std::fs::write(&file, (0..600).map(line).collect::<Vec<_>>().join("\n")).unwrap();
-    lab.docent(&["import", "adjacency", file.to_str().unwrap()]).unwrap();
-    let train = |flags: &[&str]| lab.docent(&[&["train", "--wait", "--force", "--dim", "8"], flags].concat()).unwrap();
+    lab.run_cli(&["import", "adjacency", file.to_str().unwrap()]).unwrap();
+    let train = |flags: &[&str]| lab.run_cli(&[&["train", "--wait", "--force", "--dim", "8"], flags].concat()).unwrap();
     let (said, client) = (train(&[]), lab.client(0));
     assert!(said.contains("blend of graph and ials, the default for data that has only ids"), "{said}");
     train(&["--algorithm", "blend"]);
@@ -60,7 +60,7 @@ fn sixteen_events_are_enough_with_and_without_anything_to_hold_out() {
     };
     lab.client(0).ingest(&(0..16).map(event).collect::<Vec<_>>()).unwrap();
     for (version, flags) in [(1, &[][..]), (2, &["--holdout", "0"][..])] {
-        let said = lab.docent(&[&["train", "--wait"], flags].concat()).unwrap();
+        let said = lab.run_cli(&[&["train", "--wait"], flags].concat()).unwrap();
         assert!(said.contains(&format!("version {version} is live")) && said.contains("not measured"), "{said}");
         let answer = lab.client(1).recommend("u1", 3).unwrap();
         assert_eq!((&answer["model"]["version"], &answer["items"][0]["source"]), (&json!(version), &json!("model")));
@@ -88,13 +88,13 @@ fn a_version_that_does_not_beat_popularity_waits_until_somebody_activates_it() {
     lab.client(0).ingest(&events).unwrap();
     // A model with one dimension and one epoch is worse than counting likes.
     let poor = ["train", "--algorithm", "ials", "--dim", "1", "--epochs", "1", "--wait"];
-    let refused = lab.docent(&poor).unwrap_err().to_string();
+    let refused = lab.run_cli(&poor).unwrap_err().to_string();
     assert!(refused.contains("not live") && refused.contains("does not beat that of the most popular"), "{refused}");
     assert_eq!(lab.client(1).recommend("u1", 3).unwrap()["model"]["version"], 0);
     for command in [&["status"][..], &["models", "list"]] {
-        let told: String = lab.docent(command).unwrap().split_whitespace().collect();
+        let told: String = lab.run_cli(command).unwrap().split_whitespace().collect();
         assert!(told.contains("popular"), "{command:?} does not say why: {told}");
     }
-    lab.docent(&["models", "activate", "1"]).unwrap();
+    lab.run_cli(&["models", "activate", "1"]).unwrap();
     assert_eq!(lab.client(0).recommend("u1", 3).unwrap()["model"]["version"], 1);
 }

@@ -3,20 +3,20 @@
 
 use crate::answers::{answered, part_hashes};
 use anyhow::{Context, Result, ensure};
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One user's seen, liked and disliked items.
 #[derive(Default)]
-pub(crate) struct Histories {
+pub(crate) struct ReferenceHistories {
     pub(crate) seen: BTreeSet<String>,
     pub(crate) positives: BTreeSet<String>,
     pub(crate) dislikes: BTreeSet<String>,
 }
 
-impl Histories {
+impl ReferenceHistories {
     /// Computes the documented score of each neighbour of a liked item: the sum of its weights from liked items, minus
     /// a quarter of its weights from disliked items. Only positive scores are returned.
     pub(crate) fn scores<'a>(&self, weights: &BTreeMap<&'a str, BTreeMap<&'a str, f64>>) -> BTreeMap<&'a str, f64> {
@@ -33,11 +33,11 @@ impl Histories {
     }
 }
 
-pub(crate) fn histories(lab: &Lab) -> Result<BTreeMap<String, Histories>> {
-    let mut histories: BTreeMap<String, Histories> = BTreeMap::new();
+pub(crate) fn histories(lab: &TestCluster) -> Result<BTreeMap<String, ReferenceHistories>> {
+    let mut histories: BTreeMap<String, ReferenceHistories> = BTreeMap::new();
     // The timestamps of the latest like and the latest dislike for each user and item.
     let mut said: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
-    for line in lab.docent(&["export", "events"])?.lines() {
+    for line in lab.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         let history = histories.entry(text("user_id")).or_default();
@@ -59,28 +59,31 @@ pub(crate) fn histories(lab: &Lab) -> Result<BTreeMap<String, Histories>> {
 
 /// The parameters of a weight formula.
 #[derive(Clone, Copy)]
-pub(crate) struct Formula {
+pub(crate) struct GraphFormula {
     /// Exponents of users, sources and targets, the power, and exponents of the masses of sources and targets.
     pub(crate) exponents: [f64; 6],
     pub(crate) idf_power: f64,
-    pub(crate) norm: Norm,
+    pub(crate) norm: GraphNormalization,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Norm {
+pub(crate) enum GraphNormalization {
     Positives,
     Weights,
     Length(f64),
 }
 
 /// Uses non-default exponents.
-const PLAIN: Formula = Formula { exponents: [0.5, 0.75, 0.25, 1.25, 0.5, 0.25], idf_power: 0.0, norm: Norm::Positives };
-const TF_IDF: Formula = Formula { exponents: [0.0, 0.5, 0.5, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Weights };
-const BM25: Formula = Formula { exponents: [0.0, 1.0, 1.0, 1.0, 0.0, 0.0], idf_power: 2.0, norm: Norm::Length(0.6) };
+const PLAIN: GraphFormula =
+    GraphFormula { exponents: [0.5, 0.75, 0.25, 1.25, 0.5, 0.25], idf_power: 0.0, norm: GraphNormalization::Positives };
+const TF_IDF: GraphFormula =
+    GraphFormula { exponents: [0.0, 0.5, 0.5, 1.0, 0.0, 0.0], idf_power: 2.0, norm: GraphNormalization::Weights };
+const BM25: GraphFormula =
+    GraphFormula { exponents: [0.0, 1.0, 1.0, 1.0, 0.0, 0.0], idf_power: 2.0, norm: GraphNormalization::Length(0.6) };
 
 /// Returns the CLI flags for a formula. They avoid truncating neighbour lists, because the test cannot predict how ties
 /// at the cutoff are broken.
-pub(crate) fn flags(formula: Formula) -> Vec<String> {
+pub(crate) fn flags(formula: GraphFormula) -> Vec<String> {
     let names = [
         "user-exponent",
         "source-exponent",
@@ -91,9 +94,11 @@ pub(crate) fn flags(formula: Formula) -> Vec<String> {
     ];
     let named = names.into_iter().zip(formula.exponents).map(|(name, value)| (name, value.to_string()));
     let norm = match formula.norm {
-        Norm::Positives => vec![("item-norm", "positives".to_owned())],
-        Norm::Weights => vec![("item-norm", "weights".to_owned())],
-        Norm::Length(share) => vec![("item-norm", "length".to_owned()), ("length-share", share.to_string())],
+        GraphNormalization::Positives => vec![("item-norm", "positives".to_owned())],
+        GraphNormalization::Weights => vec![("item-norm", "weights".to_owned())],
+        GraphNormalization::Length(share) => {
+            vec![("item-norm", "length".to_owned()), ("length-share", share.to_string())]
+        }
     };
     let more = [("idf-power", formula.idf_power.to_string()), ("neighbours", "10000".to_owned())];
     named.chain(norm).chain(more).flat_map(|(name, value)| [format!("--{name}"), value]).collect()
@@ -102,10 +107,10 @@ pub(crate) fn flags(formula: Formula) -> Vec<String> {
 /// Computes the item-to-item weights in f64: `w = (n_i^-b n_j^-c sum_{u has both} d_u^-a idf_u^g)^s` for each i and j,
 /// then `w' = w (sum_k w_ik)^-e`, and finally `w' (sum_k w'_kj)^-f`.
 pub(crate) fn weights(
-    histories: &BTreeMap<String, Histories>,
-    formula: Formula,
+    histories: &BTreeMap<String, ReferenceHistories>,
+    formula: GraphFormula,
 ) -> BTreeMap<&str, BTreeMap<&str, f64>> {
-    let Formula { exponents: [a, b, c, power, e, f], idf_power, norm } = formula;
+    let GraphFormula { exponents: [a, b, c, power, e, f], idf_power, norm } = formula;
     let mut degrees: BTreeMap<&str, f64> = BTreeMap::new();
     let positives = || histories.values().map(|user| &user.positives);
     positives().flatten().for_each(|item| *degrees.entry(item).or_default() += 1.0);
@@ -124,9 +129,9 @@ pub(crate) fn weights(
     }
     let mean = degrees.values().sum::<f64>() / catalogue;
     let norm_of = |item: &str| match norm {
-        Norm::Positives => degrees[item],
-        Norm::Weights => units[item],
-        Norm::Length(share) => 1.0 - share + share * degrees[item] / mean,
+        GraphNormalization::Positives => degrees[item],
+        GraphNormalization::Weights => units[item],
+        GraphNormalization::Length(share) => 1.0 - share + share * degrees[item] / mean,
     };
     for (i, of) in &mut sums {
         for (j, sum) in of.iter_mut() {
@@ -143,7 +148,7 @@ pub(crate) fn weights(
 
 /// Trains graph filters, and compares their recommendations through every node with the formula applied to the exported
 /// events. Returns the hashes of the model parts.
-pub(crate) fn compare_with_formula(lab: &Lab) -> Result<Vec<(u64, String)>> {
+pub(crate) fn compare_with_formula(lab: &TestCluster) -> Result<Vec<(u64, String)>> {
     let mut hashes = Vec::new();
     for formula in [PLAIN, TF_IDF, BM25] {
         compare(lab, formula)?;
@@ -152,14 +157,14 @@ pub(crate) fn compare_with_formula(lab: &Lab) -> Result<Vec<(u64, String)>> {
     Ok(hashes)
 }
 
-fn compare(lab: &Lab, formula: Formula) -> Result<()> {
+fn compare(lab: &TestCluster, formula: GraphFormula) -> Result<()> {
     let flags = flags(formula);
     let mut command = vec!["train", "--algorithm", "graph", "--force", "--wait"];
     command.extend(flags.iter().map(String::as_str));
-    lab.docent(&command)?;
+    lab.run_cli(&command)?;
     let histories = histories(lab)?;
     let weights = weights(&histories, formula);
-    let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let mut compared = 0;
     for (i, (user, history)) in
         histories.iter().filter(|(_, history)| !history.positives.is_empty()).take(60).enumerate()
@@ -197,19 +202,19 @@ pub(crate) fn source(answer: &Value, at: usize) -> &str {
 
 #[test]
 fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to_other_families() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
-    lab.docent(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
-    let shown: Value = serde_json::from_str(&lab.docent(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    lab.run_cli(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
+    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     let measured = shown["metrics"]["recall@20"].as_f64().unwrap();
     assert!(measured > 0.1, "of 300 items of six kinds twenty by chance are 0.07: {shown}");
     assert_eq!((&shown["settings"]["split"], &shown["settings"]["dim"]), (&json!("random"), &Value::Null));
 
     // A new user gets popular items until their first like, which takes effect immediately, also on another node.
-    let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
-    let clicked = ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
+    let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
     let asked = json!({ "user_id": "newcomer", "n": 5, "explain": true });
@@ -223,25 +228,25 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     assert_eq!(answered(&similar), answered(&answer), "a history of one is what is similar to it");
 
     // Once a take-down is acknowledged, no node may return the item.
-    let best = ids(&answer).remove(0);
+    let best = item_ids(&answer).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in &clients {
-        assert!(!ids(&client.recommend("newcomer", 50).unwrap()).contains(&best));
-        assert!(!ids(&client.get(&format!("/v1/items/{clicked}/similar?n=50")).unwrap().1).contains(&best));
+        assert!(!item_ids(&client.recommend("newcomer", 50).unwrap()).contains(&best));
+        assert!(!item_ids(&client.get(&format!("/v1/items/{clicked}/similar?n=50")).unwrap().1).contains(&best));
     }
     let (status, body) = clients[0].post(&format!("/v1/items/{best}:restore"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
 
     let refused = clients[0].post("/v1/jobs", &json!({ "algorithm": "graph", "dim": 8 })).unwrap();
     assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!("dim")), "{}", refused.1);
-    let refused = lab.docent(&["export", "vectors", "--of", "users"]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
     assert!(refused.contains("ranks by more than vectors"), "{refused}");
 
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--wait", "--force"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--wait", "--force"]).unwrap();
     let answer = clients[1].recommend("newcomer", 5).unwrap();
     assert_eq!((&answer["model"]["version"], source(&answer, 0)), (&json!(2), "model"));
-    lab.docent(&["models", "rollback"]).unwrap();
+    lab.run_cli(&["models", "rollback"]).unwrap();
     let answer = clients[0].recommend("newcomer", 5).unwrap();
     assert_eq!((&answer["model"]["version"], source(&answer, 0)), (&json!(1), "model"));
 }

@@ -2,9 +2,9 @@
 //! policy.
 
 use docent_chaos::docs;
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::traffic::{Load, Traffic};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Lines, Write};
@@ -12,27 +12,34 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-const LOAD: Load = Load { events: 0.0, batch: 3, queries: 0.0, n: 10, users: 100, items: 400 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 0.0,
+    batch_size: 3,
+    queries_per_s: 0.0,
+    page_size: 10,
+    user_count: 100,
+    item_count: 400,
+};
 
 fn block(name: &str) -> String {
-    docs::block("docs/clients.md", name).unwrap()
+    docs::code_block("docs/clients.md", name).unwrap()
 }
 
 /// A running `chaos-tests/clients/steady.py`.
-struct Python {
+struct PythonClientProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Python {
-    fn start(lab: &Lab, packages: &Path) -> Python {
+impl PythonClientProcess {
+    fn start(lab: &TestCluster, packages: &Path) -> PythonClientProcess {
         assert!(!block("python").contains("retryPolicy"), "retries would hide errors");
         std::fs::write(lab.dir().join("example.py"), block("python")).unwrap();
         let script = block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
         let mut child = Command::new("bash")
             .args(["-ec", &script])
             .current_dir(lab.dir())
-            .env("DOCENT", docs::root())
+            .env("DOCENT", docs::workspace_root())
             .env("DOCENT_NODES", lab.addresses().join(","))
             .env("PYTHONPATH", std::env::join_paths([packages, lab.dir()]).unwrap())
             // grpcio would otherwise connect through a proxy set in the environment.
@@ -42,7 +49,7 @@ impl Python {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        Python { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
+        PythonClientProcess { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
     }
 
     fn ask(&mut self, command: &str) -> Value {
@@ -50,7 +57,7 @@ impl Python {
         serde_json::from_str(&self.lines.next().expect("the client has ended").unwrap()).unwrap()
     }
 
-    fn send_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut Python) -> bool) {
+    fn send_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut PythonClientProcess) -> bool) {
         let mut rounds = 0..120;
         while !is_reached(self) {
             assert!(rounds.next().is_some(), "waited in vain for {goal}");
@@ -59,35 +66,37 @@ impl Python {
     }
 
     /// Waits until the channel uses all nodes.
-    fn spread(&mut self, lab: &mut Lab) {
+    fn spread(&mut self, lab: &mut TestCluster) {
         lab.wait_ready(Duration::from_secs(60)).unwrap();
         self.send_until("queries on every node", |_| (0..3).all(|node| answered(lab, node) >= 30.0));
     }
 }
 
-impl Drop for Python {
+impl Drop for PythonClientProcess {
     fn drop(&mut self) {
         let _ended = (self.child.kill(), self.child.wait());
     }
 }
 
 /// Returns the number of queries that a node has served since it started.
-fn answered(lab: &Lab, node: usize) -> f64 {
+fn answered(lab: &TestCluster, node: usize) -> f64 {
     lab.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
 }
 
 #[test]
 fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_flight_to_a_kill() {
-    let packages = docs::root().join("target/grpcio");
-    assert!(Command::new(docs::root().join(".ci/grpcio")).arg(&packages).status().unwrap().success());
-    let mut lab = Lab::start(&Options { node_settings: block("cors"), ..Options::default() }).unwrap();
-    Traffic::new("seed", &Gateways::new(&lab.addresses()), LOAD).seed(&lab.client(0), 8).unwrap();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
-    let mut python = Python::start(&lab, &packages);
+    let packages = docs::workspace_root().join("target/grpcio");
+    assert!(Command::new(docs::workspace_root().join(".ci/grpcio")).arg(&packages).status().unwrap().success());
+    let mut lab =
+        TestCluster::start(&TestClusterOptions { node_settings: block("cors"), ..TestClusterOptions::default() })
+            .unwrap();
+    TrafficGenerator::new("seed", &GatewayPool::new(&lab.addresses()), LOAD).seed_histories(&lab.client(0), 8).unwrap();
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    let mut python = PythonClientProcess::start(&lab, &packages);
     python.spread(&mut lab);
 
     for node in 0..3 {
-        assert!(lab.nodes[node].terminate().unwrap().success(), "{}", lab.logs(20));
+        assert!(lab.nodes[node].terminate().unwrap().success(), "{}", lab.log_tails(20));
         python.ask("send 50");
         lab.nodes[node].start().unwrap();
         python.spread(&mut lab);

@@ -1,16 +1,20 @@
 //! Runs the commands of a guide against a new cluster.
 
 use docent_chaos::docs;
-use docent_chaos::lab::{self, Lab, Options};
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use std::process::Command;
 
 /// Runs the code blocks of a guide in order. Each step gives a block's name, the texts that it must print, and those
 /// that it must not. A block named `mistake` must fail.
 pub(crate) fn run(document: &str, steps: &[(&str, &[&str], &[&str])]) {
-    let blocks = docs::blocks(document).unwrap();
+    let blocks = docs::code_blocks(document).unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(steps.iter().map(|(name, ..)| name)));
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let path = format!("{}:{}", lab::docent().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let path = format!(
+        "{}:{}",
+        test_cluster::docent_binary().unwrap().parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let node = &lab.addresses()[0];
     for (block, (name, wanted, unwanted)) in blocks.iter().zip(steps) {
         let mut shell = Command::new("bash");

@@ -1,12 +1,12 @@
 //! Tests concurrent updates of the same user or item: every acknowledged change must be retained.
 
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
 #[test]
 fn blocks_consent_and_attributes_that_are_changed_at_once_are_all_kept() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let tool = |arguments: &[&str]| drop(lab.docent(arguments).unwrap());
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let tool = |arguments: &[&str]| drop(lab.run_cli(arguments).unwrap());
     let patch = |node: usize, change: Value| {
         let (status, body) = lab.client(node).patch("/v1/users/pb", &change).unwrap();
         assert_eq!(status, 200, "{body}");
@@ -40,7 +40,7 @@ fn blocks_consent_and_attributes_that_are_changed_at_once_are_all_kept() {
 
 #[test]
 fn prices_and_stocks_that_are_changed_at_once_are_all_kept_and_what_get_says_put_takes() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let item = json!({ "title": "Kettle", "categories": ["kitchen"], "published": "2020-05-01T00:00:00Z" });
     assert_eq!(client.put("/v1/items/kettle", &item).unwrap().0, 200);
@@ -81,7 +81,7 @@ fn prices_and_stocks_that_are_changed_at_once_are_all_kept_and_what_get_says_put
 /// 1656 on GitHub, where one of two concurrent changes to a record overwrites the other.
 #[test]
 fn whoever_changes_one_thing_leaves_what_another_changed() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let shirt = json!({ "title": "Shirt", "attributes": { "colour": "green", "size": "L", "stock": "3" } });
     assert_eq!(lab.client(0).put("/v1/items/shirt", &shirt).unwrap().0, 200);
     let changes = [
@@ -102,20 +102,20 @@ fn whoever_changes_one_thing_leaves_what_another_changed() {
 
 #[test]
 fn of_two_who_save_the_same_page_the_second_is_told() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let (anna, berta) = (lab.client(0), lab.client(1));
     for path in ["/v1/items/lamp", "/v1/users/customer"] {
         assert_eq!(anna.put(path, &json!({ "attributes": { "colour": "red", "size": "L" } })).unwrap().0, 200);
         let (mut page, seen) = (anna.get(path).unwrap().1, anna.etag(path).unwrap());
         assert_eq!(berta.etag(path).unwrap(), seen);
         page["attributes"] = json!({ "colour": "blue" });
-        assert_eq!(anna.put_if(path, &seen, &page).unwrap().0, 200, "{path}");
-        let (status, refused) = berta.put_if(path, &seen, &json!({ "attributes": {} })).unwrap();
+        assert_eq!(anna.put_if_match(path, &seen, &page).unwrap().0, 200, "{path}");
+        let (status, refused) = berta.put_if_match(path, &seen, &json!({ "attributes": {} })).unwrap();
         assert_eq!((status, &refused["error"]["kind"]), (412, &json!("conflict")), "{path}: {refused}");
         assert_eq!(berta.get(path).unwrap().1["attributes"], json!({ "colour": "blue" }), "{path}");
-        assert_eq!(berta.put_if(path, &berta.etag(path).unwrap(), &json!({ "attributes": {} })).unwrap().0, 200);
+        assert_eq!(berta.put_if_match(path, &berta.etag(path).unwrap(), &json!({ "attributes": {} })).unwrap().0, 200);
         assert_eq!(anna.get(path).unwrap().1["attributes"], json!({}));
     }
-    let (status, refused) = anna.put_if("/v1/items", "\"0123456789abcdef\"", &json!({ "items": [] })).unwrap();
+    let (status, refused) = anna.put_if_match("/v1/items", "\"0123456789abcdef\"", &json!({ "items": [] })).unwrap();
     assert_eq!((status, &refused["error"]["field"]), (400, &json!("if-match")), "where nobody heeds it: {refused}");
 }

@@ -1,11 +1,11 @@
 //! Tests the hybrid algorithm on a cluster, with new items, new users, event order and request context.
 
+use crate::business_rules::eventually;
 use crate::guide;
-use crate::steering::eventually;
-use docent_chaos::client::ids;
-use docent_chaos::corpus::draw;
+use docent_chaos::client::item_ids;
+use docent_chaos::corpus::seeded_random;
 use docent_chaos::jobs;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,18 +37,18 @@ fn a_shop_learns_to_recommend_by_the_guide() {
 #[test]
 fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     const DAY_MS: i64 = 86_400_000;
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     // On each day 4 of 240 items are trending, and each trends for four days. Each user visits on six days.
     let like = |(user, visit): (u32, u32)| {
-        let day = draw("day", [user, visit]) % 240;
-        (user, (day + draw("item", [user, visit]) % 4) % 240, i64::from(day))
+        let day = seeded_random("day", [user, visit]) % 240;
+        (user, (day + seeded_random("item", [user, visit]) % 4) % 240, i64::from(day))
     };
     let likes: Vec<_> = (0..1_000).flat_map(|user| (0..6).map(move |visit| (user, visit))).map(like).collect();
     let event = |(user, item, day): &(u32, u32, i64)| json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like", "timestamp": (19_000 + day) * DAY_MS });
     client.ingest(&likes.iter().map(event).collect::<Vec<_>>()).unwrap();
     let ndcg = |version: u64| {
-        lab.docent(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
+        lab.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
         let models = client.get("/v1/models").unwrap().1["models"].take();
         let model = models.as_array().unwrap().iter().find(|model| model["version"] == version).unwrap();
         model["metrics"]["ndcg@20"].as_f64().unwrap()
@@ -56,8 +56,8 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     let without = ndcg(1);
     let mut schema = client.get("/v1/schema").unwrap().1;
     schema["features"] = json!({
-        "fashion": { "of": "item", "measure": "count", "days": 2 },
-        "today": { "of": "user", "measure": "count", "days": 1 },
+        "fashion": { "scope": "item", "measure": "count", "days": 2 },
+        "today": { "scope": "user", "measure": "count", "days": 1 },
     });
     assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
     let with = ndcg(2);
@@ -81,25 +81,25 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
 /// embeddings do.
 #[test]
 fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let mut schema = client.get("/v1/schema").unwrap().1;
     schema["item_attributes"] = json!({ "image": "vector 768" });
     assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
-    let random = |purpose, key: [u32; 2]| f64::from(draw(purpose, key)) / f64::from(u32::MAX);
+    let random = |purpose, key: [u32; 2]| f64::from(seeded_random(purpose, key)) / f64::from(u32::MAX);
     let image = |item: u32| -> Vec<f64> {
         (0..768).map(|at| 5.0 + random("kind", [item % 6, at]) + 0.5 * random("item", [item, at])).collect()
     };
     let line = |item| format!("{}\n", json!({ "item_id": format!("i{item}"), "image": image(item) }));
     let file = lab.dir().join("items.jsonl");
     std::fs::write(&file, (0..120).map(line).collect::<String>()).unwrap();
-    assert!(!lab.docent(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
+    assert!(!lab.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
     let like = |(user, k): (u32, u32)| {
-        let item = draw("like", [user, k]) % 20 * 6 + user % 6;
+        let item = seeded_random("like", [user, k]) % 20 * 6 + user % 6;
         json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" })
     };
     client.ingest(&(0..300).flat_map(|user| (0..8).map(move |k| (user, k))).map(like).collect::<Vec<_>>()).unwrap();
-    lab.docent(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    lab.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     let new: Vec<String> = (120..126).map(|item| format!("i{item}")).collect();
     for (item, id) in (120..).zip(&new) {
         let (status, body) =
@@ -113,24 +113,29 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
     });
     for user in 0..12 {
         let answer = client.recommend_with(json!({ "user_id": format!("u{user}"), "candidates": new })).unwrap();
-        assert_eq!((&ids(&answer)[0], &answer["items"][0]["source"]), (&new[user % 6], &json!("model")), "{answer}");
+        assert_eq!(
+            (&item_ids(&answer)[0], &answer["items"][0]["source"]),
+            (&new[user % 6], &json!("model")),
+            "{answer}"
+        );
     }
 }
 
 #[test]
 fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    lab.docent(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
         .unwrap();
-    lab.docent(&["train", "--wait", "--force", "--dim", "16", "--clock", "true"]).unwrap();
+    lab.run_cli(&["train", "--wait", "--force", "--dim", "16", "--time-context", "true"]).unwrap();
     let (client, guard) = (lab.client(0), Duration::from_secs(300));
-    let job = jobs::start(&client, &json!({ "dim": 16, "clock": true, "activate": false })).unwrap();
-    jobs::wait(&client, job, "the job to be under way", guard, |job| job["progress"]["phase"].is_string()).unwrap();
+    let job = jobs::start(&client, &json!({ "dim": 16, "time_context": true, "activate": false })).unwrap();
+    jobs::wait_until(&client, job, "the job to be under way", guard, |job| job["progress"]["phase"].is_string())
+        .unwrap();
     lab.nodes[2].kill().unwrap();
-    let job = jobs::finished(&client, job, guard).unwrap();
+    let job = jobs::wait_for_success(&client, job, guard).unwrap();
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap(), "{job}");
 
-    let liked = ids(&client.get("/v1/popular?n=1").unwrap().1).remove(0);
+    let liked = item_ids(&client.get("/v1/popular?n=1").unwrap().1).remove(0);
     client.ingest(&[json!({ "user_id": "zoe", "item_id": liked, "type": "like" })]).unwrap();
     let ask = || {
         client
@@ -146,7 +151,7 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     assert!((sum - first["score"].as_f64().unwrap()).abs() < 1e-3, "{sum} of {first}");
 
     assert_eq!(client.post(&format!("/v1/items/{id}:take-down"), &json!({})).unwrap().0, 200);
-    let exported = lab.docent(&["export", "recommendations", "-n", "50"]).unwrap();
+    let exported = lab.run_cli(&["export", "recommendations", "-n", "50"]).unwrap();
     assert!(
         exported.lines().count() > 400
             && !exported.lines().any(|line| line.split_whitespace().skip(1).any(|item| item == id))

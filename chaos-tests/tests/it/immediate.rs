@@ -1,19 +1,20 @@
 //! Checks that a like, block, take-down, opt-out or erasure acknowledged by one node applies to the next response of
 //! every other node.
 
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// Uses five nodes, so that the node that takes a write and the node that is queried rarely host the same replicas.
 #[test]
 fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
-    let lab = Lab::start(&Options { nodes: 5, coordinators: 1, ..Options::default() }).unwrap();
-    lab.docent(&["import", "generated", "--users", "400", "--items", "300", "--events", "12000", "--seed", "11"])
+    let lab =
+        TestCluster::start(&TestClusterOptions { nodes: 5, coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    lab.run_cli(&["import", "generated", "--users", "400", "--items", "300", "--events", "12000", "--seed", "11"])
         .unwrap();
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--force", "--wait"]).unwrap();
-    let clients: Vec<Client> = (0..5).map(|i| lab.client(i)).collect();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--force", "--wait"]).unwrap();
+    let clients: Vec<NodeClient> = (0..5).map(|i| lab.client(i)).collect();
     hide_all(&clients[0]);
     let users = users(&lab, &clients[0]);
     for (i, user) in users.iter().take(10).enumerate() {
@@ -29,7 +30,7 @@ fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
 
 /// Makes every event type hide its item, even a view. Any recommended item is then new to its user, so liking it moves
 /// the vector.
-fn hide_all(client: &Client) {
+fn hide_all(client: &NodeClient) {
     let (_, mut schema) = client.get("/v1/schema").unwrap();
     schema["types"].as_object_mut().unwrap().values_mut().for_each(|declared| declared["hides"] = json!("always"));
     let (status, body) = client.put("/v1/schema", &schema).unwrap();
@@ -38,36 +39,36 @@ fn hide_all(client: &Client) {
 
 /// Returns all users that the model knows. It also checks that the export, which searches for many users in one batch,
 /// gives each user the same items as a single query.
-fn users(lab: &Lab, client: &Client) -> Vec<String> {
-    let exported = lab.docent(&["export", "recommendations", "-n", "3"]).unwrap();
+fn users(lab: &TestCluster, client: &NodeClient) -> Vec<String> {
+    let exported = lab.run_cli(&["export", "recommendations", "-n", "3"]).unwrap();
     let lists: Vec<Vec<&str>> = exported.lines().map(|line| line.split(['\t', ' ']).collect()).collect();
     for list in &lists {
-        assert_eq!(ids(&client.recommend(list[0], 3).unwrap()), list[1..], "user {}", list[0]);
+        assert_eq!(item_ids(&client.recommend(list[0], 3).unwrap()), list[1..], "user {}", list[0]);
     }
     lists.iter().map(|list| list[0].to_owned()).collect()
 }
 
-fn a_click_counts(writer: &Client, reader: &Client, user: &str, i: usize) {
+fn a_click_counts(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {
     let before = reader.recommend(user, 10).unwrap();
-    let clicked = ids(&before)[0].clone();
+    let clicked = item_ids(&before)[0].clone();
     let event = json!({ "event_id": format!("click-{i}"), "user_id": user, "item_id": clicked, "type": "like" });
     assert_eq!(writer.ingest(&[event]).unwrap(), ["accepted"]);
     let after = reader.recommend(user, 10).unwrap();
-    assert!(!ids(&after).contains(&clicked), "{clicked} is liked and is shown again");
+    assert!(!item_ids(&after).contains(&clicked), "{clicked} is liked and is shown again");
     assert_ne!(before["items"][1]["score"], after["items"][0]["score"], "the user's vector did not move");
 }
 
-fn a_block_holds(writer: &Client, readers: &[Client], user: &str) {
-    let blocked = ids(&readers[0].recommend(user, 5).unwrap())[0].clone();
+fn a_block_holds(writer: &NodeClient, readers: &[NodeClient], user: &str) {
+    let blocked = item_ids(&readers[0].recommend(user, 5).unwrap())[0].clone();
     let (status, body) = writer.put(&format!("/v1/users/{user}/blocks"), &json!({ "item_ids": [blocked] })).unwrap();
     assert_eq!(status, 200, "{body}");
     for reader in readers {
-        assert!(!ids(&reader.recommend(user, 50).unwrap()).contains(&blocked), "{blocked} is blocked and shown");
+        assert!(!item_ids(&reader.recommend(user, 50).unwrap()).contains(&blocked), "{blocked} is blocked and shown");
     }
 }
 
 /// Asserts that a new item of a known category is soon recommended by the model, and not only as a popular item.
-fn a_new_item_is_found(clients: &[Client], user: &str) {
+fn a_new_item_is_found(clients: &[NodeClient], user: &str) {
     let top = clients[0].recommend(user, 1).unwrap();
     let categories = top["items"][0]["item"]["categories"].clone();
     let (status, body) =
@@ -88,20 +89,20 @@ fn a_new_item_is_found(clients: &[Client], user: &str) {
     println!("the new item was found through all five nodes {} ms after its ack", start.elapsed().as_millis());
 }
 
-fn a_take_down_holds(clients: &[Client], user: &str) {
-    let shown = ids(&clients[1].recommend(user, 5).unwrap())[0].clone();
+fn a_take_down_holds(clients: &[NodeClient], user: &str) {
+    let shown = item_ids(&clients[1].recommend(user, 5).unwrap())[0].clone();
     let (status, body) = clients[2].post(&format!("/v1/items/{shown}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in clients {
-        assert!(!ids(&client.recommend(user, 100).unwrap()).contains(&shown), "{shown} is taken down and shown");
+        assert!(!item_ids(&client.recommend(user, 100).unwrap()).contains(&shown), "{shown} is taken down and shown");
         assert!(
-            !ids(&client.get("/v1/popular?n=1000").unwrap().1).contains(&shown),
+            !item_ids(&client.get("/v1/popular?n=1000").unwrap().1).contains(&shown),
             "{shown} is taken down and popular"
         );
     }
 }
 
-fn an_opt_out_holds(clients: &[Client], user: &str) {
+fn an_opt_out_holds(clients: &[NodeClient], user: &str) {
     let consent = json!({ "collect": false, "recommend": false, "train": false });
     let (status, body) = clients[3].put(&format!("/v1/users/{user}/consent"), &consent).unwrap();
     assert_eq!(status, 200, "{body}");
@@ -119,7 +120,7 @@ fn an_opt_out_holds(clients: &[Client], user: &str) {
     assert_eq!(clients[4].ingest(&[event]).unwrap(), ["not_collected"]);
 }
 
-fn an_erased_user_is_unknown(clients: &[Client], user: &str) {
+fn an_erased_user_is_unknown(clients: &[NodeClient], user: &str) {
     assert_eq!(clients[0].delete(&format!("/v1/users/{user}")).unwrap().0, 200);
     for client in clients {
         assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, 404);

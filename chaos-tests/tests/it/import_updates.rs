@@ -1,7 +1,7 @@
 //! Imports of items and users change only what their files mention, keep the meaning of values, and can be undone.
 
 use crate::importing::run;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 
 const FILES: [(&str, &str); 6] = [
@@ -19,9 +19,15 @@ const FILES: [(&str, &str); 6] = [
 
 #[test]
 fn an_import_changes_only_its_columns_and_can_be_undone() {
-    let options =
-        Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 2, item_shards: 2, ..Options::default() };
-    let lab = Lab::start(&options).unwrap();
+    let options = TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 2,
+        item_shards: 2,
+        ..TestClusterOptions::default()
+    };
+    let lab = TestCluster::start(&options).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in FILES {
         std::fs::write(dir.path().join(name), text).unwrap();

@@ -3,8 +3,8 @@
 //!
 //! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
 
-use docent_chaos::docs::{block, root};
-use docent_chaos::lab::{self, Lab, Options};
+use docent_chaos::docs::{code_block, workspace_root};
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use parquet::data_type::{ByteArray, ByteArrayType, DoubleType};
@@ -21,7 +21,7 @@ const DOCUMENT: &str = "docs/importing.md";
 
 /// Input files, the commands to run on them, the expected output, and an event that must be stored afterwards, given as
 /// (user, item, type, value, timestamp).
-struct Case {
+struct ImportCase {
     name: &'static str,
     files: &'static [(&'static str, &'static [u8])],
     /// The shell commands to run. If empty, the test imports the dataset called `name`.
@@ -32,8 +32,8 @@ struct Case {
 
 /// The datasets of the guide, in the formats in which they are published. Cases without commands use `docent import
 /// dataset`.
-const FORMS: &[Case] = &[
-    Case {
+const FORMS: &[ImportCase] = &[
+    ImportCase {
         name: "amazon-reviews",
         files: &[
             ("meta_Gift_Cards.jsonl.gz", br#"{"main_category":"Gift Cards","title":"A card","average_rating":4.8,"features":[],"price":null,"parent_asin":"B00IX1I3G6","categories":["Gift Cards"]}"#),
@@ -43,7 +43,7 @@ const FORMS: &[Case] = &[
         says: &["Gift_Cards.jsonl.gz: 1 line: the field verified_purchase is not used"],
         event: ("AHZ6", "B00IX1I3G6", "rating", Some(5.0), 1_549_866_158_332),
     },
-    Case {
+    ImportCase {
         name: "book-crossing",
         files: &[
             ("BX-Books.csv", b"\"ISBN\";\"Book-Title\";\"Book-Author\";\"Year-Of-Publication\"\n\"0195153448\";\"The \\\"Caf\xe9\\\"; a Tale\";\"A. Writer\";\"2002\"\n"),
@@ -54,7 +54,7 @@ const FORMS: &[Case] = &[
         says: &["BX-Books.csv ┆ items ┆ 1", "1 line: there is no rating: the event is of type interaction"],
         event: ("276725", "0195153448", "interaction", None, 0),
     },
-    Case {
+    ImportCase {
         name: "goodreads",
         files: &[
             ("goodreads_books_poetry.json.gz", br#"{"isbn":"","asin":"","popular_shelves":[{"count":"8","name":"to-read"}],"description":"Verse","publication_year":"1887","book_id":"5333265","title":"Leaves"}"#),
@@ -64,7 +64,7 @@ const FORMS: &[Case] = &[
         says: &["there is no rating"],
         event: ("8842281e", "5333265", "interaction", None, 1_357_756_412_000),
     },
-    Case {
+    ImportCase {
         name: "gorse",
         files: &[
             ("items.jsonl", br#"{"ItemId":"gorse:repo","IsHidden":true,"Categories":["rust"],"Timestamp":"2022-06-23T21:44:27Z","Labels":{"topics":["db"]},"Comment":"a store"}"#),
@@ -75,7 +75,7 @@ const FORMS: &[Case] = &[
         says: &["users.jsonl ┆ users ┆ 1"],
         event: ("gu", "gorse:repo", "read", Some(0.0), 1_706_954_400_000),
     },
-    Case {
+    ImportCase {
         name: "hm",
         files: &[
             ("articles.csv", b"article_id,product_code,prod_name,product_group_name,detail_desc\n0108775015,0108775,Strap top,Garment Upper body,\"Jersey top, narrow\"\n"),
@@ -86,7 +86,7 @@ const FORMS: &[Case] = &[
         says: &["title is prod_name", "not used: sales_channel_id"],
         event: ("00000db", "0108775015", "purchase", None, 1_537_401_600_000),
     },
-    Case {
+    ImportCase {
         name: "lastfm",
         files: &[
             ("artists.dat", "id\tname\turl\tpictureURL\n51\t\"Odd\" Orchestra\thttp://example.com/51\thttp://example.com/51.jpg\n".as_bytes()),
@@ -96,7 +96,7 @@ const FORMS: &[Case] = &[
         says: &["nothing in it is the time"],
         event: ("2", "51", "listen", None, 0),
     },
-    Case {
+    ImportCase {
         name: "lenskit",
         files: &[
             ("item.parquet", b"item_id,title\nlk31,A film\n"),
@@ -106,7 +106,7 @@ const FORMS: &[Case] = &[
         says: &["has no user.parquet"],
         event: ("lk1", "lk31", "rating", Some(2.5), 1_260_759_144_000),
     },
-    Case {
+    ImportCase {
         name: "mind",
         files: &[
             ("news.tsv", b"N55528\tlifestyle\tlifestyleroyals\t\"Things\" that royals buy\tShop them\thttps://example.com\t[{\"Label\": \"Prince\", \"Type\": \"P\", \"WikidataId\": \"Q80976\", \"Confidence\": 1.0, \"SurfaceForms\": [\"Prince\", \"HRH\"]}]\t[]\nN19639\thealth\tweightloss\t50 habits\tOf all\thttps://example.com\t[]\t[]\n"),
@@ -116,14 +116,14 @@ const FORMS: &[Case] = &[
         says: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 2"],
         event: ("U13740", "N19639", "impression", None, 1_573_463_158_000),
     },
-    Case {
+    ImportCase {
         name: "movielens-1m",
         files: &[("movies.dat", b"1::Toy Story (1995)::Animation|Children's|Comedy\n73::Mis\xe9rables, Les (1995)::Drama|Musical\n"), ("ratings.dat", b"6040::73::4::956704746\n")],
         commands: "",
         says: &["movies.dat ┆ items ┆ 2", "ratings.dat ┆ events ┆ 1"],
         event: ("6040", "73", "rating", Some(4.0), 956_704_746_000),
     },
-    Case {
+    ImportCase {
         name: "recbole",
         files: &[
             ("anime.item", b"item_id:token\tname:token_seq\tgenre:token_seq\n32281\tA Name.\tDrama, School\n"),
@@ -133,7 +133,7 @@ const FORMS: &[Case] = &[
         says: &["value is rating:float", "nothing in it is the time"],
         event: ("73516", "32281", "rating", Some(-1.0), 0),
     },
-    Case {
+    ImportCase {
         name: "rees46",
         files: &[(
             "2019-Oct.csv.gz",
@@ -143,7 +143,7 @@ const FORMS: &[Case] = &[
         says: &["not used: category_id, category_code"],
         event: ("541312140", "44600062", "cart", None, 1_569_888_000_000),
     },
-    Case {
+    ImportCase {
         name: "retailrocket",
         files: &[
             ("events.csv", b"timestamp,visitorid,event,itemid,transactionid\n1439694000000,2,transaction,1000,234\n"),
@@ -154,21 +154,21 @@ const FORMS: &[Case] = &[
         says: &["user_id is visitorid", "an item that stands in several lines has the newest value of each"],
         event: ("2", "1000", "transaction", None, 1_439_694_000_000),
     },
-    Case {
+    ImportCase {
         name: "yoochoose",
         files: &[("yoochoose-clicks.dat", b"11,2014-04-07T10:51:09.277Z,214536502,0\n")],
         commands: "",
         says: &["yoochoose-clicks.dat ┆ events ┆ 1"],
         event: ("11", "214536502", "click", None, 1_396_867_869_277),
     },
-    Case {
+    ImportCase {
         name: "Amazon Personalize",
         files: &[("interactions.csv", b"USER_ID,ITEM_ID,TIMESTAMP,EVENT_TYPE,EVENT_VALUE\nuser123,item-xyz,1543631760,click,\n")],
         commands: "docent import csv interactions.csv",
         says: &["interactions.csv ┆ events ┆ 1"],
         event: ("user123", "item-xyz", "click", None, 1_543_631_760_000),
     },
-    Case {
+    ImportCase {
         name: "MovieLens",
         files: &[
             ("movies.csv", b"movieId,title,genres\n7,Sabrina (1995),Comedy|Romance\n"),
@@ -181,22 +181,22 @@ const FORMS: &[Case] = &[
 ];
 
 /// Import problems reported by users of recommenders.
-const TROUBLES: &[Case] = &[
-    Case {
+const TROUBLES: &[ImportCase] = &[
+    ImportCase {
         name: "a corrected file adds what was corrected and no more",
         files: &[("events.csv", b"user_id,item_id,timestamp\nfa1,fx,2026-01-01\nfa2,fx,2026-01-02\nfa3,fx,not yet\n")],
         commands: "docent import csv events.csv --max-errors 1; sed 's/not yet/2026-01-03/' events.csv > corrected.csv; docent import csv corrected.csv",
         says: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: nothing in it is the type: events are of type interaction"],
         event: ("fa3", "fx", "interaction", None, 1_767_398_400_000),
     },
-    Case {
+    ImportCase {
         name: "a rating is a rating whatever its column is called",
         files: &[("ratings.csv", b"User-ID;item_id;Book-Rating\nfr1;novel;1\n")],
         commands: "docent import csv ratings.csv --map value=Book-Rating",
         says: &["user fr1, item novel, rating 1"],
         event: ("fr1", "novel", "rating", Some(1.0), 0),
     },
-    Case {
+    ImportCase {
         name: "ratings of ten have a scale of their own",
         files: &[("ten.csv", b"user_id,item_id,rating\nft1,bad,4\nft2,bad,9\n"), ("more.csv", b"user_id,item_id,rating\nft3,bad,70\n")],
         commands: "docent import csv ten.csv --dry-run; docent import csv ten.csv; docent import csv more.csv; docent schema show",
@@ -209,70 +209,70 @@ const TROUBLES: &[Case] = &[
         ],
         event: ("ft1", "bad", "rating", Some(4.0), 0),
     },
-    Case {
+    ImportCase {
         name: "a column with another name is the time",
         files: &[("events.csv", b"event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,ft1\n")],
         commands: "docent import csv events.csv",
         says: &["timestamp is event_time", "not used: price"],
         event: ("ft1", "lamp", "view", None, 1_614_846_600_000),
     },
-    Case {
+    ImportCase {
         name: "dates have many forms",
         files: &[("events.tsv", b"32\tfv1\tSat Mar 09 07:15:42 +0900 2013\n32\tfv2\t2/28/2021 6:40:03 PM\n32\tfv3\t2023-05-01 12:00:00 UTC\n32\tfv4\t1682942400000000\n")],
         commands: "docent import csv events.tsv --no-header --map user_id=1,item_id=2,timestamp=3 --time-format '%m/%d/%Y %I:%M:%S %p'",
         says: &["events.tsv ┆ events ┆ 4 ┆ 0"],
         event: ("32", "fv2", "interaction", None, 1_614_537_603_000),
     },
-    Case {
+    ImportCase {
         name: "json lines in others' words have a map",
         files: &[("feedback.jsonl", br#"{"FeedbackType":"like","UserId":"fj2","ItemId":"repo:one","Value":1,"Timestamp":"2024-02-03T10:00:00Z","Comment":""}"#)],
         commands: "docent import jsonl feedback.jsonl --map user_id=UserId,item_id=ItemId,type=FeedbackType",
         says: &["the field Comment is not used"],
         event: ("fj2", "repo:one", "like", Some(1.0), 1_706_954_400_000),
     },
-    Case {
+    ImportCase {
         name: "an item has all properties that a table has a line each for",
         files: &[("item_properties.csv", b"timestamp,itemid,property,value\n1500000000000,fg1,available,0\n1500600000000,fg1,available,1\n1500000000000,fg1,colour,red\n")],
         commands: "docent import items item_properties.csv; docent items get fg1; echo '{\"user_id\":\"fg\",\"item_id\":\"fg1\",\"timestamp\":1500000000000}' > e.jsonl; docent import jsonl e.jsonl",
         says: &["an item that stands in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
         event: ("fg", "fg1", "interaction", None, 1_500_000_000_000),
     },
-    Case {
+    ImportCase {
         name: "what an import added can be taken back",
         files: &[("stars.csv", b"user_id,item_id,stars\nfq1,fm1,1\nfq2,fm1,5\n")],
         commands: "docent import csv stars.csv --type view; docent import csv stars.csv --type view --undo; docent import csv stars.csv --type view --undo; docent import csv stars.csv",
-        says: &["taken back ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
+        says: &["deleted ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
         event: ("fq2", "fm1", "rating", Some(5.0), 0),
     },
-    Case {
+    ImportCase {
         name: "columns between the others are passed over (github.com/NicolasHug/Surprise/issues/223)",
         files: &[("shuffled.csv", b"9,film-1,sur1,x,4.5\n9,film-2,sur1,x,1\n")],
         commands: "docent import csv shuffled.csv --no-header --map item_id=2,user_id=3,value=5",
         says: &["shuffled.csv ┆ events ┆ 2"],
         event: ("sur1", "film-1", "rating", Some(4.5), 0),
     },
-    Case {
+    ImportCase {
         name: "users who stand in several lines are told (github.com/recsyschallenge/2016/issues/10)",
         files: &[("users.csv", b"id\tjobroles\tcountry\nrc1\t1,2\tde\nrc1\t3\tat\n"), ("interactions.csv", b"user_id\titem_id\tinteraction_type\tcreated_at\nrc1\tjob7\tbookmark\t1447072091\n")],
         commands: "docent import users users.csv; docent import csv interactions.csv",
         says: &["1 line: the line has the id of an earlier one"],
         event: ("rc1", "job7", "bookmark", None, 1_447_072_091_000),
     },
-    Case {
+    ImportCase {
         name: "what divides the columns is seen (github.com/caserec/CaseRecommender/pull/41)",
         files: &[("pipes.txt", b"user|item|rating\ncr1|cr-a|5\n"), ("tabs.txt", b"user\titem\trating\ncr1\tcr-b\t5\n")],
         commands: "docent import csv pipes.txt tabs.txt",
         says: &["pipes.txt ┆ events ┆ 1", "tabs.txt ┆ events ┆ 1"],
         event: ("cr1", "cr-b", "rating", Some(5.0), 0),
     },
-    Case {
+    ImportCase {
         name: "a corrected rating takes the place of the wrong one",
         files: &[("first.csv", b"user_id,item_id,rating,timestamp\nfc1,fy,1,2026-01-01\nfc2,fy,4,2026-01-01\n")],
         commands: "docent import csv first.csv; sed 's/fy,1/fy,5/' first.csv > right.csv; docent import csv right.csv; docent import csv right.csv; docent users events fc1",
         says: &["right.csv ┆ events ┆ 1 ┆ 1", "right.csv ┆ events ┆ 0 ┆ 2"],
         event: ("fc1", "fy", "rating", Some(5.0), 1_767_225_600_000),
     },
-    Case {
+    ImportCase {
         name: "a dry run sends nothing",
         files: &[("events.csv", b"user_id,item_id,type,timestamp\nnever,fx,view,2026-01-01\nfd1,fx,like,2026-01-01\n")],
         commands: "docent import csv events.csv --dry-run; grep -v never events.csv > rest.csv; docent import csv rest.csv; docent recommend -4410032 > answer",
@@ -326,8 +326,8 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) {
 }
 
 /// Runs commands as in a user's shell, and returns their output with whitespace normalized.
-pub(crate) fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
-    let bin = lab::docent().unwrap();
+pub(crate) fn run(lab: &TestCluster, dir: &Path, name: &str, commands: &str) -> String {
+    let bin = test_cluster::docent_binary().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["180", "bash", "-euo", "pipefail", "-c", commands]).current_dir(dir);
@@ -340,7 +340,7 @@ pub(crate) fn run(lab: &Lab, dir: &Path, name: &str, commands: &str) -> String {
 /// The undo works without the imported file, and retains events that came from other sources.
 #[test]
 fn an_import_is_taken_back_by_its_number() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, user, items) in [("good.csv", "a", 3), ("bad.csv", "b", 5)] {
         let lines: String = (0..items).map(|item| format!("{user},item-{item},purchase\n")).collect();
@@ -372,13 +372,13 @@ fn an_import_is_taken_back_by_its_number() {
 
 #[test]
 fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
-    let document = std::fs::read_to_string(root().join(DOCUMENT)).unwrap();
+    let document = std::fs::read_to_string(workspace_root().join(DOCUMENT)).unwrap();
     let documented = document.split("`docent import dataset ").skip(1).filter_map(|rest| rest.split_once(" DIR`"));
     let mut documented: Vec<&str> = documented.map(|(name, _)| name).filter(|name| *name != "NAME").collect();
     documented.sort_unstable();
     let tried: Vec<&str> = FORMS.iter().filter(|case| case.commands.is_empty()).map(|case| case.name).collect();
     assert_eq!(documented, tried);
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     for case in FORMS.iter().chain(TROUBLES) {
         let dir = tempfile::tempdir().unwrap();
         case.files.iter().for_each(|(name, bytes)| write(dir.path(), name, bytes));
@@ -390,19 +390,19 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
         }
     }
     // Every dataset that the CLI supports must be documented.
-    let known = lab.docent(&["import", "dataset"]).unwrap();
+    let known = lab.run_cli(&["import", "dataset"]).unwrap();
     assert_eq!(known.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>(), documented);
     let own = tempfile::tempdir().unwrap();
     for (name, text) in [
-        ("forms.toml", block(DOCUMENT, "forms").unwrap()),
+        ("forms.toml", code_block(DOCUMENT, "forms").unwrap()),
         ("products-1.csv", "sku,title\nlamp-1,Lamp\n".to_owned()),
         ("orders-1.csv", "buyer,sku,time\nown1,lamp-1,2026-01-01\n".to_owned()),
     ] {
         write(own.path(), name, text.as_bytes());
     }
-    run(&lab, own.path(), "a data set of one's own", &block(DOCUMENT, "own").unwrap());
+    run(&lab, own.path(), "a data set of one's own", &code_block(DOCUMENT, "own").unwrap());
 
-    let exported = lab.docent(&["export", "events"]).unwrap();
+    let exported = lab.run_cli(&["export", "events"]).unwrap();
     let events: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for case in FORMS.iter().chain(TROUBLES) {
         let (user, item, kind, value, at) = case.event;

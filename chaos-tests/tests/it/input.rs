@@ -1,23 +1,23 @@
 //! Invalid input gets the documented status and a clear error that names the field, and is never partially applied.
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Options, docent};
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions, docent_binary};
 use serde_json::{Value, json};
 use std::process::Command;
 
 /// A response, its expected status, and a text that must appear in the error's field or message.
-struct Case {
+struct BadRequestCase {
     what: &'static str,
     reply: anyhow::Result<(u16, Value)>,
     status: u16,
     names: &'static str,
 }
 
-fn case(what: &'static str, reply: anyhow::Result<(u16, Value)>, status: u16, names: &'static str) -> Case {
-    Case { what, reply, status, names }
+fn case(what: &'static str, reply: anyhow::Result<(u16, Value)>, status: u16, names: &'static str) -> BadRequestCase {
+    BadRequestCase { what, reply, status, names }
 }
 
-fn check(cases: Vec<Case>) {
+fn check(cases: Vec<BadRequestCase>) {
     for case in cases {
         let (status, body) = case.reply.unwrap();
         assert_eq!(status, case.status, "{}: {body}", case.what);
@@ -40,7 +40,7 @@ fn event(change: impl FnOnce(&mut Value)) -> Value {
 
 /// Asserts that an event is rejected individually: the request succeeds, and the event's result names the invalid
 /// field.
-fn rejected(client: &Client, what: &str, body: &Value, field: &str) {
+fn rejected(client: &NodeClient, what: &str, body: &Value, field: &str) {
     let (status, body) = client.post("/v1/events", body).unwrap();
     assert_eq!(status, 200, "{what}: {body}");
     let result = &body["results"][0];
@@ -51,7 +51,7 @@ fn rejected(client: &Client, what: &str, body: &Value, field: &str) {
     );
 }
 
-fn bad_events(client: &Client) {
+fn bad_events(client: &NodeClient) {
     let long = "x".repeat(257);
     rejected(client, "empty user", &event(|e| e["user_id"] = json!("")), "user_id");
     rejected(client, "long user", &event(|e| e["user_id"] = json!(long)), "user_id");
@@ -81,7 +81,7 @@ fn bad_events(client: &Client) {
     ]);
 }
 
-fn bad_queries(client: &Client) {
+fn bad_queries(client: &NodeClient) {
     let recommend = |body: Value| client.post("/v1/recommend", &body);
     check(vec![
         case("n of 0", recommend(json!({ "user_id": "u", "n": 0 })), 400, "n"),
@@ -128,16 +128,16 @@ fn bad_queries(client: &Client) {
 }
 
 /// Asserts that the rejected requests stored nothing.
-fn nothing_is_left(lab: &Lab) {
-    assert_eq!(lab.docent(&["export", "events"]).unwrap().trim(), "");
+fn nothing_is_left(lab: &TestCluster) {
+    assert_eq!(lab.run_cli(&["export", "events"]).unwrap().trim(), "");
     assert_eq!(lab.client(0).get("/v1/users/u").unwrap().0, 404);
 }
 
-fn start_expecting_failure(lab: &Lab, change: impl FnOnce(String) -> String) -> String {
+fn start_expecting_failure(lab: &TestCluster, change: impl FnOnce(String) -> String) -> String {
     let config = std::fs::read_to_string(lab.dir().join("node-1.toml")).unwrap();
     let path = lab.dir().join("broken.toml");
     std::fs::write(&path, change(config)).unwrap();
-    let output = Command::new(docent().unwrap()).args(["node", "--config"]).arg(&path).output().unwrap();
+    let output = Command::new(docent_binary().unwrap()).args(["node", "--config"]).arg(&path).output().unwrap();
     assert!(!output.status.success());
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -153,7 +153,7 @@ fn port(config: &str, key: &str) -> String {
 }
 
 /// Asserts that a node refuses to start with invalid settings, a used port or a locked directory, and says why.
-fn bad_starts(lab: &Lab) {
+fn bad_starts(lab: &TestCluster) {
     let fresh = |config: String, name: &str| {
         let dir = lab.dir().join(name).display().to_string();
         data_dir(&config, &lab.dir().join("node-1").display().to_string(), &dir)
@@ -178,19 +178,31 @@ fn bad_starts(lab: &Lab) {
 
 #[test]
 fn bad_input_gets_a_clear_error_and_leaves_nothing() {
-    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let client = lab.client(0);
     bad_events(&client);
     bad_queries(&client);
     nothing_is_left(&lab);
     bad_starts(&lab);
-    assert!(client.is_ready(), "{}", lab.logs(20));
+    assert!(client.is_ready(), "{}", lab.log_tails(20));
 }
 
 /// The client must get the coordinator's own error, and not a "no leader" error caused by the gateway's retries.
 #[test]
 fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
-    let mut lab = Lab::start(&Options { nodes: 2, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        nodes: 2,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let client = lab.client(0);
     // Jobs stay queued while half of the shards are unavailable. Otherwise they would fail for lack of events,
     // sometimes as fast as they are submitted.
@@ -204,7 +216,13 @@ fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
 /// A join token admits only one node, and a data directory belongs to only one cluster.
 #[test]
 fn a_used_token_and_a_foreign_directory_are_refused() {
-    let mut lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let config = std::fs::read_to_string(lab.dir().join("node-1.toml")).unwrap();
     let own = lab.dir().join("node-1").display().to_string();
     let listen = |config: String| {
@@ -220,7 +238,13 @@ fn a_used_token_and_a_foreign_directory_are_refused() {
     let kept = directory.path().join("node");
     std::fs::rename(&own, &kept).unwrap();
     drop(lab);
-    let other = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let other = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     let theirs = std::fs::read_to_string(other.dir().join("node-1.toml")).unwrap();
     let coordinators = |config: &str| config.lines().find(|line| line.starts_with("coordinators")).unwrap().to_owned();
     let foreign = start_expecting_failure(&other, |_| {

@@ -1,45 +1,45 @@
 //! Tests the disk, clock and CPU faults of the test cluster. Each must affect a real node as described, and end on
 //! healing.
 
-use docent_chaos::faults::end_of;
-use docent_chaos::lab::disk::{self, Shelf};
-use docent_chaos::lab::world::LabWorld;
-use docent_chaos::lab::{self, Abilities, Options};
-use docent_trial::history::{Observed, Sight};
-use docent_trial::{Applied, Kind, World};
+use docent_chaos::disk_faults::wait_for_exit;
+use docent_chaos::test_cluster::backend::LocalBackend;
+use docent_chaos::test_cluster::disk::{self, DiskImages};
+use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions};
+use docent_trial::history::{Observation, ObservationKind};
+use docent_trial::{FaultBackend, FaultKind, InjectionResult};
 use std::fs;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn install(world: &mut LabWorld, fault: &str) {
-    let applied = world.apply(&fault.parse().unwrap(), 7);
-    assert!(matches!(applied, Applied::Installed { .. }), "{fault}: {applied}");
+fn install(world: &mut LocalBackend, fault: &str) {
+    let applied = world.inject(&fault.parse().unwrap(), 7);
+    assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
 
 /// Returns true if this machine cannot inject one of these kinds of fault, and prints the reasons.
-fn is_skipped(world: &LabWorld, kinds: &[Kind]) -> bool {
+fn is_skipped(world: &LocalBackend, kinds: &[FaultKind]) -> bool {
     let skipped: Vec<String> =
-        kinds.iter().filter_map(|kind| world.can(*kind).err().map(|why| format!("{kind}: {why}"))).collect();
+        kinds.iter().filter_map(|kind| world.check_support(*kind).err().map(|why| format!("{kind}: {why}"))).collect();
     skipped.iter().for_each(|why| println!("SKIPPED: {why}"));
     !skipped.is_empty()
 }
 
 #[test]
 fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
-    if let Err(why) = &Abilities::here().disks {
+    if let Err(why) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {why}");
         return;
     }
-    let _only_one = lab::lock().unwrap();
-    let dir = disk::workshop().unwrap();
-    let shelf = Shelf::build(&dir.path().join("images")).unwrap();
-    let disk = shelf.disk(dir.path(), "full").unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
+    let dir = disk::create_work_dir().unwrap();
+    let shelf = DiskImages::mount(&dir.path().join("images")).unwrap();
+    let disk = shelf.create_disk(dir.path(), "full").unwrap();
     let file = disk.root().join("x");
     disk.fill().unwrap();
     let full = fs::write(&file, vec![1; 1 << 16]).unwrap_err();
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-    disk.clear().unwrap();
+    disk.remove_filler().unwrap();
     fs::write(&file, vec![1; 1 << 16]).unwrap();
     assert!(!disk.is_read_only());
     disk.fail_read_only().unwrap();
@@ -48,26 +48,30 @@ fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
     disk.repair().unwrap();
     fs::write(&file, [2]).unwrap();
     drop((disk, shelf));
-    assert_eq!(disk::left_by(std::process::id()), Vec::<String>::new());
+    assert_eq!(disk::leftovers_for_pid(std::process::id()), Vec::<String>::new());
 }
 
 /// Injects the faults one after another into the same cluster, which must recover each time.
 #[test]
 fn a_node_with_a_wrong_clock_a_slow_disk_and_little_processor_serves_and_one_whose_sync_fails_ends() {
-    let mut world = LabWorld::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    if is_skipped(&world, &[Kind::ClockJump, Kind::SlowSync, Kind::SyncError, Kind::Cpu, Kind::DiskReadOnly]) {
+    let mut world =
+        LocalBackend::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    if is_skipped(
+        &world,
+        &[FaultKind::ClockJump, FaultKind::SlowSync, FaultKind::SyncError, FaultKind::Cpu, FaultKind::DiskReadOnly],
+    ) {
         return;
     }
     install(&mut world, "clock-jump node-3 -86400000ms");
     install(&mut world, "slow-sync node-3 20ms");
     install(&mut world, "cpu node-3 30%");
-    let client = world.lab().client(2);
+    let client = world.cluster().client(2);
     let event = |id: &str, user: usize| serde_json::json!({ "event_id": id, "user_id": format!("u{user}"), "item_id": "i1", "type": "like" });
     let events: Vec<_> = (0..50).map(|n| event(&format!("local-{n}"), n)).collect();
     let outcomes = client.ingest(&events).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
     // The gateway timestamps events that have no timestamp, which reveals its clock.
-    let exported = world.lab().docent(&["export", "events"]).unwrap();
+    let exported = world.cluster().run_cli(&["export", "events"]).unwrap();
     let times = exported
         .lines()
         .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["timestamp"].as_u64().unwrap());
@@ -82,18 +86,21 @@ fn a_node_with_a_wrong_clock_a_slow_disk_and_little_processor_serves_and_one_who
 
     install(&mut world, "sync-error node-3");
     let _refused = client.ingest(&events[..1]);
-    let status = end_of(&mut world.lab_mut().nodes[2], PATIENCE).unwrap();
+    let status = wait_for_exit(&mut world.cluster_mut().nodes[2], PATIENCE).unwrap();
     assert_eq!(status.code(), Some(1), "a failed sync ends the process");
     let seen = world.observe();
-    assert!(seen.iter().any(|one| matches!(one, Observed::Seen { what: Sight::SyncErrors, .. })), "{seen:?}");
+    assert!(
+        seen.iter().any(|one| matches!(one, Observation::Seen { what: ObservationKind::SyncErrors, .. })),
+        "{seen:?}"
+    );
     install(&mut world, "heal all everything");
-    world.lab_mut().wait_ready(PATIENCE).unwrap();
+    world.cluster_mut().wait_ready(PATIENCE).unwrap();
 
     install(&mut world, "disk-read-only node-3");
-    let others = world.lab().client(0);
+    let others = world.cluster().client(0);
     let more: Vec<_> = (0..50).map(|n| event(&format!("after-{n}"), n)).collect();
     while !others.ingest(&more).is_ok_and(|outcomes| outcomes.iter().all(|o| o == "accepted" || o == "duplicate")) {}
     install(&mut world, "heal all everything");
-    world.lab_mut().wait_ready(PATIENCE).unwrap();
-    world.lab().docent(&["verify"]).unwrap();
+    world.cluster_mut().wait_ready(PATIENCE).unwrap();
+    world.cluster().run_cli(&["verify"]).unwrap();
 }

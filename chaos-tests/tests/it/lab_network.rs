@@ -1,13 +1,13 @@
 //! Tests the test cluster's own network faults. Partitions, packet loss and delays must behave as requested, and must
 //! leave nothing behind on the machine.
 
-use docent_chaos::lab::net::{self, Home, Network};
-use docent_chaos::lab::rules::{Lag, Rules};
-use docent_chaos::lab::tool::run;
-use docent_chaos::lab::world::LabWorld;
-use docent_chaos::lab::{self, Abilities, Options, cage, disk};
-use docent_trial::history::{Observed, Sight};
-use docent_trial::{Applied, Fault, Group, Member, World};
+use docent_chaos::test_cluster::backend::LocalBackend;
+use docent_chaos::test_cluster::host_tools::run;
+use docent_chaos::test_cluster::network::{self, BridgeNetwork, NetworkNamespace};
+use docent_chaos::test_cluster::network_rules::{NetworkRules, PacketDelay};
+use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions, cgroup, disk};
+use docent_trial::history::{Observation, ObservationKind};
+use docent_trial::{Fault, FaultBackend, GroupName, InjectionResult, MemberName};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -70,9 +70,13 @@ except ConnectionError: print('reset')
 ";
 
 /// Starts a Python script in a network namespace, and waits until it prints `ready`.
-fn start(home: &Home, script: &str, argument: &str) -> (std::process::Child, BufReader<std::process::ChildStdout>) {
+fn start(
+    home: &NetworkNamespace,
+    script: &str,
+    argument: &str,
+) -> (std::process::Child, BufReader<std::process::ChildStdout>) {
     let mut child = Command::new("nsenter")
-        .arg(format!("--net={}", home.file().display()))
+        .arg(format!("--net={}", home.path().display()))
         .args(["python3", "-c", script, argument])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -95,7 +99,7 @@ fn rest(started: (std::process::Child, BufReader<std::process::ChildStdout>)) ->
 }
 
 /// Sends `count` packets and returns the sequence number and latency, in microseconds, of each that arrives.
-fn arrivals(from: &Home, to: &Home, count: usize) -> Vec<(usize, u64)> {
+fn arrivals(from: &NetworkNamespace, to: &NetworkNamespace, count: usize) -> Vec<(usize, u64)> {
     let listener = start(to, LISTEN, "");
     from.run(&["python3", "-c", SEND, &to.address.to_string(), &count.to_string()], "").unwrap();
     let pair = |line: &str| {
@@ -105,49 +109,53 @@ fn arrivals(from: &Home, to: &Home, count: usize) -> Vec<(usize, u64)> {
     rest(listener).lines().map(pair).collect()
 }
 
-fn network(count: usize) -> (tempfile::TempDir, Network, Vec<Home>) {
+fn network(count: usize) -> (tempfile::TempDir, BridgeNetwork, Vec<NetworkNamespace>) {
     let dir = tempfile::tempdir().unwrap();
-    let mut network = Network::build(dir.path()).unwrap();
-    (0..count).for_each(|_| drop(network.add().unwrap()));
-    let homes = network.homes().to_vec();
+    let mut network = BridgeNetwork::build(dir.path()).unwrap();
+    (0..count).for_each(|_| drop(network.add_namespace().unwrap()));
+    let homes = network.namespaces().to_vec();
     (dir, network, homes)
 }
 
 #[test]
 fn a_cut_is_one_way_unless_both_are_asked_and_ends_with_its_rule() {
-    let abilities = Abilities::here();
+    let abilities = HostCapabilities::detect();
     if is_skipped(&abilities.network) {
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, homes) = network(3);
     let [a, b, c] = &homes[..] else { panic!("three were asked for") };
-    let count = |from: &Home, to: &Home| arrivals(from, to, 20).len();
+    let count = |from: &NetworkNamespace, to: &NetworkNamespace| arrivals(from, to, 20).len();
     assert_eq!((count(a, b), count(b, a)), (20, 20));
-    network.set(Rules { cut: [(a.address, b.address)].into(), ..Rules::default() }).unwrap();
+    network
+        .set_rules(NetworkRules { partitioned: [(a.address, b.address)].into(), ..NetworkRules::default() })
+        .unwrap();
     assert_eq!((count(a, b), count(b, a), count(a, c), count(c, b)), (0, 20, 20, 20));
-    assert_eq!(network.lost().unwrap(), 20);
+    assert_eq!(network.dropped_packets().unwrap(), 20);
     let both = [(a.address, b.address), (b.address, a.address)].into();
-    network.set(Rules { cut: both, ..Rules::default() }).unwrap();
+    network.set_rules(NetworkRules { partitioned: both, ..NetworkRules::default() }).unwrap();
     assert_eq!((count(a, b), count(b, a)), (0, 0));
-    network.set(Rules::default()).unwrap();
+    network.set_rules(NetworkRules::default()).unwrap();
     assert_eq!((count(a, b), count(b, a)), (20, 20));
-    assert_eq!(network.lost().unwrap(), 60, "what rules dropped is counted also when they are gone");
+    assert_eq!(network.dropped_packets().unwrap(), 60, "what rules dropped is counted also when they are gone");
 }
 
 #[test]
 fn as_many_packets_are_lost_as_was_asked_and_a_bounded_sender_sends_no_more() {
-    if is_skipped(&Abilities::here().network) {
+    if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, homes) = network(2);
     let [a, b] = &homes[..] else { panic!("two were asked for") };
-    network.set(Rules { loss: [((a.address, b.address), 30)].into(), ..Rules::default() }).unwrap();
+    network
+        .set_rules(NetworkRules { loss_percent: [((a.address, b.address), 30)].into(), ..NetworkRules::default() })
+        .unwrap();
     let lost = 3_000 - arrivals(a, b, 3_000).len();
     // Six standard deviations of a binomial distribution: 6 * sqrt(3000 * 0.3 * 0.7) = 151.
     assert!((749..=1_051).contains(&lost), "{lost} of 3000 were lost at 30 %");
-    network.set(Rules { rate: [(a.address, 50)].into(), ..Rules::default() }).unwrap();
+    network.set_rules(NetworkRules { rate_limits: [(a.address, 50)].into(), ..NetworkRules::default() }).unwrap();
     let arrived = arrivals(a, b, 3_000).len();
     assert!((5..1_500).contains(&arrived), "{arrived} of 3000 kB arrived at 50 kB/s");
     assert_eq!(arrivals(b, a, 100).len(), 100, "the other one is not bounded");
@@ -155,28 +163,31 @@ fn as_many_packets_are_lost_as_was_asked_and_a_bounded_sender_sends_no_more() {
 
 #[test]
 fn late_packets_are_no_earlier_than_asked_come_in_order_and_overtake_and_repeat_only_where_asked() {
-    if is_skipped(&Abilities::here().lag) {
+    if is_skipped(&HostCapabilities::detect().packet_delay) {
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, homes) = network(2);
     let [a, b] = &homes[..] else { panic!("two were asked for") };
-    let mut with =
-        |lag: Lag| network.set(Rules { lag: [((a.address, b.address), lag)].into(), ..Rules::default() }).unwrap();
-    with(Lag { delay_ms: 40, jitter_ms: 10, ..Lag::default() });
+    let mut with = |lag: PacketDelay| {
+        network
+            .set_rules(NetworkRules { delays: [((a.address, b.address), lag)].into(), ..NetworkRules::default() })
+            .unwrap()
+    };
+    with(PacketDelay { delay_ms: 40, jitter_ms: 10, ..PacketDelay::default() });
     let late = arrivals(a, b, 300);
     assert_eq!(late.len(), 300);
     assert!(late.iter().all(|(_, us)| *us >= 30_000), "{late:?}");
     assert!(late.is_sorted_by_key(|(number, _)| *number), "jitter alone keeps the order");
     assert!(arrivals(b, a, 20).len() == 20);
-    with(Lag { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..Lag::default() });
+    with(PacketDelay { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..PacketDelay::default() });
     let mixed = arrivals(a, b, 400);
     // Six standard deviations: 6 * sqrt(400 * 0.25 * 0.75) = 52.
     assert!((448..=552).contains(&mixed.len()), "{} of 400 with a quarter twice", mixed.len());
     let early = mixed.iter().filter(|(_, us)| *us < 40_000).count();
     assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "{early} overtook");
-    network.set(Rules::default()).unwrap();
-    let (repeated, reordered) = network.repeated_and_reordered();
+    network.set_rules(NetworkRules::default()).unwrap();
+    let (repeated, reordered) = network.duplicated_and_reordered();
     assert_eq!(repeated as usize, mixed.len() - 400);
     assert!(reordered > 0);
     assert_eq!(arrivals(a, b, 50).len(), 50, "the way without a forwarder is open again");
@@ -184,24 +195,24 @@ fn late_packets_are_no_earlier_than_asked_come_in_order_and_overtake_and_repeat_
 
 #[test]
 fn a_reset_ends_a_connection_at_both_of_its_ends() {
-    if is_skipped(&Abilities::here().network) {
+    if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let (_dir, network, homes) = network(2);
     let [a, b] = &homes[..] else { panic!("two were asked for") };
     let server = start(b, ACCEPT, "");
     let client = start(a, CONNECT, &b.address.to_string());
-    network.reset(a).unwrap();
+    network.reset_connections(a).unwrap();
     assert_eq!((rest(client).trim(), rest(server).trim()), ("reset", "reset"));
 }
 
 #[test]
 fn what_a_killed_lab_left_is_removed_by_the_next_one_and_what_lives_is_not() {
-    if is_skipped(&Abilities::here().network) {
+    if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let mut gone = Command::new("true").spawn().unwrap();
     gone.wait().unwrap();
     let (dead, space) = (gone.id(), format!("dl{}an0", gone.id()));
@@ -210,49 +221,49 @@ fn what_a_killed_lab_left_is_removed_by_the_next_one_and_what_lives_is_not() {
     let net = format!("--net=/run/netns/{space}");
     let mut member = Command::new("nsenter").args([&net, "sleep", "1000"]).spawn().unwrap();
     let (_dir, living, _) = network(1);
-    assert_eq!(net::left_by(dead).unwrap(), Vec::<String>::new());
+    assert_eq!(network::leftovers_for_pid(dead).unwrap(), Vec::<String>::new());
     assert!(!member.wait().unwrap().success(), "a member of a killed lab is ended");
-    assert_eq!(net::left_by(std::process::id()).unwrap().len(), 3, "a namespace, its cable, a bridge");
+    assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap().len(), 3, "a namespace, its cable, a bridge");
     drop(living);
-    assert_eq!(net::left_by(std::process::id()).unwrap(), Vec::<String>::new());
+    assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap(), Vec::<String>::new());
 }
 
-fn until<T>(what: &str, world: &mut LabWorld, mut look: impl FnMut(&mut LabWorld) -> Option<T>) -> T {
+fn until<T>(what: &str, world: &mut LocalBackend, mut look: impl FnMut(&mut LocalBackend) -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = look(world) {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", world.lab().logs(15));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", world.cluster().log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
 
-fn leader(world: &mut LabWorld, group: Group) -> Option<Member> {
-    world.scene().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
+fn leader(world: &mut LocalBackend, group: GroupName) -> Option<MemberName> {
+    world.cluster_roles().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
 }
 
 /// Parses and injects a fault, and returns the affected members.
-fn install(world: &mut LabWorld, fault: &str) -> Vec<Member> {
-    match world.apply(&fault.parse::<Fault>().unwrap(), 7) {
-        Applied::Installed { on, .. } => on.into_iter().collect(),
+fn install(world: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
+    match world.inject(&fault.parse::<Fault>().unwrap(), 7) {
+        InjectionResult::Installed { on, .. } => on.into_iter().collect(),
         other => panic!("{fault}: {other}"),
     }
 }
 
 #[test]
 fn a_leader_that_is_cut_off_acks_nothing_is_replaced_and_follows_after_healing() {
-    if is_skipped(&Abilities::here().network) {
+    if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let mut world = LabWorld::start(&Options::default()).unwrap();
-    println!("{}", world.abilities());
-    let group = Group::Users(0);
+    let mut world = LocalBackend::start(&TestClusterOptions::default()).unwrap();
+    println!("{}", world.capabilities());
+    let group = GroupName::Users(0);
     let old = until("a leader", &mut world, |world| leader(world, group));
     install(&mut world, "partition leader-of:users/0 from rest");
     let new = until("another leader", &mut world, |world| leader(world, group).filter(|now| *now != old));
     // Clients can still reach the old leader, but it has no quorum, so it must not acknowledge any write.
-    let client = world.lab().client(old.number as usize - 1);
+    let client = world.cluster().client(old.number as usize - 1);
     let event = |user: usize| json!({ "event_id": format!("cut-{user}"), "user_id": format!("u{user}"), "item_id": "i1", "type": "like" });
     let events: Vec<_> = (0..40).map(event).collect();
     let (status, body) = client.post("/v1/events", &json!({ "events": events })).unwrap();
@@ -260,21 +271,22 @@ fn a_leader_that_is_cut_off_acks_nothing_is_replaced_and_follows_after_healing()
     assert!(status != 200 || results.iter().all(|result| result["outcome"] != "accepted"), "{status} {body}");
     let seen = world.observe();
     assert!(
-        seen.iter().any(|one| matches!(one, Observed::Seen { what: Sight::MessagesLost, count } if *count > 0)),
+        seen.iter()
+            .any(|one| matches!(one, Observation::Seen { what: ObservationKind::MessagesLost, count } if *count > 0)),
         "{seen:?}"
     );
     install(&mut world, "heal all network");
-    world.lab_mut().wait_ready(PATIENCE).unwrap();
+    world.cluster_mut().wait_ready(PATIENCE).unwrap();
     until("its return", &mut world, |world| {
-        let gauges = world.scene();
+        let gauges = world.cluster_roles();
         let is_back = gauges.actors.iter().any(|actor| actor.member == old && actor.holds.contains(&group));
         (is_back && leader(world, group).is_some()).then_some(())
     });
-    world.lab().docent(&["verify"]).unwrap();
+    world.cluster().run_cli(&["verify"]).unwrap();
     println!("{old} was cut off, {new} led after it");
     install(&mut world, "cpu node-1 50%");
     drop(world);
     let pid = std::process::id();
-    assert_eq!(net::left_by(pid).unwrap(), Vec::<String>::new());
-    assert!(cage::left_by(pid).is_empty() && disk::left_by(pid).is_empty());
+    assert_eq!(network::leftovers_for_pid(pid).unwrap(), Vec::<String>::new());
+    assert!(cgroup::leftovers_for_pid(pid).is_empty() && disk::leftovers_for_pid(pid).is_empty());
 }

@@ -1,20 +1,27 @@
 //! Tests power loss: the test cluster really discards unsynced data, and Docent still loses no acknowledged write.
 
-use docent_chaos::client::Client;
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::disk::{self, Shelf};
-use docent_chaos::lab::world::LabWorld;
-use docent_chaos::lab::{self, Abilities, Options};
-use docent_chaos::traffic::{Load, Traffic, event};
-use docent_trial::history::{Observed, Sight};
-use docent_trial::{Applied, World};
+use docent_chaos::client::NodeClient;
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::backend::LocalBackend;
+use docent_chaos::test_cluster::disk::{self, DiskImages};
+use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec, event};
+use docent_trial::history::{Observation, ObservationKind};
+use docent_trial::{FaultBackend, InjectionResult};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const LOAD: Load = Load { events: 1.0, batch: 1, queries: 1.0, n: 10, users: 500, items: 300 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 1.0,
+    batch_size: 1,
+    queries_per_s: 1.0,
+    page_size: 10,
+    user_count: 500,
+    item_count: 300,
+};
 const BATCH: u64 = 10;
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -42,9 +49,9 @@ fn writer(path: &Path, how: &str) -> (Child, BufReader<ChildStdout>) {
 
 /// Returns the number of records that a writer acknowledged before a power loss, and the number that survived it.
 fn acked_and_kept(how: &str) -> (u64, u64) {
-    let dir = disk::workshop().unwrap();
-    let shelf = Shelf::build(&dir.path().join("images")).unwrap();
-    let disk = shelf.disk(dir.path(), "fake").unwrap();
+    let dir = disk::create_work_dir().unwrap();
+    let shelf = DiskImages::mount(&dir.path().join("images")).unwrap();
+    let disk = shelf.create_disk(dir.path(), "fake").unwrap();
     let path = disk.root().join("records");
     let (mut child, mut output) = writer(&path, how);
     let mut line = String::new();
@@ -56,18 +63,18 @@ fn acked_and_kept(how: &str) -> (u64, u64) {
     child.wait().unwrap();
     let acked = output.lines().map_while(Result::ok).last().map_or(499, |last| last.parse().unwrap()) + 1;
     let loss = disk.lose_power(false).unwrap();
-    assert!(how == "synced" || loss.files > 0, "the lab says what it took");
+    assert!(how == "synced" || loss.damaged_files > 0, "the lab says what it took");
     let kept = std::fs::read_to_string(&path).unwrap();
     (acked, kept.lines().count() as u64)
 }
 
 #[test]
 fn a_writer_that_acks_without_a_sync_is_caught_and_one_that_syncs_is_not() {
-    if let Err(why) = &Abilities::here().disks {
+    if let Err(why) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {why}");
         return;
     }
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     let (acked, kept) = acked_and_kept("unsynced");
     assert!(kept < acked, "all {acked} records that were never synced survived the loss of power");
     let (acked, kept) = acked_and_kept("synced");
@@ -80,14 +87,15 @@ fn rounds(usually: u64) -> u64 {
     given.unwrap_or(usually)
 }
 
-fn install(world: &mut LabWorld, fault: &str) {
-    let applied = world.apply(&fault.parse().unwrap(), 7);
-    assert!(matches!(applied, Applied::Installed { .. }), "{fault}: {applied}");
+fn install(world: &mut LocalBackend, fault: &str) {
+    let applied = world.inject(&fault.parse().unwrap(), 7);
+    assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
 
 /// Sends events through every node, and cuts the power while they are in flight. Returns the number of batches sent.
-fn lose_power_at_work(world: &mut LabWorld, traffic: &Traffic<'_>, round: u64) -> u64 {
-    let clients: Vec<Client> = (0..world.lab().nodes.len()).map(|place| world.lab().client(place)).collect();
+fn lose_power_at_work(world: &mut LocalBackend, traffic: &TrafficGenerator<'_>, round: u64) -> u64 {
+    let clients: Vec<NodeClient> =
+        (0..world.cluster().nodes.len()).map(|place| world.cluster().client(place)).collect();
     let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for client in clients.iter().chain(&clients) {
@@ -96,7 +104,7 @@ fn lose_power_at_work(world: &mut LabWorld, traffic: &Traffic<'_>, round: u64) -
                 loop {
                     let events = batch(round, next.fetch_add(1, Ordering::Relaxed));
                     let outcomes = client.ingest(&events);
-                    traffic.ledger().note_all(&events, outcomes.as_ref().ok().map(Vec::as_slice));
+                    traffic.acked_events().record_batch(&events, outcomes.as_ref().ok().map(Vec::as_slice));
                     acked.fetch_add(1, Ordering::Relaxed);
                     if outcomes.is_err() {
                         return;
@@ -124,41 +132,41 @@ fn batch(round: u64, number: u64) -> Vec<serde_json::Value> {
 /// Set `DOCENT_ROUNDS=50` for the full-length test.
 #[test]
 fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked() {
-    if let Err(why) = &Abilities::here().disks {
+    if let Err(why) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {why}");
         return;
     }
-    let mut world = LabWorld::start(&Options::default()).unwrap();
-    let gateways = Gateways::new(&[]);
-    let traffic = Traffic::new("before", &gateways, LOAD);
-    traffic.seed(&world.lab().client(0), 4).unwrap();
+    let mut world = LocalBackend::start(&TestClusterOptions::default()).unwrap();
+    let gateways = GatewayPool::new(&[]);
+    let traffic = TrafficGenerator::new("before", &gateways, LOAD);
+    traffic.seed_histories(&world.cluster().client(0), 4).unwrap();
     let (mut lost, mut torn) = (0, 0);
     for round in 0..rounds(2) {
         let sent = lose_power_at_work(&mut world, &traffic, round);
         install(&mut world, "restart all");
-        world.lab_mut().wait_ready(PATIENCE).unwrap();
+        world.cluster_mut().wait_ready(PATIENCE).unwrap();
         traffic
-            .ledger()
-            .audit(world.lab())
-            .unwrap_or_else(|error| panic!("round {round}: {error:#}\n{}", world.lab().logs(20)));
+            .acked_events()
+            .audit(world.cluster())
+            .unwrap_or_else(|error| panic!("round {round}: {error:#}\n{}", world.cluster().log_tails(20)));
         // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in sent.saturating_sub(8)..sent {
-            traffic.ledger().send(&world.lab().client(number as usize % 3), &batch(round, number)).unwrap();
+            traffic.acked_events().send(&world.cluster().client(number as usize % 3), &batch(round, number)).unwrap();
         }
         for seen in world.observe() {
             match seen {
-                Observed::Seen { what: Sight::LostUnsyncedWrites, count } => lost += count,
-                Observed::Seen { what: Sight::TornWrites, count } => torn += count,
+                Observation::Seen { what: ObservationKind::LostUnsyncedWrites, count } => lost += count,
+                Observation::Seen { what: ObservationKind::TornWrites, count } => torn += count,
                 _ => {}
             }
         }
     }
-    traffic.ledger().audit(world.lab()).unwrap();
-    world.lab().docent(&["verify"]).unwrap();
+    traffic.acked_events().audit(world.cluster()).unwrap();
+    world.cluster().run_cli(&["verify"]).unwrap();
     assert!(lost > 0, "no file lost anything: the test proves nothing");
     println!(
         "{} rounds, {lost} files lost what was not synced, {torn} torn, {} events acked",
         rounds(2),
-        traffic.ledger().acked()
+        traffic.acked_events().acked_count()
     );
 }

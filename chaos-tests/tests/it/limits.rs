@@ -1,8 +1,8 @@
 //! Requests whose cost could be out of proportion to their size, and filters over values of the wrong type.
 
-use crate::steering::{eventually, must};
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use crate::business_rules::{eventually, must};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
 /// The number of large items. Together they exceed the size that a single write may change.
@@ -11,16 +11,16 @@ const LARGE_ITEMS: usize = 80;
 #[test]
 fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
     let node_settings = format!("gateway.memory_bytes_max = {}", 32 << 20);
-    let options = Options {
+    let options = TestClusterOptions {
         nodes: 1,
         coordinators: 1,
         replication: 1,
         user_shards: 1,
         item_shards: 1,
         node_settings,
-        ..Options::default()
+        ..TestClusterOptions::default()
     };
-    let lab = Lab::start(&options).unwrap();
+    let lab = TestCluster::start(&options).unwrap();
     let client = lab.client(0);
 
     a_comparison_with_values_of_another_type_warns(&client);
@@ -29,7 +29,7 @@ fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
     a_patch_of_many_large_items_is_applied_in_order(&client);
 }
 
-fn a_comparison_with_values_of_another_type_warns(client: &Client) {
+fn a_comparison_with_values_of_another_type_warns(client: &NodeClient) {
     let cheap = || client.post("/v1/recommend", &json!({ "user_id": "u", "filter": "price < 20" }));
     must(client.put("/v1/items/spork", &json!({ "attributes": { "price": "2.50 EUR" } })));
     eventually("popularity is counted", || cheap().unwrap().0 == 200);
@@ -38,11 +38,11 @@ fn a_comparison_with_values_of_another_type_warns(client: &Client) {
 
     must(client.put("/v1/items/spork", &json!({ "attributes": { "price": 2.5 } })));
     let answer = must(cheap());
-    assert_eq!(ids(&answer), ["spork"]);
+    assert_eq!(item_ids(&answer), ["spork"]);
     assert!(!answer["warnings"].to_string().contains("is compared with"), "{answer}");
 }
 
-fn put_large_items(client: &Client) {
+fn put_large_items(client: &NodeClient) {
     let text = "x".repeat(2_000);
     let attributes: serde_json::Map<String, Value> = (0..60).map(|at| (format!("a{at}"), json!(text))).collect();
     for first in (0..LARGE_ITEMS).step_by(20) {
@@ -53,7 +53,7 @@ fn put_large_items(client: &Client) {
 }
 
 /// Each query reads a pool of 50 items, 6 MB, and returns one of them.
-fn a_batch_does_not_wait_for_its_own_memory(client: &Client) {
+fn a_batch_does_not_wait_for_its_own_memory(client: &NodeClient) {
     let caps = json!([{ "by": "a0", "max": 1 }]);
     let query = json!({ "user_id": "u", "n": 1, "diversity": 0.5, "caps": caps, "deadline_ms": 20_000 });
     let answer = must(client.post("/v1/recommend:batch", &json!({ "queries": vec![query; 6] })));
@@ -62,7 +62,7 @@ fn a_batch_does_not_wait_for_its_own_memory(client: &Client) {
     }
 }
 
-fn a_patch_of_many_large_items_is_applied_in_order(client: &Client) {
+fn a_patch_of_many_large_items_is_applied_in_order(client: &NodeClient) {
     let change = |at: usize| json!({ "item_id": format!("i{}", at % LARGE_ITEMS), "title": at.to_string() });
     let mut changes: Vec<Value> = (0..LARGE_ITEMS + 2).map(change).collect();
     changes.push(json!({ "item_id": "unknown" }));

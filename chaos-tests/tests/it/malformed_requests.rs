@@ -1,6 +1,6 @@
 //! Malformed requests are counted once each, and write nothing to the log.
 
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -17,9 +17,15 @@ fn send(address: &str, bytes: &[u8]) {
 
 #[test]
 fn malformed_requests_are_counted_and_not_logged() {
-    let options =
-        Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 1, item_shards: 1, ..Options::default() };
-    let lab = Lab::start(&options).unwrap();
+    let options = TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 1,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    };
+    let lab = TestCluster::start(&options).unwrap();
     let client = lab.client(0);
     let address = &lab.addresses()[0];
     let unparsed =
@@ -29,7 +35,7 @@ fn malformed_requests_are_counted_and_not_logged() {
     let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let unasked_ping_ack = [0, 0, 8, 6, 1, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     send(address, &[&preface[..], &empty_settings, &unasked_ping_ack].concat());
-    assert!(!lab.logs(1_000).contains("PING"), "{}", lab.logs(10));
+    assert!(!lab.log_tails(1_000).contains("PING"), "{}", lab.log_tails(10));
 
     assert_eq!(client.get("/v1/items/unknown").unwrap().0, 404);
     assert_eq!(client.get("/no/such/path").unwrap().0, 404);

@@ -1,9 +1,9 @@
 //! Models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like, and the
 //! schema defines both.
 
-use docent_chaos::client::Client;
+use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn ids(answer: &Value) -> Vec<&str> {
 
 #[test]
 fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let mut events = Vec::new();
     for number in 0..8 {
@@ -39,7 +39,7 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     events.push(event("m1", "opera", "rating", Some(5.0), 1));
     let count = events.len();
     assert_eq!(client.ingest(&events).unwrap(), vec!["accepted"; count]);
-    let train = || drop(lab.docent(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap());
+    let train = || drop(lab.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap());
     train();
     let answer = client.recommend("d9", 10).unwrap();
     let place = |id: &str| ids(&answer).iter().position(|found| *found == id).unwrap_or(usize::MAX);
@@ -70,29 +70,29 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     assert_eq!(client.delete(&path).unwrap(), (200, json!({ "events": 1 })));
     assert_eq!(client.delete(&path).unwrap().0, 404);
     assert!(reasons("m1").unwrap().contains("opera"));
-    lab.docent(&["users", "forget", "m1", "--item", "opera"]).unwrap();
-    assert_eq!(lab.docent(&["users", "events", "m1"]).unwrap().trim(), "");
+    lab.run_cli(&["users", "delete-events", "m1", "--item", "opera"]).unwrap();
+    assert_eq!(lab.run_cli(&["users", "events", "m1"]).unwrap().trim(), "");
 }
 
 /// Replaces `from` with `to` in the schema and applies it. Returns the CLI's output for the dry run and the real one.
-fn reschema(lab: &Lab, dir: &Path, from: &str, to: &str) -> String {
-    let shown = lab.docent(&["schema", "show"]).unwrap();
+fn reschema(lab: &TestCluster, dir: &Path, from: &str, to: &str) -> String {
+    let shown = lab.run_cli(&["schema", "show"]).unwrap();
     assert!(shown.contains(from), "{shown}");
     let file = dir.join("schema.toml");
     std::fs::write(&file, shown.replace(from, to)).unwrap();
     let file = file.to_str().unwrap();
-    let tried = lab.docent(&["schema", "apply", file, "--dry-run"]).unwrap();
+    let tried = lab.run_cli(&["schema", "apply", file, "--dry-run"]).unwrap();
     assert!(tried.contains("nothing was changed") && !tried.contains("at least"), "{tried}");
-    tried + &lab.docent(&["schema", "apply", file]).unwrap()
+    tried + &lab.run_cli(&["schema", "apply", file]).unwrap()
 }
 
-fn shows(client: &Client, user: &str, item: &str) -> bool {
+fn shows(client: &NodeClient, user: &str, item: &str) -> bool {
     ids(&client.recommend(user, 1_000).unwrap()).contains(&item)
 }
 
 /// Waits until a node recommends the new items to an unknown user. Its item replicas may briefly lag behind an
 /// acknowledged write, and a missing item would be mistaken for a hidden one.
-fn await_items(client: &Client, items: &[&str]) {
+fn await_items(client: &NodeClient, items: &[&str]) {
     let start = std::time::Instant::now();
     while !items.iter().all(|item| shows(client, "stranger", item)) {
         assert!(start.elapsed() < GUARD, "{items:?} never came");
@@ -101,7 +101,7 @@ fn await_items(client: &Client, items: &[&str]) {
 
 #[test]
 fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it_back_gives_the_same_model() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let (client, dir) = (lab.client(0), tempfile::tempdir().unwrap());
     // Ratings range from 3 to 5 in half stars, so a fifth of them are exactly 3.5.
     let rating = |n: u64| {
@@ -117,8 +117,11 @@ fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it
     client.ingest(&[event("r", "just so", "rating", Some(3.5), 1)]).unwrap();
     let train = || {
         let job = jobs::start(&client, &json!({ "dim": 8, "epochs": 3, "holdout": 0.1 })).unwrap();
-        let ended = jobs::finished(&client, job, GUARD).unwrap();
-        (ended["schema"].as_u64().unwrap(), jobs::part_hashes(&client, ended["version"].as_u64().unwrap()).unwrap())
+        let ended = jobs::wait_for_success(&client, job, GUARD).unwrap();
+        (
+            ended["schema_revision"].as_u64().unwrap(),
+            jobs::part_hashes(&client, ended["version"].as_u64().unwrap()).unwrap(),
+        )
     };
     let (revision, first) = train();
     assert!(!shows(&client, "r", "just so"));
@@ -137,7 +140,7 @@ fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it
 
 #[test]
 fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let now = |item: &str, kind: &str| json!({ "user_id": "vo", "item_id": item, "type": kind });
     let long_ago =
@@ -153,7 +156,7 @@ fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
 
 #[test]
 fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let (client, dir) = (lab.client(0), tempfile::tempdir().unwrap());
     let sniff = |n: u64| event(&format!("s{n}"), "truffle", "sniff", None, n);
     let (status, answer) = client.post("/v1/events", &json!({ "events": [sniff(1), sniff(2)] })).unwrap();
@@ -165,17 +168,17 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
 
     let file = dir.path().join("events.csv");
     std::fs::write(&file, "user_id,item_id,type\ns3,truffle,sniff\ns4,truffle,sniff\ns5,truffle,view\n").unwrap();
-    let imported = lab.docent(&["--output", "json", "import", "csv", file.to_str().unwrap()]).unwrap();
-    let remarks = serde_json::from_str::<Value>(&imported).unwrap()["sources"][0]["remarks"].to_string();
+    let imported = lab.run_cli(&["--output", "json", "import", "csv", file.to_str().unwrap()]).unwrap();
+    let remarks = serde_json::from_str::<Value>(&imported).unwrap()["sources"][0]["warnings"].to_string();
     assert!(remarks.contains("sniff") && remarks.contains("is not declared") && remarks.contains(":2"), "{imported}");
 
     let start = std::time::Instant::now();
-    let told = || lab.docent(&["status"]).unwrap();
+    let told = || lab.run_cli(&["status"]).unwrap();
     while !(told().contains("\"sniff\"") && told().contains("docent schema apply")) {
         assert!(start.elapsed() < GUARD, "{}", told());
     }
-    let refused =
-        jobs::start(&client, &json!({ "dim": 4, "holdout": 0.0 })).and_then(|job| jobs::finished(&client, job, GUARD));
+    let refused = jobs::start(&client, &json!({ "dim": 4, "holdout": 0.0 }))
+        .and_then(|job| jobs::wait_for_success(&client, job, GUARD));
     let users = |job: &Value| {
         let (_, listed) = client.get("/v1/models").unwrap();
         let models = listed["models"].as_array().unwrap().clone();
@@ -192,7 +195,7 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
 /// There are two taste groups, and one user who likes items of both.
 #[test]
 fn what_is_like_something_disliked_is_shown_less() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let mut events = Vec::new();
     for (taste, fans) in [("jazz", 0..30), ("metal", 30..60)] {
@@ -205,7 +208,7 @@ fn what_is_like_something_disliked_is_shown_less() {
     events.extend(["jazz0", "jazz1", "metal0", "metal1"].map(|item| event("both", item, "like", None, 1)));
     client.ingest(&events).unwrap();
     for algorithm in ["ials", "graph", "blend", "hybrid"] {
-        lab.docent(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
+        lab.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
         let shown = |taste: &str| {
             let answer = client.recommend("both", 6).unwrap();
             ids(&answer)
@@ -227,13 +230,13 @@ fn what_is_like_something_disliked_is_shown_less() {
 
 #[test]
 fn a_visitor_who_logs_in_brings_the_history_along_once() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let like =
         |id: &str, user: &str, item: &str| json!({ "event_id": id, "user_id": user, "item_id": item, "type": "like" });
     let events = [like("1", "visitor", "lamp"), like("2", "visitor", "desk"), like("3", "anna", "sofa")];
     client.ingest(&events).unwrap();
-    lab.docent(&["users", "block", "visitor", "mirror"]).unwrap();
+    lab.run_cli(&["users", "block", "visitor", "mirror"]).unwrap();
     let merge =
         |from: &str, into: &str| client.post(&format!("/v1/users/{into}/merge"), &json!({ "from": from })).unwrap();
     assert_eq!(merge("visitor", "anna"), (200, json!({ "events": 2, "not_collected": 0 })));
@@ -268,12 +271,12 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     assert_eq!(user("anna")["consent"], opt_out);
     // Erasure covers all of a person's ids. Resent events must not restore anything, even though they have no
     // timestamps.
-    lab.docent(&["users", "delete", "anna"]).unwrap();
+    lab.run_cli(&["users", "delete", "anna"]).unwrap();
     let queue = [like("2", "visitor", "desk"), like("4", "visitor", "rug")];
     assert_eq!(other.ingest(&queue).unwrap(), ["erased", "erased"]);
     assert_eq!((client.get("/v1/users/visitor").unwrap().0, client.get("/v1/users/anna").unwrap().0), (404, 404));
     assert!(
-        lab.docent(&["users", "merge", "berta", "--into", "carla"])
+        lab.run_cli(&["users", "merge", "berta", "--into", "carla"])
             .unwrap()
             .contains("3 events of berta moved to carla")
     );
@@ -281,7 +284,7 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
 
 #[test]
 fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     let attributes = json!({ "price": 9.5, "new": true, "colours": ["red", "blue"], "where": [52.5, 13.4] });
     assert_eq!(client.put("/v1/items/lamp", &json!({ "attributes": attributes })).unwrap().0, 200);
@@ -291,10 +294,10 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
 
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let schema = lab.docent(&["schema", "show"]).unwrap();
+    let schema = lab.run_cli(&["schema", "show"]).unwrap();
     std::fs::write(path("schema.toml"), schema.replace("[item_attributes]", "[item_attributes]\nprice = \"number\""))
         .unwrap();
-    let told = lab.docent(&["schema", "apply", &path("schema.toml")]).unwrap();
+    let told = lab.run_cli(&["schema", "apply", &path("schema.toml")]).unwrap();
     assert!(told.contains("item attribute price: new, number"), "{told}");
     let other = lab.client(2);
     for (status, price) in [(200, json!(12)), (200, json!("13.5")), (400, json!("N/A")), (400, json!([1, 2]))] {
@@ -305,7 +308,7 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
     assert_eq!(lamp()["attributes"]["price"], "13.5");
     assert_eq!(client.put("/v1/items/lamp", &lamp()).unwrap().0, 200, "what GET says PUT takes");
     std::fs::write(path("items.csv"), "item_id,price,colour\nrug,20,red\nvase,ask us,blue\n").unwrap();
-    let refused = lab.docent(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
     for text in ["price (number, as declared)", "colour (text)", "items.csv:3: attributes.price", "must be a number"] {
         assert!(refused.contains(text), "{text}: {refused}");
     }

@@ -3,24 +3,31 @@
 //!
 //! The other tests of replica moves share this module's helpers for applying load and waiting for a cluster state.
 
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::traffic::{Load, Report, Traffic};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 400, items: 400 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 45.0,
+    batch_size: 3,
+    queries_per_s: 20.0,
+    page_size: 10,
+    user_count: 400,
+    item_count: 400,
+};
 /// A timeout far longer than a membership change takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) fn options(coordinator_settings: &str) -> Options {
-    Options { coordinator_settings: coordinator_settings.to_owned(), ..Options::default() }
+pub(crate) fn options(coordinator_settings: &str) -> TestClusterOptions {
+    TestClusterOptions { coordinator_settings: coordinator_settings.to_owned(), ..TestClusterOptions::default() }
 }
 
 /// Returns the cluster status from the first running node that responds.
-pub(crate) fn cluster(lab: &Lab) -> Value {
+pub(crate) fn cluster(lab: &TestCluster) -> Value {
     let mut living = lab.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index);
     let answer = |index| lab.client(index).get("/v1/cluster").ok().filter(|(status, _)| *status == 200);
     living.find_map(answer).expect("a living node answers").1
@@ -63,7 +70,7 @@ pub(crate) fn replica_ids(cluster: &Value) -> BTreeSet<u64> {
 }
 
 /// Returns the node id of the test cluster's node `index`. Ids are assigned in join order.
-pub(crate) fn id_of(lab: &Lab, index: usize) -> u64 {
+pub(crate) fn id_of(lab: &TestCluster, index: usize) -> u64 {
     let state = cluster(lab);
     let mut nodes = state["nodes"].as_array().unwrap().iter();
     let node = nodes.find(|node| node["query_addr"] == lab.nodes[index].query_addr.as_str());
@@ -71,14 +78,14 @@ pub(crate) fn id_of(lab: &Lab, index: usize) -> u64 {
 }
 
 /// Waits until the cluster status satisfies the condition, and returns that status.
-pub(crate) fn wait_for(lab: &Lab, what: &str, is_there: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn wait_for(lab: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
         let state = cluster(lab);
         if is_there(&state) {
             return state;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", lab.logs(15));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", lab.log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }
@@ -93,9 +100,14 @@ pub(crate) fn is_at_rest(cluster: &Value) -> bool {
 
 /// Runs `change` under load through the first `nodes` nodes. Asserts that no query or event fails, and that every
 /// acknowledged event is stored.
-pub(crate) fn under_load(lab: &mut Lab, name: &str, nodes: usize, change: impl FnOnce(&mut Lab, &Gateways)) -> Report {
-    let gateways = Gateways::new(&lab.addresses()[..nodes]);
-    let traffic = Traffic::new(name, &gateways, LOAD);
+pub(crate) fn under_load(
+    lab: &mut TestCluster,
+    name: &str,
+    nodes: usize,
+    change: impl FnOnce(&mut TestCluster, &GatewayPool),
+) -> TrafficReport {
+    let gateways = GatewayPool::new(&lab.addresses()[..nodes]);
+    let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(lab, &gateways)));
@@ -104,28 +116,28 @@ pub(crate) fn under_load(lab: &mut Lab, name: &str, nodes: usize, change: impl F
         outcome.unwrap();
         report
     });
-    let Report { queries, events, .. } = &report;
-    assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", lab.logs(10));
+    let TrafficReport { queries, events, .. } = &report;
+    assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", lab.log_tails(10));
     assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "there was no load: {report:#?}");
-    traffic.ledger().audit_of(lab, name).unwrap();
+    traffic.acked_events().audit_with_prefix(lab, name).unwrap();
     report
 }
 
 /// Like [`under_load`], for changes without crashes: every write must also succeed on its first attempt.
-pub(crate) fn under_calm_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab)) {
+pub(crate) fn under_calm_load(lab: &mut TestCluster, name: &str, change: impl FnOnce(&mut TestCluster)) {
     let report = under_load(lab, name, 3, |lab, _| change(lab));
-    assert!(report.refused.is_empty(), "{report:#?}\n{}", lab.logs(10));
+    assert!(report.failed_attempts.is_empty(), "{report:#?}\n{}", lab.log_tails(10));
 }
 
-pub(crate) fn seed_and_train(lab: &Lab) {
-    let gateways = Gateways::new(&[]);
-    Traffic::new("seed", &gateways, LOAD).seed(&lab.client(0), 8).unwrap();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+pub(crate) fn seed_and_train(lab: &TestCluster) {
+    let gateways = GatewayPool::new(&[]);
+    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
 }
 
 #[test]
 fn a_fourth_node_joins_takes_its_share_and_is_drained_again_under_load() {
-    let mut lab = Lab::start(&options("")).unwrap();
+    let mut lab = TestCluster::start(&options("")).unwrap();
     seed_and_train(&lab);
     let before = cluster(&lab);
     under_calm_load(&mut lab, "grow", |lab| {
@@ -142,27 +154,27 @@ fn a_fourth_node_joins_takes_its_share_and_is_drained_again_under_load() {
     assert_eq!(replica_ids(&before).intersection(&replica_ids(&grown)).count(), 36 - 9);
     assert_eq!(lab.client(3).recommend("u5", 10).unwrap()["items"].as_array().unwrap().len(), 10);
 
-    let plan = lab.docent(&["nodes", "drain", "104", "--dry-run", "--output", "json"]).unwrap();
+    let plan = lab.run_cli(&["nodes", "drain", "104", "--dry-run", "--output", "json"]).unwrap();
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!(plan["moves"].as_array().unwrap().len(), 9, "{plan}");
     assert!(is_at_rest(&cluster(&lab)), "a dry run changes nothing");
     under_calm_load(&mut lab, "shrink", |lab| {
-        lab.docent(&["nodes", "drain", "104", "--wait", "--wait-timeout", "60"]).unwrap();
+        lab.run_cli(&["nodes", "drain", "104", "--wait", "--wait-timeout", "60"]).unwrap();
     });
     let shrunk = cluster(&lab);
     assert_even(&shrunk, 101..=103);
     assert_eq!(replica_ids(&grown).intersection(&replica_ids(&shrunk)).count(), 36 - 9, "nine as planned, no more");
-    let refused = lab.docent_output(&["nodes", "drain", "103"]).unwrap();
+    let refused = lab.run_cli_unchecked(&["nodes", "drain", "103"]).unwrap();
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && text.contains("add a node first"), "{text}");
 
     lab.nodes[3].terminate().unwrap();
-    lab.docent(&["nodes", "remove", "104", "--wait", "--wait-timeout", "60"]).unwrap();
+    lab.run_cli(&["nodes", "remove", "104", "--wait", "--wait-timeout", "60"]).unwrap();
     assert_eq!(cluster(&lab)["nodes"].as_array().unwrap().len(), 3);
     lab.nodes[3].start().unwrap();
     let complaint = Instant::now();
-    while !lab.nodes[3].tail(5).contains("was removed") && !lab.nodes[3].tail(5).contains("not a member") {
-        assert!(complaint.elapsed() < PATIENCE, "{}", lab.nodes[3].tail(20));
+    while !lab.nodes[3].log_tail(5).contains("was removed") && !lab.nodes[3].log_tail(5).contains("not a member") {
+        assert!(complaint.elapsed() < PATIENCE, "{}", lab.nodes[3].log_tail(20));
         std::thread::sleep(Duration::from_millis(50)); // between looks at its log
     }
     lab.nodes[3].kill().unwrap();
@@ -170,7 +182,7 @@ fn a_fourth_node_joins_takes_its_share_and_is_drained_again_under_load() {
 
 #[test]
 fn a_wiped_node_is_replaced_by_a_new_one_and_caught_up() {
-    let mut lab = Lab::start(&options("")).unwrap();
+    let mut lab = TestCluster::start(&options("")).unwrap();
     seed_and_train(&lab);
     let lost = id_of(&lab, 2);
     under_load_without_third(&mut lab, lost);
@@ -178,18 +190,18 @@ fn a_wiped_node_is_replaced_by_a_new_one_and_caught_up() {
         is_at_rest(state) && shards(state).all(|shard| !shard["nodes"].as_array().unwrap().contains(&json!(lost)))
     });
     assert!(shards(&state).all(|shard| shard["nodes"].as_array().unwrap().contains(&json!(104))), "{state:#}");
-    lab.docent(&["status", "--wait"]).unwrap();
+    lab.run_cli(&["status", "--wait"]).unwrap();
     let answer = lab.client(3).recommend("u5", 10).unwrap();
     assert_eq!(answer["coverage"]["asked"], answer["coverage"]["answered"], "{answer}");
 }
 
 /// Wipes and removes the third node and adds a new one, while clients keep using the other two.
-fn under_load_without_third(lab: &mut Lab, lost: u64) {
+fn under_load_without_third(lab: &mut TestCluster, lost: u64) {
     under_load(lab, "replace", 2, |lab, _| {
         lab.nodes[2].kill().unwrap();
         std::fs::remove_dir_all(lab.dir().join("node-3")).unwrap();
         wait_for(lab, "the node's death", |state| is_dead(state, lost));
-        lab.docent(&["nodes", "remove", &lost.to_string()]).unwrap();
+        lab.run_cli(&["nodes", "remove", &lost.to_string()]).unwrap();
         lab.add_node().unwrap();
         wait_for(lab, "the node to be forgotten", |state| state["nodes"].as_array().unwrap().len() == 3);
     });

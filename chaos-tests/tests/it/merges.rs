@@ -1,14 +1,21 @@
 //! Merges on a real cluster, together with opt-outs, erasure, backups, exports and crashes.
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-fn one_node() -> Options {
-    Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 4, item_shards: 1, ..Options::default() }
+fn one_node() -> TestClusterOptions {
+    TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 4,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    }
 }
 
 fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
@@ -21,11 +28,11 @@ fn event(user: &str, item: &str) -> Value {
     json!({ "event_id": item, "user_id": user, "item_id": item })
 }
 
-fn merge(client: &Client, visitor: &str, account: &str) -> u16 {
+fn merge(client: &NodeClient, visitor: &str, account: &str) -> u16 {
     client.post(&format!("/v1/users/{account}/merge"), &json!({ "from": visitor })).unwrap().0
 }
 
-fn user(client: &Client, id: &str) -> Option<Value> {
+fn user(client: &NodeClient, id: &str) -> Option<Value> {
     let (status, body) = client.get(&format!("/v1/users/{id}")).unwrap();
     assert!(status == 200 || status == 404, "{body}");
     (status == 200).then_some(body)
@@ -43,13 +50,13 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-fn exported(lab: &Lab, what: &str) -> Vec<Value> {
-    lab.docent(&["export", what]).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+fn exported(lab: &TestCluster, what: &str) -> Vec<Value> {
+    lab.run_cli(&["export", what]).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[test]
 fn a_person_is_one_under_all_ids_whatever_races_with_the_merge() {
-    let lab = Lab::start(&one_node()).unwrap();
+    let lab = TestCluster::start(&one_node()).unwrap();
     let client = lab.client(0);
     racing_opt_outs_are_acknowledged_and_hold(&client);
     merges_in_a_cycle_leave_everybody_erasable(&client);
@@ -59,7 +66,7 @@ fn a_person_is_one_under_all_ids_whatever_races_with_the_merge() {
     an_imported_line_under_an_alias_goes_to_the_account(&lab);
 }
 
-fn racing_opt_outs_are_acknowledged_and_hold(client: &Client) {
+fn racing_opt_outs_are_acknowledged_and_hold(client: &NodeClient) {
     for round in 0..20 {
         let visitor = format!("racing-visitor-{round}");
         let account = format!("racing-account-{round}");
@@ -77,7 +84,7 @@ fn racing_opt_outs_are_acknowledged_and_hold(client: &Client) {
     }
 }
 
-fn merges_in_a_cycle_leave_everybody_erasable(client: &Client) {
+fn merges_in_a_cycle_leave_everybody_erasable(client: &NodeClient) {
     for round in 0..10 {
         let ids = ["a", "b", "c"].map(|letter| format!("cycle-{letter}-{round}"));
         client.ingest(&ids.each_ref().map(|id| event(id, "a"))).unwrap();
@@ -97,7 +104,7 @@ fn merges_in_a_cycle_leave_everybody_erasable(client: &Client) {
     }
 }
 
-fn opt_outs_outlive_an_erasure_under_every_id(client: &Client) {
+fn opt_outs_outlive_an_erasure_under_every_id(client: &NodeClient) {
     let in_a_minute = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 60_000;
     let new_event = |id: &str| json!({ "user_id": id, "item_id": "new", "timestamp": in_a_minute });
 
@@ -114,7 +121,7 @@ fn opt_outs_outlive_an_erasure_under_every_id(client: &Client) {
     assert_eq!(client.ingest(&["laptop", "ben"].map(new_event)).unwrap(), ["not_collected"; 2]);
 }
 
-fn an_alias_adds_to_its_account_and_lifts_nothing(client: &Client) {
+fn an_alias_adds_to_its_account_and_lifts_nothing(client: &NodeClient) {
     let consent = json!({ "collect": true, "recommend": true, "train": false });
     must(client.put("/v1/users/cleo", &json!({ "attributes": { "a": "1" }, "consent": consent, "blocks": ["x"] })));
     assert_eq!(merge(client, "cookie", "cleo"), 200);
@@ -132,20 +139,20 @@ fn an_alias_adds_to_its_account_and_lifts_nothing(client: &Client) {
     }
 }
 
-fn an_imported_line_under_an_alias_goes_to_the_account(lab: &Lab) {
+fn an_imported_line_under_an_alias_goes_to_the_account(lab: &TestCluster) {
     let client = lab.client(0);
     must(client.put("/v1/users/eve", &json!({ "attributes": { "a": "1" } })));
     assert_eq!(merge(&client, "eves-cookie", "eve"), 200);
     let line = json!({ "user_id": "eves-cookie", "attributes": { "b": "2" }, "consent": { "train": false } });
     let file = lab.dir().join("users.jsonl");
     std::fs::write(&file, line.to_string()).unwrap();
-    lab.docent(&["import", "users", file.to_str().unwrap()]).unwrap();
+    lab.run_cli(&["import", "users", file.to_str().unwrap()]).unwrap();
     let person = user(&client, "eve").unwrap();
     assert_eq!(person["attributes"], json!({ "a": "1", "b": "2" }));
     assert_eq!(person["consent"]["train"], false);
 }
 
-fn a_refused_merge_leaves_no_trace(client: &Client) {
+fn a_refused_merge_leaves_no_trace(client: &NodeClient) {
     assert_eq!(merge(client, "first-cookie", "dan"), 200);
     must(client.put("/v1/users/second-cookie", &json!({ "consent": refuse_everything(), "blocks": ["x"] })));
     let everybody = || ["first-cookie", "second-cookie", "dan", "unknown"].map(|id| user(client, id));
@@ -166,7 +173,7 @@ const EVENTS_EACH: usize = 2;
 
 /// Asserts that every visitor's events are stored exactly once, under the account if the two were merged, and that the
 /// visitor and the account agree about the merge.
-fn assert_complete(lab: &Lab, what: &str) {
+fn assert_complete(lab: &TestCluster, what: &str) {
     let users: BTreeMap<String, Value> =
         exported(lab, "users").into_iter().map(|user| (user["user_id"].as_str().unwrap().to_owned(), user)).collect();
     for number in 0..VISITORS {
@@ -186,7 +193,7 @@ fn assert_complete(lab: &Lab, what: &str) {
 
 #[test]
 fn backups_exports_and_crashes_during_merges_lose_no_event() {
-    let mut lab = Lab::start(&one_node()).unwrap();
+    let mut lab = TestCluster::start(&one_node()).unwrap();
     let client = lab.client(0);
     let events =
         (0..VISITORS * EVENTS_EACH).map(|n| event(&format!("v{}", n / EVENTS_EACH), &format!("i{}", n % EVENTS_EACH)));
@@ -210,8 +217,8 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
             scope.spawn(merge_visitors);
         }
         wait_until("merges are under way", || next_visitor.load(Ordering::Relaxed) > 16);
-        let backup = lab.docent(&["backup", "create", backups.to_str().unwrap(), "--name", "b"]);
-        let export = lab.docent(&["export", "all", "--out", export.to_str().unwrap()]);
+        let backup = lab.run_cli(&["backup", "create", backups.to_str().unwrap(), "--name", "b"]);
+        let export = lab.run_cli(&["export", "all", "--out", export.to_str().unwrap()]);
         // Killing the node interrupts the merges in progress.
         let killed = lab.nodes[0].kill();
         is_over.store(true, Ordering::Relaxed);
@@ -231,26 +238,26 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
     }
     assert_complete(&lab, "after kill -9");
 
-    let restored = lab.beside(&one_node()).unwrap();
-    restored.docent(&["backup", "restore", backups.join("b").to_str().unwrap()]).unwrap();
+    let restored = lab.start_another(&one_node()).unwrap();
+    restored.run_cli(&["backup", "restore", backups.join("b").to_str().unwrap()]).unwrap();
     assert_complete(&restored, "restored from the backup");
     drop(restored);
 
-    let imported = lab.beside(&Options { placement_key: "ff".repeat(16), ..one_node() }).unwrap();
-    imported.docent(&["import", "all", export.to_str().unwrap()]).unwrap();
+    let imported = lab.start_another(&TestClusterOptions { placement_key: "ff".repeat(16), ..one_node() }).unwrap();
+    imported.run_cli(&["import", "all", export.to_str().unwrap()]).unwrap();
     assert_complete(&imported, "imported from the export");
 }
 
 #[test]
 fn erasures_hold_against_old_files_and_come_along_with_an_export() {
-    let first = Lab::start(&one_node()).unwrap();
+    let first = TestCluster::start(&one_node()).unwrap();
     let client = first.client(0);
     let in_a_minute = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 60_000;
     let new_event = |id: &str| json!({ "user_id": id, "item_id": "new", "timestamp": in_a_minute });
     let ids = ["gone", "opted-out", "came-back"];
     let customers = first.dir().join("customers.csv");
     std::fs::write(&customers, format!("user_id,mail\n{},old\n", ids.join(",old\n"))).unwrap();
-    let import_customers = |lab: &Lab| lab.docent(&["import", "users", customers.to_str().unwrap()]).unwrap();
+    let import_customers = |lab: &TestCluster| lab.run_cli(&["import", "users", customers.to_str().unwrap()]).unwrap();
 
     import_customers(&first);
     client.ingest(&ids.map(|id| event(id, "old"))).unwrap();
@@ -262,7 +269,7 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
     client.ingest(&[new_event("came-back")]).unwrap();
     must(client.put("/v1/users/came-back", &json!({ "attributes": { "mail": "new" } })));
 
-    let assert_erasures_hold = |lab: &Lab| {
+    let assert_erasures_hold = |lab: &TestCluster| {
         let client = lab.client(0);
         import_customers(lab);
         let attributes = ids.map(|id| user(&client, id).map(|user| user["attributes"].clone()));
@@ -275,13 +282,14 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
 
     // The second migration exports erasure records that were themselves imported.
     let mut source = first.dir().join("export");
-    first.docent(&["export", "all", "--out", source.to_str().unwrap()]).unwrap();
+    first.run_cli(&["export", "all", "--out", source.to_str().unwrap()]).unwrap();
     assert!(!std::fs::read_to_string(source.join("erasures.jsonl")).unwrap().contains("gone"));
     for placement_key in ["aa", "bb"] {
-        let next = first.beside(&Options { placement_key: placement_key.repeat(16), ..one_node() }).unwrap();
-        next.docent(&["import", "all", source.to_str().unwrap()]).unwrap();
+        let next =
+            first.start_another(&TestClusterOptions { placement_key: placement_key.repeat(16), ..one_node() }).unwrap();
+        next.run_cli(&["import", "all", source.to_str().unwrap()]).unwrap();
         assert_erasures_hold(&next);
         source = first.dir().join(placement_key);
-        next.docent(&["export", "all", "--out", source.to_str().unwrap()]).unwrap();
+        next.run_cli(&["export", "all", "--out", source.to_str().unwrap()]).unwrap();
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that the `/metrics` pages of nodes and coordinators follow the Prometheus conventions.
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -31,12 +31,18 @@ fn complaints(page: &str) -> Vec<String> {
 
 #[test]
 fn prometheus_has_nothing_to_say_about_metrics_of_nodes_and_coordinators() {
-    let lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     lab.client(0).ingest(&[json!({ "user_id": "u", "item_id": "i" })]).unwrap();
     lab.client(0).recommend("u", 1).unwrap();
     let config = std::fs::read_to_string(lab.dir().join("coordinator-1.toml")).unwrap();
     let listen = config.lines().find(|line| line.starts_with("listen")).unwrap().split('"').nth(1).unwrap();
-    let (node, coordinator) = (lab.client(0).metrics().unwrap(), Client::new(listen).metrics().unwrap());
+    let (node, coordinator) = (lab.client(0).metrics().unwrap(), NodeClient::new(listen).metrics().unwrap());
     for (page, names) in [
         (
             &node,
@@ -48,7 +54,7 @@ fn prometheus_has_nothing_to_say_about_metrics_of_nodes_and_coordinators() {
         ),
         (
             &coordinator,
-            ["docent_coordinator_is_leader 1", "docent_raft_term{shard=\"catalog\"}", "docent_catalog_nodes 1"],
+            ["docent_coordinator_is_leader 1", "docent_raft_term{shard=\"metadata\"}", "docent_cluster_nodes 1"],
         ),
     ] {
         assert_eq!(complaints(page), [""; 0], "{page}");

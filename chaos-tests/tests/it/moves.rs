@@ -4,8 +4,8 @@
 use crate::membership::{
     cluster, id_of, is_at_rest, is_dead, options, seed_and_train, shards, under_calm_load, under_load, wait_for,
 };
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,13 @@ use std::time::Duration;
 /// All replicas observed so far. It checks that an id always means the same shard and node, and that a removed id never
 /// reappears.
 #[derive(Debug, Default)]
-struct History {
+struct MoveTestHistory {
     homes: BTreeMap<u64, (String, u64)>,
     now: BTreeSet<u64>,
     gone: BTreeSet<u64>,
 }
 
-impl History {
+impl MoveTestHistory {
     /// Checks and records a cluster status, which must be newer than all earlier ones.
     fn note(&mut self, state: &Value) {
         let mut now = BTreeSet::new();
@@ -61,17 +61,17 @@ fn elsewhere(shard: &Value, mut all: std::ops::RangeInclusive<u64>) -> u64 {
     all.find(|node| !taken.contains(node)).unwrap_or_else(|| panic!("{shard} is everywhere"))
 }
 
-fn start_move(lab: &Lab, id: &str, from: u64, to: u64) {
-    lab.docent(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()]).unwrap();
+fn start_move(lab: &TestCluster, id: &str, from: u64, to: u64) {
+    lab.run_cli(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()]).unwrap();
 }
 
 /// Every second move reverses the previous one. Set `DOCENT_MOVES=200` for the full-length test.
 #[test]
 fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
     let settings = "auto_balance = false\nmoves_at_once = 4";
-    let mut lab = Lab::start(&Options { nodes: 4, ..options(settings) }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options(settings) }).unwrap();
     seed_and_train(&lab);
-    let (mut history, wanted) = (History::default(), moves(6).div_ceil(2));
+    let (mut history, wanted) = (MoveTestHistory::default(), moves(6).div_ceil(2));
     history.note(&cluster(&lab));
     under_calm_load(&mut lab, "moves", |lab| {
         for number in 0..wanted {
@@ -93,28 +93,28 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
         }
     });
     assert_eq!(history.gone.len(), wanted * 2);
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
 }
 
 /// The member to kill during a move.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Victim {
+enum KillTarget {
     Coordinator,
     Source,
     Target,
     Leader,
 }
 
-const VICTIMS: [Victim; 4] = [Victim::Coordinator, Victim::Source, Victim::Target, Victim::Leader];
+const VICTIMS: [KillTarget; 4] = [KillTarget::Coordinator, KillTarget::Source, KillTarget::Target, KillTarget::Leader];
 
 /// Returns the index of the coordinator whose log reports leadership in the highest term.
-fn leading_coordinator(lab: &Lab) -> usize {
+fn leading_coordinator(lab: &TestCluster) -> usize {
     let term = |text: String| -> Option<u64> {
         let line = text.lines().rfind(|line| line.contains("this coordinator leads"))?.to_owned();
         let term = line.split("term").nth(1)?;
         term.trim_matches(|c: char| !c.is_ascii_digit()).split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
     };
-    let terms = lab.coordinators.iter().enumerate().map(|(index, member)| (term(member.tail(100_000)), index));
+    let terms = lab.coordinators.iter().enumerate().map(|(index, member)| (term(member.log_tail(100_000)), index));
     terms.max().expect("a coordinator leads").1
 }
 
@@ -122,20 +122,20 @@ fn leading_coordinator(lab: &Lab) -> usize {
 /// after the cluster has reacted to their failure. Set `DOCENT_MOVES` for more moves.
 #[test]
 fn a_move_cut_by_the_death_of_any_of_its_parties_ends_by_itself_and_loses_nothing() {
-    let mut lab = Lab::start(&Options { nodes: 4, ..options("auto_balance = false") }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options("auto_balance = false") }).unwrap();
     seed_and_train(&lab);
-    let mut history = History::default();
+    let mut history = MoveTestHistory::default();
     under_load(&mut lab, "cut", 4, |lab, gateways| {
         let cut = (0..moves(4)).filter(|number| cut_move(lab, gateways, &mut history, *number)).count();
         assert!(cut > 0, "every move had ended before somebody died");
         println!("{cut} of {} moves were under way when somebody died", moves(4));
     });
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
 }
 
 /// Starts a move, kills a member involved in it, and checks the result. Returns true if the move was still in progress
 /// just before the kill.
-fn cut_move(lab: &mut Lab, gateways: &Gateways, history: &mut History, number: usize) -> bool {
+fn cut_move(lab: &mut TestCluster, gateways: &GatewayPool, history: &mut MoveTestHistory, number: usize) -> bool {
     let (victim, is_given_up) = (VICTIMS[number % 4], (number + number / 4) % 2 == 1);
     let state = wait_for(lab, "rest", |state| is_at_rest(state) && shards(state).all(|shard| shard["leader"] != 0));
     history.note(&state);
@@ -143,15 +143,15 @@ fn cut_move(lab: &mut Lab, gateways: &Gateways, history: &mut History, number: u
     let chosen = all[number * 7 % all.len()];
     let (id, leader) = (chosen["id"].as_str().unwrap(), chosen["leader"].as_u64().unwrap());
     let mut sources = nodes(chosen);
-    sources.retain(|node| victim != Victim::Leader || *node != leader);
+    sources.retain(|node| victim != KillTarget::Leader || *node != leader);
     let (from, to) = (sources[number / 4 % sources.len()], elsewhere(chosen, 101..=104));
     start_move(lab, id, from, to);
     let has_begun = |state: &Value| !shard(state, id)["move"].is_null() || nodes(shard(state, id)).contains(&to);
-    let begun = wait_for(lab, "the move's begin", has_begun)["catalog_index"].as_u64().unwrap();
+    let begun = wait_for(lab, "the move's begin", has_begun)["metadata_index"].as_u64().unwrap();
     std::thread::sleep(Duration::from_millis(number as u64 * 67 % 400)); // to some moment of the move
     let is_cut = !shard(&cluster(lab), id)["move"].is_null();
     match victim {
-        Victim::Coordinator => {
+        KillTarget::Coordinator => {
             let index = leading_coordinator(lab);
             lab.coordinators[index].kill().unwrap();
             if is_given_up {
@@ -159,14 +159,14 @@ fn cut_move(lab: &mut Lab, gateways: &Gateways, history: &mut History, number: u
             }
             lab.coordinators[index].start().unwrap();
         }
-        Victim::Source => cut_node(lab, gateways, from, is_given_up),
-        Victim::Target => cut_node(lab, gateways, to, is_given_up),
-        Victim::Leader => cut_node(lab, gateways, leader, is_given_up),
+        KillTarget::Source => cut_node(lab, gateways, from, is_given_up),
+        KillTarget::Target => cut_node(lab, gateways, to, is_given_up),
+        KillTarget::Leader => cut_node(lab, gateways, leader, is_given_up),
     }
     let state = wait_for(lab, "the move's end", |state| has_ended(state, begun));
     let now = nodes(shard(&state, id));
     let (is_there, is_gone) = (now.contains(&to), !now.contains(&from));
-    let is_undone = victim == Victim::Target && !is_there && !is_gone;
+    let is_undone = victim == KillTarget::Target && !is_there && !is_gone;
     assert!(is_there && is_gone || is_undone, "{victim:?} died when {id} moved from {from} to {to}: {now:?}");
     assert_eq!(now.iter().collect::<BTreeSet<_>>().len(), 3, "{state:#}");
     history.note(&state);
@@ -174,20 +174,20 @@ fn cut_move(lab: &mut Lab, gateways: &Gateways, history: &mut History, number: u
 }
 
 fn has_ended(state: &Value, begun: u64) -> bool {
-    state["catalog_index"].as_u64().unwrap() >= begun && is_at_rest(state)
+    state["metadata_index"].as_u64().unwrap() >= begun && is_at_rest(state)
 }
 
 /// Kills a node with SIGKILL and restarts it, either immediately or after the coordinators have marked it as down.
-fn cut_node(lab: &mut Lab, gateways: &Gateways, node: u64, is_given_up: bool) {
+fn cut_node(lab: &mut TestCluster, gateways: &GatewayPool, node: u64, is_given_up: bool) {
     let index = (0..lab.nodes.len()).find(|index| id_of(lab, *index) == node).expect("a node of the lab");
-    gateways.condemn(index);
+    gateways.mark_down(index);
     lab.nodes[index].kill().unwrap();
     if is_given_up {
         wait_for(lab, "the node's death", |state| is_dead(state, node));
     }
     lab.nodes[index].start().unwrap();
     lab.wait_ready(Duration::from_secs(90)).unwrap();
-    gateways.revive(index, &lab.nodes[index].query_addr);
+    gateways.mark_up(index, &lab.nodes[index].query_addr);
 }
 
 /// Asserts that the command failed and returns its standard error.
@@ -198,18 +198,21 @@ fn refusal(output: &Output) -> String {
 }
 
 #[track_caller]
-fn assert_refused(lab: &Lab, arguments: &[&str], why: &str) {
-    let text = refusal(&lab.docent_output(arguments).unwrap());
+fn assert_refused(lab: &TestCluster, arguments: &[&str], why: &str) {
+    let text = refusal(&lab.run_cli_unchecked(arguments).unwrap());
     assert!(text.contains(why), "docent {arguments:?} is refused with: {text}");
 }
 
 /// The target is paused, so the move can neither finish nor be rolled back until it resumes.
 #[test]
 fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
-    let mut lab =
-        Lab::start(&Options { nodes: 4, ..options("auto_balance = false\nnode_timeout_ms = 30000") }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        nodes: 4,
+        ..options("auto_balance = false\nnode_timeout_ms = 30000")
+    })
+    .unwrap();
     seed_and_train(&lab);
-    let (before, mut history) = (cluster(&lab), History::default());
+    let (before, mut history) = (cluster(&lab), MoveTestHistory::default());
     history.note(&before);
     assert_refused(&lab, &["shards", "cancel", "users/2"], "nothing to cancel");
     let target = id_of(&lab, 3);
@@ -217,9 +220,9 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
     let from = nodes(shard(&before, id))[0];
     // The CLI must not connect to the paused node.
     let living = lab.addresses()[..3].join(",");
-    let docent = |lab: &Lab, arguments: &[&str]| {
+    let docent = |lab: &TestCluster, arguments: &[&str]| {
         let all: Vec<&str> = ["--node", &living].iter().chain(arguments).copied().collect();
-        lab.docent_output(&all).unwrap()
+        lab.run_cli_unchecked(&all).unwrap()
     };
     let (source, goal) = (from.to_string(), target.to_string());
     let begin = ["shards", "move", id, "--from", &source, "--to", &goal];
@@ -234,21 +237,21 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
         assert!(docent(lab, &["shards", "cancel", id]).status.success(), "a second operator wants the same");
         lab.nodes[3].signal(Signal::SIGCONT).unwrap();
         let ended = wait_for(lab, "the end of the cancelled move", |state| {
-            state["catalog_index"].as_u64() > begun["catalog_index"].as_u64() && is_at_rest(state)
+            state["metadata_index"].as_u64() > begun["metadata_index"].as_u64() && is_at_rest(state)
         });
         history.note(&ended);
         assert_eq!(nodes(shard(&ended, id)), nodes(shard(&before, id)), "it is as it was");
     });
     assert!(history.gone.is_empty(), "{history:?}");
-    lab.docent(&[&begin[..], &["--wait", "--wait-timeout", "60"]].concat()).unwrap();
+    lab.run_cli(&[&begin[..], &["--wait", "--wait-timeout", "60"]].concat()).unwrap();
     history.note(&cluster(&lab));
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
 }
 
 /// Runs two commands concurrently, and asserts that one succeeds and the other is rejected with the given message.
 /// Returns the index of the one that succeeded.
-fn assert_one_of_two(lab: &Lab, commands: [&[&str]; 2], why: &str) -> usize {
-    let spawned = commands.map(|command| lab.docent_spawn(command).unwrap());
+fn assert_one_of_two(lab: &TestCluster, commands: [&[&str]; 2], why: &str) -> usize {
+    let spawned = commands.map(|command| lab.spawn_cli(command).unwrap());
     let outputs = spawned.map(|child| child.wait_with_output().unwrap());
     let served: Vec<usize> = (0..2).filter(|place| outputs[*place].status.success()).collect();
     assert_eq!(served.len(), 1, "{commands:?}: {outputs:?}");
@@ -259,7 +262,7 @@ fn assert_one_of_two(lab: &Lab, commands: [&[&str]; 2], why: &str) -> usize {
 
 #[test]
 fn what_would_leave_shards_short_is_refused_and_so_is_the_second_of_two_operators() {
-    let mut lab = Lab::start(&Options { nodes: 4, ..options("auto_balance = false") }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options("auto_balance = false") }).unwrap();
     let state = cluster(&lab);
     let ids: Vec<u64> = (0..4).map(|index| id_of(&lab, index)).collect();
     let names: Vec<String> = ids.iter().map(u64::to_string).collect();
@@ -277,7 +280,7 @@ fn what_would_leave_shards_short_is_refused_and_so_is_the_second_of_two_operator
     // Three of the four nodes must remain, so only one drain can be accepted.
     let drains = [["nodes", "drain", &names[2]], ["nodes", "drain", &names[3]]];
     let served = assert_one_of_two(&lab, [&drains[0], &drains[1]], "add a node first");
-    lab.docent(&["nodes", "resume", &names[2 + served]]).unwrap();
+    lab.run_cli(&["nodes", "resume", &names[2 + served]]).unwrap();
     wait_for(&lab, "rest", is_at_rest);
 
     // Two nodes fail. The first can be removed, but removing the second would permanently cost some shards their
@@ -287,6 +290,6 @@ fn what_would_leave_shards_short_is_refused_and_so_is_the_second_of_two_operator
     }
     wait_for(&lab, "their death", |state| is_dead(state, ids[0]) && is_dead(state, ids[1]));
     assert_refused(&lab, &["nodes", "drain", &names[2]], "add a node first");
-    lab.docent(&["nodes", "remove", &names[0]]).unwrap();
+    lab.run_cli(&["nodes", "remove", &names[0]]).unwrap();
     assert_refused(&lab, &["nodes", "remove", &names[1]], "no majority left");
 }

@@ -1,9 +1,9 @@
 //! Every command of docs/operations.md is run against a cluster of four nodes, in the document's order.
 
-use docent_chaos::docs::{block, blocks};
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{self, Lab, Options};
-use docent_chaos::traffic::{Load, Traffic};
+use docent_chaos::docs::{code_block, code_blocks};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -37,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 #[test]
 fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
-    let blocks = blocks(DOCUMENT).unwrap();
+    let blocks = code_blocks(DOCUMENT).unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
     assert_eq!(run, INSTALLATION.iter().copied().chain(RUN.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
     let skipped: Vec<&str> = blocks.iter().filter(|block| block.name == "skip").flat_map(|b| b.text.lines()).collect();
@@ -45,18 +45,18 @@ fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
 }
 
 /// Runs a code block as in an operator's shell, and returns its output with whitespace normalized.
-fn run(lab: &Lab, dir: &Path, name: &str) -> String {
-    let bin = lab::docent().unwrap();
+fn run(lab: &TestCluster, dir: &Path, name: &str) -> String {
+    let bin = test_cluster::docent_binary().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
-    command.args(["180", "bash", "-euo", "pipefail", "-c", &block(DOCUMENT, name).unwrap()]).current_dir(dir);
+    command.args(["180", "bash", "-euo", "pipefail", "-c", &code_block(DOCUMENT, name).unwrap()]).current_dir(dir);
     let output = command.env("PATH", path).env("DOCENT_NODES", lab.addresses()[..2].join(",")).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "block {name} ended with {}:\n{printed}\n{}", output.status, lab.logs(5));
+    assert!(output.status.success(), "block {name} ended with {}:\n{printed}\n{}", output.status, lab.log_tails(5));
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn wait_for(lab: &Lab, what: &str, is_there: impl Fn(&Value) -> bool) {
+fn wait_for(lab: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
     let start = Instant::now();
     loop {
         let state = lab.client(0).get("/v1/cluster").unwrap().1;
@@ -77,7 +77,7 @@ fn is_at_rest(state: &Value) -> bool {
 }
 
 /// Maps a node id to its index in the test cluster. They can differ because ids are assigned in join order.
-fn place_of(lab: &Lab, id: u64) -> usize {
+fn place_of(lab: &TestCluster, id: u64) -> usize {
     let state = lab.client(0).get("/v1/cluster").unwrap().1;
     let node = state["nodes"].as_array().unwrap().iter().find(|node| node["id"] == id).unwrap().clone();
     lab.nodes.iter().position(|member| node["query_addr"] == member.query_addr.as_str()).unwrap()
@@ -85,15 +85,22 @@ fn place_of(lab: &Lab, id: u64) -> usize {
 
 #[test]
 fn an_operator_can_do_everything_the_guide_says() {
-    let mut lab = Lab::start(&Options { nodes: 4, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() }).unwrap();
     // Commands are sent to the first two nodes, so those must be nodes that the guide does not remove.
     for (place, id) in [(0, 101), (1, 102)] {
         let at = place_of(&lab, id);
         lab.nodes.swap(place, at);
     }
-    let load = Load { events: 1.0, batch: 1, queries: 1.0, n: 5, users: 100, items: 100 };
-    Traffic::new("seed", &Gateways::new(&[]), load).seed(&lab.client(0), 5).unwrap();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    let load = TrafficSpec {
+        events_per_s: 1.0,
+        batch_size: 1,
+        queries_per_s: 1.0,
+        page_size: 5,
+        user_count: 100,
+        item_count: 100,
+    };
+    TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&lab.client(0), 5).unwrap();
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, expected) in RUN {
         match *name {

@@ -1,8 +1,8 @@
 //! Tests popularity: each user counts once per item, recent likes weigh more, and the counts stay correct after
 //! deletions and restarts.
 
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -11,12 +11,12 @@ fn event(user: &str, item: &str, kind: &str, days_ago: u64) -> Value {
     json!({ "user_id": user, "item_id": item, "type": kind, "timestamp": now - days_ago * 86_400_000 })
 }
 
-fn popular(client: &Client, query: &str) -> Vec<String> {
-    ids(&client.get(&format!("/v1/popular?{query}")).unwrap().1)
+fn popular(client: &NodeClient, query: &str) -> Vec<String> {
+    item_ids(&client.get(&format!("/v1/popular?{query}")).unwrap().1)
 }
 
 /// Waits until the query returns the expected items. Popularity counts are recomputed only every few seconds.
-fn eventually(client: &Client, query: &str, expected: &[&str]) {
+fn eventually(client: &NodeClient, query: &str, expected: &[&str]) {
     let start = Instant::now();
     while popular(client, query) != expected {
         assert!(start.elapsed() < Duration::from_secs(60), "{query}: {:?}, not {expected:?}", popular(client, query));
@@ -26,7 +26,7 @@ fn eventually(client: &Client, query: &str, expected: &[&str]) {
 
 #[test]
 fn popular_means_people_and_not_events() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = lab.client(0);
     for (item, category) in [("liked", "tea"), ("loud", "tea"), ("old", "tools"), ("mud", "tools"), ("new", "tools")] {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "categories": [category] })).unwrap().0, 200);
@@ -43,7 +43,7 @@ fn popular_means_people_and_not_events() {
         eventually(&client, "window=6w&category=tools", &["old"]);
         eventually(&client, "category=tea", &["liked", "loud"]);
     }
-    let by_hand = lab.docent(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
+    let by_hand = lab.run_cli(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
     assert!(by_hand.contains("liked") && !by_hand.contains("old"), "{by_hand}");
     for (query, field) in [("window=7", "window"), ("window=0d", "window"), ("category=", "category")] {
         let (status, body) = client.get(&format!("/v1/popular?{query}")).unwrap();
@@ -51,7 +51,7 @@ fn popular_means_people_and_not_events() {
     }
 
     // An item that is deleted and recreated immediately regains its popularity.
-    lab.docent(&["items", "delete", "liked"]).unwrap();
+    lab.run_cli(&["items", "delete", "liked"]).unwrap();
     assert_eq!(client.put("/v1/items/liked", &json!({ "title": "Back" })).unwrap().0, 200);
     assert_eq!(
         (popular(&client, "n=1"), client.get("/v1/items/liked").unwrap().1["events"].clone()),
@@ -59,9 +59,9 @@ fn popular_means_people_and_not_events() {
     );
 
     // Deleted events no longer count, and restarting the whole cluster does not change the ranking.
-    lab.docent(&["users", "forget", "u0", "--item", "liked"]).unwrap();
-    lab.docent(&["users", "delete", "u1"]).unwrap();
-    lab.docent(&["users", "delete", "crawler"]).unwrap();
+    lab.run_cli(&["users", "delete-events", "u0", "--item", "liked"]).unwrap();
+    lab.run_cli(&["users", "delete", "u1"]).unwrap();
+    lab.run_cli(&["users", "delete", "crawler"]).unwrap();
     let after = ["old", "liked", "loud", "new", "mud"];
     eventually(&client, "n=10", &after);
     lab.kill_all_and_restart().unwrap();
@@ -70,20 +70,20 @@ fn popular_means_people_and_not_events() {
 
 #[test]
 fn an_item_is_shown_from_and_until_its_time() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let file = lab.dir().join("items.csv");
     let rows = "item_id,title,published,expires_at\nfilm,Next Year,2131-01-01,\nnews,Old News,2009-01-01,2009-02-01\nbook,Book,2009-01-01,\n";
     std::fs::write(&file, rows).unwrap();
-    let output = lab.docent_output(&["import", "items", file.to_str().unwrap()]).unwrap();
+    let output = lab.run_cli_unchecked(&["import", "items", file.to_str().unwrap()]).unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(said.contains("not shown yet") && said.contains("not shown any more"), "{said}");
     let client = lab.client(0);
     let likes: Vec<Value> = ["film", "news", "book"].map(|item| event("u1", item, "like", 0)).to_vec();
     client.ingest(&likes).unwrap();
-    lab.docent(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
-    let shown = |lab: &Lab, node: usize| {
+    lab.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
+    let shown = |lab: &TestCluster, node: usize| {
         let client = lab.client(node);
-        let mut shown = [popular(&client, "n=10"), ids(&client.recommend("somebody", 10).unwrap())];
+        let mut shown = [popular(&client, "n=10"), item_ids(&client.recommend("somebody", 10).unwrap())];
         shown.iter_mut().for_each(|ids| ids.sort());
         assert_eq!(shown[0], shown[1]);
         shown[0].clone()

@@ -1,6 +1,6 @@
 //! Checks that the short form of `make proof` passes, and that its checker detects every kind of tampered record.
 
-use docent_chaos::docs::root;
+use docent_chaos::docs::workspace_root;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 const SCRIPTS: [&str; 2] = ["sceptic.py", "judge.py"];
 
 fn script(name: &str) -> PathBuf {
-    root().join("chaos-tests/proof").join(name)
+    workspace_root().join("chaos-tests/proof").join(name)
 }
 
 fn printed(output: &Output) -> String {
@@ -21,7 +21,7 @@ fn judge(dir: &Path) -> Output {
 }
 
 /// One way to tamper with a run's records: the violation that the checker must report, the file, and the change to it.
-struct Doctored {
+struct TamperingCase {
     finds: &'static str,
     file: &'static str,
     change: fn(&mut Vec<Value>),
@@ -31,8 +31,8 @@ fn last_of<'a>(records: &'a mut [Value], user: &str) -> &'a mut Value {
     records.iter_mut().rfind(|record| record["user"] == user && record["final"] == true).unwrap()
 }
 
-const DOCTORED: &[Doctored] = &[
-    Doctored {
+const DOCTORED: &[TamperingCase] = &[
+    TamperingCase {
         finds: "acked events that are not there",
         file: "events-2",
         change: |events| {
@@ -40,42 +40,42 @@ const DOCTORED: &[Doctored] = &[
             events.remove(acked);
         },
     },
-    Doctored {
+    TamperingCase {
         finds: "events that are there twice",
         file: "events-2",
         change: |events| events.extend_from_within(..1),
     },
-    Doctored {
+    TamperingCase {
         finds: "events that nobody sent",
         file: "events-2",
         change: |events| events[0]["user_id"] = json!("quiet-0"),
     },
-    Doctored {
+    TamperingCase {
         finds: "queries that failed through a living node",
         file: "answers",
         change: |answers| answers[9]["failed"] = json!("503"),
     },
-    Doctored {
+    TamperingCase {
         finds: "answers with a score of another model version",
         file: "answers",
         change: |answers| last_of(answers, "quiet-0")["version"] = json!(1),
     },
-    Doctored {
+    TamperingCase {
         finds: "last top-20s that brute force disagrees with",
         file: "answers",
         change: |answers| last_of(answers, "busy-9")["items"].as_array_mut().unwrap().swap(0, 1),
     },
-    Doctored {
+    TamperingCase {
         finds: "personal answers after an acked opt-out",
         file: "answers",
         change: |answers| last_of(answers, "quiet-1")["items"][0][2] = json!("model"),
     },
-    Doctored {
+    TamperingCase {
         finds: "answers with an item after its take-down",
         file: "ledger",
         change: |ledger| ledger.iter_mut().find(|line| !line["taken_down"].is_null()).unwrap()["at"] = json!(0.0),
     },
-    Doctored {
+    TamperingCase {
         finds: "parts of the story that did not happen",
         file: "ledger",
         change: |ledger| ledger.retain(|line| line["killed"].is_null()),
@@ -83,7 +83,7 @@ const DOCTORED: &[Doctored] = &[
 ];
 
 /// Returns a temporary directory with the records of `from`, in which one file has been tampered with.
-fn doctor(from: &Path, doctored: &Doctored) -> tempfile::TempDir {
+fn doctor(from: &Path, doctored: &TamperingCase) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();

@@ -1,16 +1,23 @@
 //! Checks that events and queries keep working without a coordinator quorum, and that the coordinators recover
 //! automatically.
 
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::ledger::Ledger;
-use docent_chaos::traffic::{Load, Report, Traffic};
+use docent_chaos::acked_events::AckedEvents;
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-const LOAD: Load = Load { events: 45.0, batch: 3, queries: 20.0, n: 10, users: 300, items: 400 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 45.0,
+    batch_size: 3,
+    queries_per_s: 20.0,
+    page_size: 10,
+    user_count: 300,
+    item_count: 400,
+};
 
 /// Returns the duration of the coordinator outage, which is well beyond the three seconds after which a node counts as
 /// down.
@@ -21,10 +28,10 @@ fn outage() -> Duration {
 
 /// Runs `outage` under load through every node. Then checks that a new model goes live and that no acknowledged event
 /// is lost.
-fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnOnce(&mut Lab)) {
-    let gateways = Gateways::new(&lab.addresses());
+fn under_load(lab: &mut TestCluster, ledger: &mut AckedEvents, version: u64, outage: impl FnOnce(&mut TestCluster)) {
+    let gateways = GatewayPool::new(&lab.addresses());
     let name = format!("outage-{version}");
-    let traffic = Traffic::new(&name, &gateways, LOAD);
+    let traffic = TrafficGenerator::new(&name, &gateways, LOAD);
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| outage(lab)));
@@ -33,12 +40,12 @@ fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnO
         outcome.unwrap();
         report
     });
-    let Report { queries, events, refused, .. } = &report;
+    let TrafficReport { queries, events, failed_attempts: refused, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty() && refused.is_empty(), "{report:#?}");
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     let seed = version.to_string();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
-    ledger.absorb(std::mem::take(&mut *traffic.ledger()));
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
+    ledger.merge(std::mem::take(&mut *traffic.acked_events()));
     ledger.audit(lab).unwrap();
     for i in 0..lab.nodes.len() {
         let answer: Value = lab.client(i).recommend("u7", 5).unwrap();
@@ -49,13 +56,13 @@ fn under_load(lab: &mut Lab, ledger: &mut Ledger, version: u64, outage: impl FnO
 /// First pauses all three coordinators, and then kills two of them. Set `DOCENT_OUTAGE_S=60` for the full-length test.
 #[test]
 fn a_lost_coordinator_quorum_hurts_no_event_and_no_query_and_heals_by_itself() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let addresses = lab.addresses();
-    let gateways = Gateways::new(&addresses);
-    let traffic = Traffic::new("before", &gateways, LOAD);
-    traffic.seed(&lab.client(0), 8).unwrap();
-    let mut ledger = std::mem::take(&mut *traffic.ledger());
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    let gateways = GatewayPool::new(&addresses);
+    let traffic = TrafficGenerator::new("before", &gateways, LOAD);
+    traffic.seed_histories(&lab.client(0), 8).unwrap();
+    let mut ledger = std::mem::take(&mut *traffic.acked_events());
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     under_load(&mut lab, &mut ledger, 2, |lab| {
         lab.coordinators.iter().try_for_each(|member| member.signal(Signal::SIGSTOP)).unwrap();
         std::thread::sleep(outage()); // the outage itself

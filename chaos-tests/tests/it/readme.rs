@@ -7,8 +7,8 @@
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
 use anyhow::{Context, Result, bail, ensure};
-use docent_chaos::docs::{self, Block, root};
-use docent_chaos::lab;
+use docent_chaos::docs::{self, CodeBlock, workspace_root};
+use docent_chaos::test_cluster;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
@@ -114,8 +114,8 @@ const SKIPPED: &[(&str, &str)] = &[
     ),
 ];
 
-fn blocks() -> Result<Vec<Block>> {
-    Ok(PAGES.iter().map(|page| docs::blocks(page)).collect::<Result<Vec<_>>>()?.concat())
+fn blocks() -> Result<Vec<CodeBlock>> {
+    Ok(PAGES.iter().map(|page| docs::code_blocks(page)).collect::<Result<Vec<_>>>()?.concat())
 }
 
 fn block(name: &str) -> Result<String> {
@@ -124,9 +124,9 @@ fn block(name: &str) -> Result<String> {
 }
 
 /// A child process that is stopped on drop, so that it does not outlive the test.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Running {
+impl ChildGuard {
     fn pid(&self) -> Result<Pid> {
         Ok(Pid::from_raw(i32::try_from(self.0.id())?))
     }
@@ -145,7 +145,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         // `docent up` stops its members on SIGTERM. If it has to be killed instead, the members exit too, because they
         // have requested a parent-death signal from the kernel.
@@ -157,23 +157,23 @@ impl Drop for Running {
 }
 
 /// A directory in which commands run as in a reader's shell.
-struct Shell {
+struct ReaderShell {
     dir: tempfile::TempDir,
     path: String,
     /// The value of `DOCENT_NODES`; set only if the README's ports are taken.
     nodes: Option<String>,
 }
 
-impl Shell {
-    fn new(nodes: Option<String>) -> Result<Shell> {
+impl ReaderShell {
+    fn new(nodes: Option<String>) -> Result<ReaderShell> {
         for tool in ["bash", "timeout", "curl", "python3"] {
             let is_there = Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
             ensure!(is_there.is_ok_and(|status| status.success()), "the README's commands need {tool}: install it");
         }
-        let bin = lab::docent()?;
+        let bin = test_cluster::docent_binary()?;
         let bin = bin.parent().context("the binary has no directory")?.display();
         let path = format!("{bin}:{}", std::env::var("PATH")?);
-        Ok(Shell { dir: tempfile::Builder::new().prefix("docent-readme-").tempdir()?, path, nodes })
+        Ok(ReaderShell { dir: tempfile::Builder::new().prefix("docent-readme-").tempdir()?, path, nodes })
     }
 
     fn command(&self, program: &str) -> Command {
@@ -195,12 +195,12 @@ impl Shell {
     }
 
     /// Starts a command line in the background, with its output redirected to a file.
-    fn start(&self, line: &str, log: &str) -> Result<Running> {
+    fn start(&self, line: &str, log: &str) -> Result<ChildGuard> {
         let log = File::create(self.dir.path().join(log))?;
         let mut words = line.split_whitespace();
         let mut command = self.command(words.next().context("an empty command line")?);
         command.args(words).env("DOCENT_PARENT_PID", std::process::id().to_string());
-        Ok(Running(command.stdout(log.try_clone()?).stderr(log).spawn()?))
+        Ok(ChildGuard(command.stdout(log.try_clone()?).stderr(log).spawn()?))
     }
 }
 
@@ -223,7 +223,7 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
         blocks.iter().filter(|block| block.name == "skip").flat_map(|block| block.text.lines()).collect();
     let listed: Vec<&str> = SKIPPED.iter().map(|(command, _)| *command).collect();
     assert_eq!(skipped, listed, "the commands of {PAGES:?} that are not run");
-    let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
+    let makefile = std::fs::read_to_string(workspace_root().join("Makefile")).unwrap();
     for target in skipped.iter().filter_map(|command| command.strip_prefix("make ")?.split(' ').next()) {
         assert!(
             makefile.lines().any(|line| line.starts_with(&format!("{target}:"))),
@@ -234,11 +234,11 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
 
 #[test]
 fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
-    let _only_one = lab::lock().unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
     // Use the README's ports only if they are free, so that a developer's own cluster does not fail this test.
     let base = [7_500, 17_500, 27_500].into_iter().find(|base| is_free(*base)).expect("no free ports for `docent up`");
     let at = |text: &str| text.replace("127.0.0.1:75", &format!("127.0.0.1:{}", base / 100));
-    let shell = Shell::new((base != 7_500).then(|| format!("127.0.0.1:{}", base + 1))).unwrap();
+    let shell = ReaderShell::new((base != 7_500).then(|| format!("127.0.0.1:{}", base + 1))).unwrap();
     let up = block("up").unwrap().trim().to_owned();
     let up = if base == 7_500 { up } else { format!("{up} --base-port {base}") };
     let mut cluster = shell.start(&up, "up.log").unwrap();
@@ -283,9 +283,9 @@ fn hand_over(from: &Path, to: &Path) -> Result<()> {
 
 #[test]
 fn settings_for_several_machines_need_the_word_insecure() {
-    let shell = Shell::new(None).unwrap();
+    let shell = ReaderShell::new(None).unwrap();
     for kind in ["coordinator", "node"] {
-        let text: String = docs::block(OPERATIONS, &format!("{kind}.toml"))
+        let text: String = docs::code_block(OPERATIONS, &format!("{kind}.toml"))
             .unwrap()
             .lines()
             .filter(|line| !line.starts_with("insecure"))
@@ -301,11 +301,11 @@ fn settings_for_several_machines_need_the_word_insecure() {
 
 #[test]
 fn a_cluster_on_several_machines_starts_from_the_documented_files() {
-    let _only_one = lab::lock().unwrap();
-    let shell = Shell::new(None).unwrap();
+    let _only_one = test_cluster::lock_machine().unwrap();
+    let shell = ReaderShell::new(None).unwrap();
     let dir = shell.dir.path();
-    shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::block(OPERATIONS, "secret").unwrap()).unwrap();
-    let commands = docs::block(OPERATIONS, "machines").unwrap();
+    shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(OPERATIONS, "secret").unwrap()).unwrap();
+    let commands = docs::code_block(OPERATIONS, "machines").unwrap();
     let [coordinator, node, status] = commands.lines().collect::<Vec<_>>()[..] else {
         panic!("three commands: {commands}")
     };
@@ -314,7 +314,8 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
         let etc = dir.join(format!("machine-{machine}/etc"));
         std::fs::create_dir_all(&etc).unwrap();
         for file in ["coordinator.toml", "node.toml"] {
-            std::fs::write(etc.join(file), of_machine(&docs::block(OPERATIONS, file).unwrap(), machine, dir)).unwrap();
+            std::fs::write(etc.join(file), of_machine(&docs::code_block(OPERATIONS, file).unwrap(), machine, dir))
+                .unwrap();
         }
         hand_over(&dir.join("secret"), &etc.join("secret")).unwrap();
         hand_over(&dir.join(format!("token-{machine}")), &etc.join("token")).unwrap();

@@ -1,44 +1,51 @@
 //! Tests `docent recover` on shards that have permanently lost their quorum. An operator restarts each shard from a
 //! surviving replica, and the cluster then restores full replication.
 
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::traffic::{Load, Traffic};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 1.0, batch: 1, queries: 1.0, n: 5, users: 100, items: 100 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 1.0,
+    batch_size: 1,
+    queries_per_s: 1.0,
+    page_size: 5,
+    user_count: 100,
+    item_count: 100,
+};
 const PATIENCE: Duration = Duration::from_secs(90);
 
-fn lost(lab: &Lab) -> Vec<Value> {
-    let printed = lab.docent(&["recover", "--output", "json"]).unwrap();
+fn lost(lab: &TestCluster) -> Vec<Value> {
+    let printed = lab.run_cli(&["recover", "--output", "json"]).unwrap();
     let printed: Value = serde_json::from_str(&printed).unwrap();
     printed["lost"].as_array().unwrap().clone()
 }
 
-fn wait_for(lab: &Lab, what: &str, is_there: impl Fn(&Value) -> bool) {
+fn wait_for(lab: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
     let start = Instant::now();
     loop {
         let state = lab.client(0).get("/v1/cluster").unwrap().1;
         if is_there(&state) {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", lab.logs(10));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", lab.log_tails(10));
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }
 
 #[test]
 fn a_survivor_goes_on_alone_by_command_and_the_cluster_grows_back_from_it() {
-    let mut lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
-    let traffic_gateways = Gateways::new(&[]);
-    let traffic = Traffic::new("kept", &traffic_gateways, LOAD);
-    traffic.seed(&lab.client(0), 5).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let traffic_gateways = GatewayPool::new(&[]);
+    let traffic = TrafficGenerator::new("kept", &traffic_gateways, LOAD);
+    traffic.seed_histories(&lab.client(0), 5).unwrap();
     // Verification compares all replicas at the same log index, so afterwards all three have every acknowledged event.
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
     assert!(lost(&lab).is_empty());
-    let healthy = ["recover", "--shard", "users/0", "--from", "101", "--last", "1", "--accept-loss"];
-    let refused = lab.docent_output(&healthy).unwrap();
+    let healthy = ["recover", "--shard", "users/0", "--from", "101", "--last-index", "1", "--accept-loss"];
+    let refused = lab.run_cli_unchecked(&healthy).unwrap();
     assert!(!refused.status.success());
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(text.contains("recovers by itself"), "{text}");
@@ -54,12 +61,12 @@ fn a_survivor_goes_on_alone_by_command_and_the_cluster_grows_back_from_it() {
     let survivors: Vec<&Value> = replicas.iter().filter(|replica| replica["error"] == "").collect();
     assert_eq!((replicas.len(), survivors.len()), (36, 12), "{replicas:#?}");
     for survivor in survivors {
-        let (shard, last) = (survivor["shard"].as_str().unwrap(), survivor["last"].as_u64().unwrap());
+        let (shard, last) = (survivor["shard"].as_str().unwrap(), survivor["last_index"].as_u64().unwrap());
         let node = survivor["node"].to_string();
         let order = |last: u64| {
             let last = last.to_string();
-            let order = ["recover", "--shard", shard, "--from", &node, "--last", &last, "--accept-loss"];
-            lab.docent_output(&order).unwrap()
+            let order = ["recover", "--shard", shard, "--from", &node, "--last-index", &last, "--accept-loss"];
+            lab.run_cli_unchecked(&order).unwrap()
         };
         assert!(!order(last + 1).status.success(), "an order by an old look is refused");
         let done = order(last);
@@ -70,7 +77,7 @@ fn a_survivor_goes_on_alone_by_command_and_the_cluster_grows_back_from_it() {
     });
     for node in lab.client(0).get("/v1/cluster").unwrap().1["nodes"].as_array().unwrap() {
         if node["is_alive"] == false {
-            lab.docent(&["nodes", "remove", &node["id"].to_string()]).unwrap();
+            lab.run_cli(&["nodes", "remove", &node["id"].to_string()]).unwrap();
         }
     }
     lab.add_node().unwrap();
@@ -79,7 +86,7 @@ fn a_survivor_goes_on_alone_by_command_and_the_cluster_grows_back_from_it() {
         let shards = state["shards"].as_array().unwrap();
         shards.iter().all(|shard| shard["nodes"].as_array().unwrap().len() == 3 && shard["move"].is_null())
     });
-    lab.docent(&["verify"]).unwrap();
-    traffic.ledger().audit(&lab).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
+    traffic.acked_events().audit(&lab).unwrap();
     assert!(lost(&lab).is_empty());
 }

@@ -1,17 +1,17 @@
 //! Checks that everything a backup or an export writes can be read back, including schedules.
 
-use docent_chaos::client::{Client, Reply};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{HttpResponse, NodeClient};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
-fn must(reply: anyhow::Result<Reply>) -> Value {
+fn must(reply: anyhow::Result<HttpResponse>) -> Value {
     let (status, body) = reply.unwrap();
     assert_eq!(status, 200, "{body}");
     body
 }
 
 /// Returns the schedules without the times at which they were set.
-fn schedules(client: &Client) -> Value {
+fn schedules(client: &NodeClient) -> Value {
     let mut listed = must(client.get("/v1/schedules"));
     for schedule in listed["schedules"].as_array_mut().unwrap() {
         schedule["since_ms"].take();
@@ -21,9 +21,15 @@ fn schedules(client: &Client) -> Value {
 
 #[test]
 fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_imported() {
-    let options =
-        Options { nodes: 1, coordinators: 1, replication: 1, user_shards: 2, item_shards: 1, ..Options::default() };
-    let lab = Lab::start(&options).unwrap();
+    let options = TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 2,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    };
+    let lab = TestCluster::start(&options).unwrap();
     let client = lab.client(0);
     let path = |name: &str| lab.dir().join(name).to_str().unwrap().to_owned();
     must(client.put("/v1/schedules/nightly", &json!({ "every": "24h" })));
@@ -37,14 +43,14 @@ fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_i
 
     let lines = [r#"{"user_id":"a"}"#, r#"{"user_id":"b"}"#, r#"{"user_id":"picky","blocks":["one more"]}"#];
     std::fs::write(path("more.jsonl"), lines.join("\n")).unwrap();
-    let refused = lab.docent(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
     assert!(refused.contains("more.jsonl:3: blocks: 10001 blocked items"), "{refused}");
 
-    lab.docent(&["backup", "create", &path("backups")]).unwrap();
-    lab.docent(&["export", "all", "--out", &path("export")]).unwrap();
+    lab.run_cli(&["backup", "create", &path("backups")]).unwrap();
+    lab.run_cli(&["export", "all", "--out", &path("export")]).unwrap();
     for command in [["backup", "restore", &path("backups")], ["import", "all", &path("export")]] {
-        let next = lab.beside(&options).unwrap();
-        next.docent(&command).unwrap();
+        let next = lab.start_another(&options).unwrap();
+        next.run_cli(&command).unwrap();
         assert_eq!(schedules(&next.client(0)), schedules(&client), "{command:?}");
         assert!(must(next.client(0).get("/v1/users/picky"))["blocks"] == json!(blocks), "{command:?}");
     }

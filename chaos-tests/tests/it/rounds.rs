@@ -1,16 +1,23 @@
 //! Repeatedly kills the whole cluster during imports and training. Every acknowledged event must be stored exactly
 //! once, and training must still complete.
 
-use docent_chaos::client::Client;
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::traffic::{Load, Traffic, event};
+use docent_chaos::client::NodeClient;
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec, event};
 use serde_json::{Value, json};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 1.0, batch: 1, queries: 1.0, n: 10, users: 1_000, items: 500 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 1.0,
+    batch_size: 1,
+    queries_per_s: 1.0,
+    page_size: 10,
+    user_count: 1_000,
+    item_count: 500,
+};
 /// The number of events per request.
 const BATCH: u64 = 50;
 /// A timeout far longer than any phase takes.
@@ -21,13 +28,13 @@ fn rounds() -> u64 {
     given.unwrap_or(2)
 }
 
-fn job(client: &Client, id: &Value) -> Option<Value> {
+fn job(client: &NodeClient, id: &Value) -> Option<Value> {
     let (_, body) = client.get("/v1/jobs").ok()?;
     body["jobs"].as_array()?.iter().find(|job| job["id"] == *id).cloned()
 }
 
 /// Waits until a job satisfies the condition, and returns it. Panics with the job's last state on timeout.
-fn wait_for(client: &Client, id: &Value, is_there: impl Fn(&Value) -> bool) -> Value {
+fn wait_for(client: &NodeClient, id: &Value, is_there: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
         let job = job(client, id);
@@ -39,7 +46,7 @@ fn wait_for(client: &Client, id: &Value, is_there: impl Fn(&Value) -> bool) -> V
     }
 }
 
-fn start_job(client: &Client, seed: u64) -> Value {
+fn start_job(client: &NodeClient, seed: u64) -> Value {
     let settings = json!({ "dim": 32, "epochs": 120, "holdout": 0.0, "seed": seed });
     let (status, body) = client.post("/v1/jobs", &settings).unwrap();
     assert!((200..300).contains(&status), "{status}: {body}");
@@ -55,8 +62,8 @@ fn batch(round: u64, number: u64) -> Vec<Value> {
 }
 
 /// Sends events through every node, and kills the whole cluster once `job` is in the middle of training.
-fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value) {
-    let clients: Vec<Client> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+fn killed_at_work(lab: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
+    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
     let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for client in &clients {
@@ -66,7 +73,8 @@ fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value)
                 loop {
                     let events = batch(round, next.fetch_add(1, Ordering::Relaxed));
                     let outcomes = client.ingest(&events);
-                    let is_acked = traffic.ledger().note_all(&events, outcomes.as_ref().ok().map(Vec::as_slice));
+                    let is_acked =
+                        traffic.acked_events().record_batch(&events, outcomes.as_ref().ok().map(Vec::as_slice));
                     acked.fetch_add(u64::from(is_acked), Ordering::Relaxed);
                     if outcomes.is_err() {
                         return;
@@ -90,20 +98,20 @@ fn killed_at_work(lab: &mut Lab, traffic: &Traffic<'_>, round: u64, job: &Value)
 /// Set `DOCENT_ROUNDS=20` for the full-length test.
 #[test]
 fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
-    let gateways = Gateways::new(&[]);
-    let traffic = Traffic::new("before", &gateways, LOAD);
-    traffic.seed(&lab.client(0), 20).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let gateways = GatewayPool::new(&[]);
+    let traffic = TrafficGenerator::new("before", &gateways, LOAD);
+    traffic.seed_histories(&lab.client(0), 20).unwrap();
     let (mut under_way, mut retried) = (0, 0);
     for round in 0..rounds() {
         let id = start_job(&lab.client(0), round);
         killed_at_work(&mut lab, &traffic, round, &id);
         lab.members().try_for_each(|member| member.start()).unwrap();
         lab.wait_ready(PATIENCE).unwrap();
-        traffic.ledger().audit(&lab).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
+        traffic.acked_events().audit(&lab).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
         // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in 0..3 {
-            traffic.ledger().send(&lab.client((number % 3) as usize), &batch(round, number)).unwrap();
+            traffic.acked_events().send(&lab.client((number % 3) as usize), &batch(round, number)).unwrap();
         }
         let ended = wait_for(&lab.client(1), &id, |job| job["state"] == "succeeded" || job["state"] == "failed");
         under_way += u64::from(ended["attempt"].as_u64() > Some(1));
@@ -115,12 +123,12 @@ fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model()
             assert_eq!(ended["state"], "succeeded", "{ended}");
         }
     }
-    traffic.ledger().audit(&lab).unwrap();
+    traffic.acked_events().audit(&lab).unwrap();
     assert!(under_way > 0, "no training was hit by a kill: the test proves nothing");
     println!(
         "{} rounds, {under_way} trainings hit, {retried} of them started again, {} events acked",
         rounds(),
-        traffic.ledger().acked()
+        traffic.acked_events().acked_count()
     );
     let answer = lab.client(2).recommend("u3", 10).unwrap();
     assert!(answer["model"]["version"].as_u64() > Some(0), "{answer}");

@@ -1,21 +1,21 @@
 //! Tests training jobs on a cluster: cancellation, retries after failures, warm starts, and cluster-wide activation of
 //! versions.
 
-use docent_chaos::client::Client;
+use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
-use docent_chaos::lab::repeater::Repeater;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::test_cluster::duplicating_proxy::DuplicatingProxy;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-fn filled() -> Lab {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+fn filled() -> TestCluster {
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     fill(&lab);
     lab
 }
 
-fn fill(lab: &Lab) {
-    lab.docent(&["import", "generated", "--users", "1000", "--items", "500", "--events", "30000", "--seed", "5"])
+fn fill(lab: &TestCluster) {
+    lab.run_cli(&["import", "generated", "--users", "1000", "--items", "500", "--events", "30000", "--seed", "5"])
         .unwrap();
 }
 
@@ -29,17 +29,17 @@ fn is_under_way(job: &Value) -> bool {
 #[test]
 fn a_cancelled_job_ends_and_versions_go_live_and_back_everywhere_at_once() {
     let lab = filled();
-    let clients: Vec<Client> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
     let id = jobs::start(&clients[0], &json!({ "dim": 64, "epochs": 1000, "holdout": 0.0 })).unwrap();
-    jobs::wait(&clients[0], id, "under way", GUARD, is_under_way).unwrap();
+    jobs::wait_until(&clients[0], id, "under way", GUARD, is_under_way).unwrap();
     let (status, body) = clients[1].post(&format!("/v1/jobs/{id}:cancel"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
-    jobs::wait(&clients[2], id, "cancelled", GUARD, |job| job["state"] == "cancelled").unwrap();
+    jobs::wait_until(&clients[2], id, "cancelled", GUARD, |job| job["state"] == "cancelled").unwrap();
     assert_eq!(clients[0].recommend("1", 3).unwrap()["model"]["version"], 0, "a cancelled job must not go live");
 
     // Both versions are evaluated. The second is so much better that it passes the quality check with any seed.
     for (version, dim, epochs) in [(1, "1", "1"), (2, "16", "6")] {
-        lab.docent(&["train", "--algorithm", "ials", "--dim", dim, "--epochs", epochs, "--force", "--wait"]).unwrap();
+        lab.run_cli(&["train", "--algorithm", "ials", "--dim", dim, "--epochs", epochs, "--force", "--wait"]).unwrap();
         assert_eq!(versions(&clients), [version; 3]);
     }
     let (status, body) = clients[1].post("/v1/models:rollback", &json!({})).unwrap();
@@ -55,10 +55,12 @@ fn a_cancelled_job_ends_and_versions_go_live_and_back_everywhere_at_once() {
 fn a_worse_version_is_held_back_and_evaluation_says_why() {
     let lab = filled();
     let client = lab.client(0);
-    lab.docent(&["train", "--algorithm", "graph", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "graph", "--wait"]).unwrap();
     // This model beats the popularity baseline, but is much worse than the live version.
-    let refused =
-        lab.docent(&["train", "--algorithm", "ials", "--dim", "2", "--epochs", "2", "--wait"]).unwrap_err().to_string();
+    let refused = lab
+        .run_cli(&["train", "--algorithm", "ials", "--dim", "2", "--epochs", "2", "--wait"])
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("version 2 is staged and not live: its ndcg@20"), "{refused}");
     assert_eq!(versions(&[lab.client(0), lab.client(1), lab.client(2)]), [1; 3]);
     let (_, listed) = client.get("/v1/models").unwrap();
@@ -66,21 +68,21 @@ fn a_worse_version_is_held_back_and_evaluation_says_why() {
     assert_eq!(held_back(1), Value::Null);
     assert!(held_back(2).as_str().is_some_and(|why| why.contains("live version 1")), "{listed}");
 
-    let shown = lab.docent(&["--output", "json", "evaluate", "1"]).unwrap();
+    let shown = lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap();
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let figure = |name: &str| shown["metrics"][name].as_f64().unwrap_or_else(|| panic!("no {name}: {shown}"));
     assert!(figure("ndcg@20.low") < figure("ndcg@20") && figure("ndcg@20") < figure("ndcg@20.high"));
     assert!((0.0..=1.0).contains(&figure("coverage@20")) && figure("novelty@20") > 0.0);
-    let tried = lab.docent(&["evaluate", "--algorithm", "ials", "--dim", "4", "--epochs", "2"]).unwrap();
+    let tried = lab.run_cli(&["evaluate", "--algorithm", "ials", "--dim", "4", "--epochs", "2"]).unwrap();
     assert!(tried.contains("version 3, algorithm ials") && tried.contains("users by their positives"), "{tried}");
     assert_eq!(client.recommend("1", 3).unwrap()["model"]["version"], 1, "what is only tried does not become live");
 
     let (status, body) = client.post("/v1/models/2:activate", &json!({})).unwrap();
     assert_eq!((status, body["error"]["kind"].as_str()), (409, Some("conflict")), "{body}");
-    lab.docent(&["models", "activate", "2", "--force"]).unwrap();
+    lab.run_cli(&["models", "activate", "2", "--force"]).unwrap();
     assert_eq!(client.recommend("1", 3).unwrap()["model"]["version"], 2);
-    lab.docent(&["train", "--dim", "4", "--epochs", "1", "--holdout", "0", "--no-activate", "--wait"]).unwrap();
-    let unmeasured = lab.docent(&["evaluate", "4"]).unwrap_err();
+    lab.run_cli(&["train", "--dim", "4", "--epochs", "1", "--holdout", "0", "--no-activate", "--wait"]).unwrap();
+    let unmeasured = lab.run_cli(&["evaluate", "4"]).unwrap_err();
     assert!(unmeasured.to_string().contains("version 4 was not measured"), "{unmeasured}");
 }
 
@@ -88,11 +90,11 @@ fn a_worse_version_is_held_back_and_evaluation_says_why() {
 /// the live version's old metrics kept an early model live permanently.
 #[test]
 fn a_catalogue_that_grew_tenfold_gets_its_new_model() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let grow = |items: &str, events: &str, more: &[&str]| {
-        lab.docent(&["import", "generated", "--users", "1000", "--items", items, "--events", events, "--seed", "5"])
+        lab.run_cli(&["import", "generated", "--users", "1000", "--items", items, "--events", events, "--seed", "5"])
             .unwrap();
-        lab.docent(&[&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "6", "--wait"], more].concat())
+        lab.run_cli(&[&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "6", "--wait"], more].concat())
             .unwrap()
     };
     // With only 60 items, the 20 most popular are hard to beat, so force the activation.
@@ -111,21 +113,21 @@ fn a_catalogue_that_grew_tenfold_gets_its_new_model() {
 /// Regression test: versions that could not be evaluated were reported with the metric "0.0000 (0.0000 to 0.0000)".
 #[test]
 fn a_version_that_nobody_can_measure_says_so_and_why_it_goes_live() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let like = |n: usize| {
         json!({ "event_id": format!("e{n}"), "user_id": format!("u{}", n / 3), "item_id": format!("i{}", n % 7),
             "type": "view" })
     };
     lab.client(0).ingest(&(0..300).map(like).collect::<Vec<_>>()).unwrap();
     for version in [1, 2] {
-        let said = lab.docent(&["train", "--algorithm", "ials", "--dim", "4", "--epochs", "2", "--wait"]).unwrap();
+        let said = lab.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--epochs", "2", "--wait"]).unwrap();
         assert!(said.contains(&format!("version {version} is live")) && said.contains("not measured"), "{said}");
         assert!(!said.contains("0.0000"), "{said}");
         assert_eq!(said.contains("not compared with version 1"), version == 2, "{said}");
     }
 }
 
-fn versions(clients: &[Client]) -> Vec<u64> {
+fn versions(clients: &[NodeClient]) -> Vec<u64> {
     clients.iter().map(|client| client.recommend("1", 3).unwrap()["model"]["version"].as_u64().unwrap()).collect()
 }
 
@@ -136,21 +138,21 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
     // Trains and activates the next version, and returns its job.
     let run = |version: u64, flags: &[&str]| {
         let always = ["train", "--wait", "--force", "--epochs", "8", "--warm-epochs", "2", "--regularization", "0.01"];
-        lab.docent(&[&always, flags].concat()).unwrap();
+        lab.run_cli(&[&always, flags].concat()).unwrap();
         let (_, listed) = client.get("/v1/jobs").unwrap();
         let made = listed["jobs"].as_array().unwrap().iter().find(|job| job["version"] == version).cloned();
         made.unwrap_or_else(|| panic!("nothing made version {version}: {listed}"))
     };
     let passes = |job: &Value, phase: &str| {
         let of_phase = |step: &&Value| step["phase"] == phase;
-        let last = job["course"].as_array().unwrap().iter().rfind(of_phase).cloned();
+        let last = job["progress_history"].as_array().unwrap().iter().rfind(of_phase).cloned();
         last.map(|step| step["epoch"].as_u64().unwrap())
     };
     let first = run(1, &["--dim", "16"]);
     assert_eq!((&first["settings"]["warm_from"], passes(&first, "train")), (&Value::Null, Some(8)), "{first}");
 
     // Add users and items that the first version has not seen.
-    lab.docent(&["import", "generated", "--users", "1200", "--items", "550", "--events", "36000", "--seed", "5"])
+    lab.run_cli(&["import", "generated", "--users", "1200", "--items", "550", "--events", "36000", "--seed", "5"])
         .unwrap();
     let second = run(2, &["--dim", "16"]);
     assert_eq!(second["settings"]["warm_from"], 1, "{second}");
@@ -167,21 +169,27 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
         "another dimension"
     );
 
-    let refused = lab.docent(&["train", "--warm-epochs", "1", "--warm-from", "99"]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["train", "--warm-epochs", "1", "--warm-from", "99"]).unwrap_err().to_string();
     assert!(refused.contains("no model version 99"), "{refused}");
     let retired =
-        lab.docent(&["train", "--dim", "16", "--warm-epochs", "1", "--warm-from", "1"]).unwrap_err().to_string();
+        lab.run_cli(&["train", "--dim", "16", "--warm-epochs", "1", "--warm-from", "1"]).unwrap_err().to_string();
     assert!(retired.contains("version 1 is not kept"), "{retired}");
     let named = ["schedule", "set", "hourly", "--every", "1h", "--warm-epochs", "1", "--warm-from", "3"];
-    assert!(lab.docent(&named).unwrap_err().to_string().contains("warm_from"));
+    assert!(lab.run_cli(&named).unwrap_err().to_string().contains("warm_from"));
 }
 
 #[test]
 fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_bytes() {
     // Use one node, because a shard whose leader changes between two jobs is read in full by its new worker.
-    let mut lab = Lab::start(&Options { nodes: 1, coordinators: 1, replication: 1, ..Options::default() }).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        ..TestClusterOptions::default()
+    })
+    .unwrap();
     fill(&lab);
-    let train = |lab: &Lab| {
+    let train = |lab: &TestCluster| {
         let read = || {
             let of = |what: &str| -> f64 {
                 let name = format!("docent_train_{what}_read_total");
@@ -192,7 +200,7 @@ fn a_job_that_follows_another_reads_only_who_changed_and_ends_with_the_same_byte
         let (client, before) = (lab.client(0), read());
         let job =
             jobs::start(&client, &json!({ "algorithm": "ials", "dim": 16, "epochs": 2, "holdout": 0.1 })).unwrap();
-        let version = jobs::finished(&client, job, GUARD).unwrap()["version"].as_u64().unwrap();
+        let version = jobs::wait_for_success(&client, job, GUARD).unwrap()["version"].as_u64().unwrap();
         let after = read();
         (jobs::part_hashes(&client, version).unwrap(), [after[0] - before[0], after[1] - before[1]])
     };
@@ -227,31 +235,35 @@ const LONG: [&str; 3] = [
 fn a_job_whose_driver_is_killed_goes_on_with_another_to_the_same_bytes() {
     // Checkpoint at every barrier, so that progress survives the driver's crash however fast the machine is.
     let node_settings = "[train]\ncheckpoint_interval_ms = 0\n".to_owned();
-    let mut lab = Lab::start(&Options { coordinators: 1, node_settings, ..Options::default() }).unwrap();
+    let mut lab =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, node_settings, ..TestClusterOptions::default() })
+            .unwrap();
     fill(&lab);
     for settings in LONG {
         let settings: Value = serde_json::from_str(settings).unwrap();
         let clean = jobs::start(&lab.client(0), &settings).unwrap();
-        jobs::finished(&lab.client(0), clean, GUARD).unwrap();
+        jobs::wait_for_success(&lab.client(0), clean, GUARD).unwrap();
 
         let id = jobs::start(&lab.client(0), &settings).unwrap();
-        let running = jobs::wait(&lab.client(0), id, "half done", GUARD, |job| jobs::has_done(job, 0.5)).unwrap();
-        let victim = jobs::place(&lab, &lab.client(0), running["driver"].as_u64().unwrap()).unwrap();
+        let running =
+            jobs::wait_until(&lab.client(0), id, "half done", GUARD, |job| jobs::has_reached_fraction(job, 0.5))
+                .unwrap();
+        let victim = jobs::node_index(&lab, &lab.client(0), running["driver"].as_u64().unwrap()).unwrap();
         lab.nodes[victim].kill().unwrap();
         let survivor = lab.client((victim + 1) % 3);
-        let again = jobs::wait(&survivor, id, "with another", GUARD, |job| {
-            job["attempt"] != running["attempt"] && jobs::has_done(job, 0.0)
+        let again = jobs::wait_until(&survivor, id, "with another", GUARD, |job| {
+            job["attempt"] != running["attempt"] && jobs::has_reached_fraction(job, 0.0)
         });
         let again = again.unwrap();
-        assert!(jobs::has_done(&again, 0.25), "what was done is done again: {again}");
-        let ended = jobs::finished(&survivor, id, GUARD).unwrap();
+        assert!(jobs::has_reached_fraction(&again, 0.25), "what was done is done again: {again}");
+        let ended = jobs::wait_for_success(&survivor, id, GUARD).unwrap();
         assert_ne!(ended["driver"], running["driver"]);
-        let version = |job: u64| jobs::job(&survivor, job).unwrap()["version"].as_u64().unwrap();
+        let version = |job: u64| jobs::fetch_job(&survivor, job).unwrap()["version"].as_u64().unwrap();
         let hashes = |job: u64| jobs::part_hashes(&survivor, version(job)).unwrap();
         assert_eq!(hashes(id), hashes(clean));
         let start = Instant::now();
         while survivor.recommend("1", 3).unwrap()["model"]["version"] != version(id) {
-            assert!(start.elapsed() < GUARD, "the model does not go live on two nodes:\n{}", lab.logs(20));
+            assert!(start.elapsed() < GUARD, "the model does not go live on two nodes:\n{}", lab.log_tails(20));
             std::thread::sleep(Duration::from_millis(20)); // between polls of another process
         }
         lab.nodes[victim].start().unwrap();
@@ -271,15 +283,20 @@ fn a_job_whose_requests_all_come_twice_ends_with_the_same_bytes() {
         r#"{ "dim": 16, "epochs": 4, "min_positives": 20, "items_max": 100, "holdout": 0.1 }"#,
     ];
     let parts = |repeats: bool| -> Vec<_> {
-        let lab = Lab::start(&Options { coordinators: 1, repeats, ..Options::default() }).unwrap();
-        lab.docent(&["import", "generated", "--users", "400", "--items", "200", "--events", "8000", "--seed", "5"])
+        let lab = TestCluster::start(&TestClusterOptions {
+            coordinators: 1,
+            should_duplicate_requests: repeats,
+            ..TestClusterOptions::default()
+        })
+        .unwrap();
+        lab.run_cli(&["import", "generated", "--users", "400", "--items", "200", "--events", "8000", "--seed", "5"])
             .unwrap();
         let client = lab.client(0);
         let hashes = FAMILIES.map(|settings| {
-            let repeated = || lab.repeater().map(Repeater::repeated);
+            let repeated = || lab.duplicating_proxy().map(DuplicatingProxy::duplicated_count);
             let before = repeated();
             let job = jobs::start(&client, &serde_json::from_str(settings).unwrap()).unwrap();
-            let ended = jobs::finished(&client, job, GUARD).unwrap();
+            let ended = jobs::wait_for_success(&client, job, GUARD).unwrap();
             assert_eq!(ended["attempt"], 1, "{ended}");
             // Each worker gets at least the requests to open, load, shuffle, train and publish.
             assert!(before.zip(repeated()).is_none_or(|(before, after)| after > before + 15), "{settings}");
@@ -298,7 +315,7 @@ fn items_that_are_not_admitted_are_in_no_model_and_known_all_the_same() {
     let train = |flags: &[&str]| -> Value {
         let all =
             [&["--output", "json", "train", "--wait", "--force", "--dim", "16", "--epochs", "4"][..], flags].concat();
-        let said: Value = serde_json::from_str(&lab.docent(&all).unwrap()).unwrap();
+        let said: Value = serde_json::from_str(&lab.run_cli(&all).unwrap()).unwrap();
         said["model"].clone()
     };
     let figure = |model: &Value, name: &str| model["metrics"][name].as_f64().unwrap();
@@ -312,6 +329,6 @@ fn items_that_are_not_admitted_are_in_no_model_and_known_all_the_same() {
     let items = listed["items"].as_array().unwrap();
     assert_eq!(listed["model"]["version"], few["version"]);
     assert!(items.len() > 100, "more than the model has: {listed}");
-    let refused = lab.docent(&["train", "--min-positives", "1000000", "--wait"]).unwrap_err().to_string();
+    let refused = lab.run_cli(&["train", "--min-positives", "1000000", "--wait"]).unwrap_err().to_string();
     assert!(refused.contains("no item is in the model"), "{refused}");
 }

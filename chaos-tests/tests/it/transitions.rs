@@ -1,8 +1,8 @@
 //! Tests the `transitions` algorithm on a cluster: recommendations follow the order in which users interacted with
 //! items.
 
-use docent_chaos::client::ids;
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::item_ids;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
 /// Returns a user's likes, one minute apart. They are listed newest first, to check that timestamps determine their
@@ -14,23 +14,23 @@ fn took(user: &str, items: &[&str]) -> Vec<Value> {
 
 #[test]
 fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let series = [["tent", "mat", "stove", "pot"], ["rod", "line", "hook", "net"]];
     let events: Vec<Value> = (0..8).flat_map(|user| took(&format!("u{user}"), &series[user % 2])).collect();
     lab.client(0).ingest(&events).unwrap();
     let flags = "--algorithm transitions --window 2 --decay 0.5 --recency 0.25 --source-exponent 1 --target-exponent 0";
-    lab.docent(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
+    lab.run_cli(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
 
     lab.client(1).ingest(&[took("ada", &["tent", "rod"]), took("ben", &["rod", "tent"])].concat()).unwrap();
     for (user, expected) in [("ada", ["line", "hook", "mat", "stove"]), ("ben", ["mat", "stove", "line", "hook"])] {
         let (_, answer) = lab.client(2).get(&format!("/v1/users/{user}/recommendations?n=5&explain=true")).unwrap();
-        assert_eq!(ids(&answer)[..4], expected, "{answer}");
+        assert_eq!(item_ids(&answer)[..4], expected, "{answer}");
         for (item, score) in answer["items"].as_array().unwrap().iter().zip([1.0, 0.5, 0.25, 0.125]) {
             assert_eq!([&item["score"], &item["reasons"][0]["contribution"]], [&json!(score); 2], "{answer}");
         }
         assert_eq!(answer["items"][4]["source"], "popular", "three steps are beyond the window: {answer}");
     }
     lab.client(0).ingest(&took("ada", &["tent", "rod", "stove"])).unwrap();
-    assert_eq!(ids(&lab.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
-    assert_eq!(ids(&lab.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
+    assert_eq!(item_ids(&lab.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
+    assert_eq!(item_ids(&lab.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
 }

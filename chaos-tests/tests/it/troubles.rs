@@ -2,25 +2,25 @@
 //! comment cites a report and describes the problem or use case. Problems with imports, concurrent updates, feedback
 //! and popularity are covered by the test modules for those topics.
 
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
-fn lab() -> Lab {
-    Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap()
+fn lab() -> TestCluster {
+    TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap()
 }
 
 fn event(user: &str, kind: &str, item: &str) -> Value {
     json!({ "event_id": format!("{user} {kind} {item}"), "user_id": user, "item_id": item, "type": kind })
 }
 
-fn say(client: &Client, events: &[(&str, &str, &str)]) {
+fn say(client: &NodeClient, events: &[(&str, &str, &str)]) {
     let events: Vec<Value> = events.iter().map(|(user, kind, item)| event(user, kind, item)).collect();
     assert!(client.ingest(&events).unwrap().iter().all(|outcome| outcome == "accepted"));
 }
 
-fn list(client: &Client, user: &str) -> Vec<String> {
-    ids(&client.recommend(user, 50).unwrap())
+fn list(client: &NodeClient, user: &str) -> Vec<String> {
+    item_ids(&client.recommend(user, 50).unwrap())
 }
 
 fn has(list: &[String], item: &str) -> bool {
@@ -35,7 +35,7 @@ fn opinions_and_glances_are_told_apart() {
     // liked them.
     say(&client, &[("n1", "like", "rust"), ("n1", "like", "raft"), ("n1", "like", "sql"), ("n1", "dislike", "cobol")]);
     say(&client, &[("n2", "like", "rust"), ("n2", "like", "raft"), ("n3", "like", "rust"), ("n3", "like", "sql")]);
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
     let shown = list(&client, "n2");
     let place = |item: &str| shown.iter().position(|found| found == item);
     assert!(place("sql").is_some() && place("cobol").is_none_or(|cobol| Some(cobol) > place("sql")), "{shown:?}");
@@ -83,7 +83,7 @@ fn what_was_said_can_be_unsaid_and_moves_with_the_person() {
         assert_eq!(answer["results"][0]["outcome"], outcome, "{answer}");
     }
     say(&client, &[("o2", "like", "opera"), ("o3", "like", "ballet"), ("o3", "like", "opera")]);
-    lab.docent(&["train", "--algorithm", "graph", "--holdout", "0", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "graph", "--holdout", "0", "--wait"]).unwrap();
     let answer = client.recommend_with(json!({ "user_id": "account", "n": 9, "explain": true })).unwrap();
     assert!(!answer["items"].to_string().contains("\"item_id\":\"opera\""), "the newest word was a no: {answer}");
     let answer = client.recommend_with(json!({ "user_id": "fixer", "n": 9, "explain": true })).unwrap();
@@ -133,19 +133,19 @@ fn the_first_model_is_somebody_s_own() {
     // github.com/benfred/implicit/issues/134: a user who has given only low ratings gets an empty list.
     events.push(json!({ "user_id": "critic", "item_id": "c0-1", "type": "rating", "value": 1.0 }));
     client.ingest(&events).unwrap();
-    lab.docent(&["train", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--wait"]).unwrap();
     for person in 0..8 {
         let own = format!("c{}-", person % 4);
-        let shown = ids(&client.recommend(&format!("p{person}"), 5).unwrap());
+        let shown = item_ids(&client.recommend(&format!("p{person}"), 5).unwrap());
         assert!(shown.iter().all(|item| item.starts_with(&own)), "p{person}: {shown:?}");
     }
-    let shown = ids(&client.recommend("critic", 5).unwrap());
+    let shown = item_ids(&client.recommend("critic", 5).unwrap());
     assert!(shown.len() == 5 && !has(&shown, "c0-1"), "{shown:?}");
     // github.com/gorse-io/gorse/issues/1223: the newest items are recommended regardless of what the user likes.
     for number in 0..5 {
         assert_eq!(client.put(&format!("/v1/items/new{number}"), &json!({ "title": "New" })).unwrap().0, 200);
     }
     say(&client, &[("late", "like", "c2-1"), ("late", "like", "c2-4"), ("late", "like", "c2-7")]);
-    let shown = ids(&client.recommend("late", 5).unwrap());
+    let shown = item_ids(&client.recommend("late", 5).unwrap());
     assert!(shown.iter().all(|item| item.starts_with("c2-")), "{shown:?}");
 }

@@ -1,14 +1,14 @@
 //! Tests that `docent up` starts a local cluster and leaves no processes behind.
 
-use docent_chaos::client::Client;
-use docent_chaos::lab::{docent, lock};
+use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::{docent_binary, lock_machine};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 fn start(dir: &std::path::Path, base: u16) -> Child {
-    let mut command = Command::new(docent().unwrap());
+    let mut command = Command::new(docent_binary().unwrap());
     command
         .args(["up", "--nodes", "1", "--coordinators", "1", "--base-port", &base.to_string(), "--data-dir"])
         .arg(dir);
@@ -36,10 +36,10 @@ fn wait_until(what: &str, is_so: impl Fn() -> bool) {
 
 #[test]
 fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
-    let _alone = lock().unwrap();
+    let _alone = lock_machine().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (data, base) = (dir.path().join("data"), 18_500);
-    let client = Client::new(&format!("127.0.0.1:{}", base + 1));
+    let client = NodeClient::new(&format!("127.0.0.1:{}", base + 1));
 
     let mut up = start(&data, base);
     wait_until("ready", || client.is_ready());
@@ -51,7 +51,7 @@ fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
     // The same directory can be started again, but a second `docent up` with a different node count is rejected.
     let mut up = start(&data, base);
     wait_until("ready again", || client.is_ready());
-    let mut other = Command::new(docent().unwrap());
+    let mut other = Command::new(docent_binary().unwrap());
     let refused = other.args(["up", "--nodes", "3", "--data-dir"]).arg(&data).output().unwrap();
     assert!(!refused.status.success());
 

@@ -2,18 +2,25 @@
 //! turn is stopped with SIGTERM and restarted under load. No query or event may fail, and no acknowledged write may be
 //! lost.
 
-use docent_chaos::client::Client;
-use docent_chaos::gateways::Gateways;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::leaders::{self, Replicas};
-use docent_chaos::load::{Outcome, open_loop_while};
-use docent_chaos::traffic::{Load, Report, Traffic};
+use docent_chaos::client::NodeClient;
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::leaders::{self, GaugesByGroup};
+use docent_chaos::load::{LoadResult, open_loop_while};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-const LOAD: Load = Load { events: 45.0, batch: 3, queries: 15.0, n: 10, users: 400, items: 400 };
+const LOAD: TrafficSpec = TrafficSpec {
+    events_per_s: 45.0,
+    batch_size: 3,
+    queries_per_s: 15.0,
+    page_size: 10,
+    user_count: 400,
+    item_count: 400,
+};
 /// Queries per second from clients that are not notified of restarts.
 const UNWARNED: f64 = 30.0;
 /// The number of events to acknowledge between two restarts, which ensures that there is load during all of them.
@@ -23,30 +30,30 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Clients that are not notified of restarts. They try the next node if one refuses the connection or responds with
 /// 503.
-struct Unwarned {
-    nodes: Vec<Client>,
+struct FailoverClients {
+    nodes: Vec<NodeClient>,
     is_over: AtomicBool,
     sent_on: AtomicUsize,
 }
 
-impl Unwarned {
-    fn of(lab: &Lab) -> Unwarned {
-        let nodes = lab.addresses().iter().map(|addr| Client::new(addr)).collect();
-        Unwarned { nodes, is_over: AtomicBool::new(false), sent_on: AtomicUsize::new(0) }
+impl FailoverClients {
+    fn of(lab: &TestCluster) -> FailoverClients {
+        let nodes = lab.addresses().iter().map(|addr| NodeClient::new(addr)).collect();
+        FailoverClients { nodes, is_over: AtomicBool::new(false), sent_on: AtomicUsize::new(0) }
     }
 
-    fn run(&self) -> anyhow::Result<Outcome> {
+    fn run(&self) -> anyhow::Result<LoadResult> {
         open_loop_while(UNWARNED, 60, |_| !self.is_over.load(Ordering::SeqCst), |number| self.ask(number))
     }
 
     fn ask(&self, number: usize) -> anyhow::Result<()> {
-        let request = serde_json::json!({ "user_id": format!("u{}", number % LOAD.users), "n": LOAD.n });
+        let request = serde_json::json!({ "user_id": format!("u{}", number % LOAD.user_count), "n": LOAD.page_size });
         let mut last = String::new();
         for attempt in 0..self.nodes.len() {
             match self.nodes[(number + attempt) % self.nodes.len()].post("/v1/recommend", &request) {
                 Ok((200, answer)) => {
                     let items = answer["items"].as_array().map_or(0, Vec::len);
-                    anyhow::ensure!(items == LOAD.n, "{items} of {} items: {answer}", LOAD.n);
+                    anyhow::ensure!(items == LOAD.page_size, "{items} of {} items: {answer}", LOAD.page_size);
                     return Ok(());
                 }
                 Ok((503, why)) => last = why.to_string(),
@@ -60,9 +67,13 @@ impl Unwarned {
 }
 
 /// Runs `change` under load. Asserts that no query or event fails, and that every acknowledged event is stored.
-fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<'_>, &Gateways)) {
-    let (gateways, unwarned) = (Gateways::new(&lab.addresses()), Unwarned::of(lab));
-    let traffic = Traffic::new(name, &gateways, LOAD);
+fn under_load(
+    lab: &mut TestCluster,
+    name: &str,
+    change: impl FnOnce(&mut TestCluster, &TrafficGenerator<'_>, &GatewayPool),
+) {
+    let (gateways, unwarned) = (GatewayPool::new(&lab.addresses()), FailoverClients::of(lab));
+    let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let start = Instant::now();
     let (report, others) = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
@@ -74,7 +85,7 @@ fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<
         outcome.unwrap();
         (report, others)
     });
-    let Report { queries, events, refused, impersonal, .. } = &report;
+    let TrafficReport { queries, events, failed_attempts: refused, non_personalized: impersonal, .. } = &report;
     println!(
         "{name}: {:.0} s; {} queries ({impersonal} not personal, p99 {:.0} ms, max {:.0} ms), {} of unwarned clients ({} sent on), {} \
          events acked in batches (p99 {:.0} ms, max {:.0} ms), {} tries refused",
@@ -84,44 +95,45 @@ fn under_load(lab: &mut Lab, name: &str, change: impl FnOnce(&mut Lab, &Traffic<
         queries.percentile_ms(1.0),
         others.latencies.len(),
         unwarned.sent_on.load(Ordering::Relaxed),
-        traffic.ledger().acked(),
+        traffic.acked_events().acked_count(),
         events.percentile_ms(0.99),
         events.percentile_ms(1.0),
         refused.len(),
     );
     let failures: Vec<&String> = queries.failures.iter().chain(&events.failures).chain(&others.failures).collect();
-    assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", lab.logs(10));
+    assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", lab.log_tails(10));
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
-    traffic.ledger().audit_of(lab, name).unwrap();
+    traffic.acked_events().audit_with_prefix(lab, name).unwrap();
 }
 
 /// Waits until a further fixed number of events has been acknowledged.
-fn more(traffic: &Traffic<'_>) {
-    let (wanted, start) = (traffic.ledger().acked() + BETWEEN, Instant::now());
-    while traffic.ledger().acked() < wanted {
+fn more(traffic: &TrafficGenerator<'_>) {
+    let (wanted, start) = (traffic.acked_events().acked_count() + BETWEEN, Instant::now());
+    while traffic.acked_events().acked_count() < wanted {
         assert!(start.elapsed() < PATIENCE, "no further acks");
         std::thread::sleep(Duration::from_millis(20)); // between looks at what the clients have
     }
 }
 
-fn applied(lab: &Lab, index: usize) -> Replicas {
-    leaders::replicas(&lab.client(index)).unwrap()
+fn applied(lab: &TestCluster, index: usize) -> GaugesByGroup {
+    leaders::fetch_replica_gauges(&lab.client(index)).unwrap()
 }
 
 /// Stops a node with SIGTERM, restarts it from `binary` if given, and waits until it is ready, as a deployment tool
 /// would. Asserts that the ready node has applied everything that the others had applied when it started, and serves
 /// the live model.
-fn restart_node(lab: &mut Lab, gateways: &Gateways, index: usize, binary: Option<&Path>) {
-    gateways.condemn(index);
+fn restart_node(lab: &mut TestCluster, gateways: &GatewayPool, index: usize, binary: Option<&Path>) {
+    gateways.mark_down(index);
     let start = Instant::now();
     let status = lab.nodes[index].terminate().unwrap();
     let ended = start.elapsed();
-    let log = lab.nodes[index].tail(40);
+    let log = lab.nodes[index].log_tail(40);
     assert!(status.code() == Some(0) && !log.contains("did not end in order"), "{status}\n{log}");
     if let Some(binary) = binary {
         lab.nodes[index].binary = binary.to_owned();
     }
-    let others: Vec<Replicas> = (0..lab.nodes.len()).filter(|other| *other != index).map(|o| applied(lab, o)).collect();
+    let others: Vec<GaugesByGroup> =
+        (0..lab.nodes.len()).filter(|other| *other != index).map(|o| applied(lab, o)).collect();
     lab.nodes[index].start().unwrap();
     lab.wait_ready(PATIENCE).unwrap();
     let own = applied(lab, index);
@@ -134,11 +146,11 @@ fn restart_node(lab: &mut Lab, gateways: &Gateways, index: usize, binary: Option
     println!("node {}: ended in {:.1} s, ready {:.1} s after", index + 1, ended.as_secs_f64(), {
         (start.elapsed() - ended).as_secs_f64()
     });
-    gateways.revive(index, &lab.nodes[index].query_addr);
+    gateways.mark_up(index, &lab.nodes[index].query_addr);
 }
 
 /// Restarts every node and then every coordinator, one at a time.
-fn restart_all(lab: &mut Lab, traffic: &Traffic<'_>, gateways: &Gateways, binary: Option<&Path>) {
+fn restart_all(lab: &mut TestCluster, traffic: &TrafficGenerator<'_>, gateways: &GatewayPool, binary: Option<&Path>) {
     for index in 0..lab.nodes.len() {
         more(traffic);
         restart_node(lab, gateways, index, binary);
@@ -150,35 +162,35 @@ fn restart_all(lab: &mut Lab, traffic: &Traffic<'_>, gateways: &Gateways, binary
     more(traffic);
 }
 
-fn restart_coordinator(lab: &mut Lab, index: usize, binary: Option<&Path>) {
+fn restart_coordinator(lab: &mut TestCluster, index: usize, binary: Option<&Path>) {
     let member = &mut lab.coordinators[index];
     let starts = |log: String| log.matches("coordinator started").count();
     let status = member.terminate().unwrap();
-    assert_eq!(status.code(), Some(0), "{}", member.tail(40));
+    assert_eq!(status.code(), Some(0), "{}", member.log_tail(40));
     if let Some(binary) = binary {
         member.binary = binary.to_owned();
     }
-    let before = starts(member.tail(usize::MAX));
+    let before = starts(member.log_tail(usize::MAX));
     member.start().unwrap();
     let start = Instant::now();
-    while starts(lab.coordinators[index].tail(usize::MAX)) == before {
-        assert!(start.elapsed() < PATIENCE, "{}", lab.coordinators[index].tail(20));
+    while starts(lab.coordinators[index].log_tail(usize::MAX)) == before {
+        assert!(start.elapsed() < PATIENCE, "{}", lab.coordinators[index].log_tail(20));
         std::thread::sleep(Duration::from_millis(50)); // between looks at its log
     }
 }
 
-fn seed_and_train(lab: &Lab) {
-    let gateways = Gateways::new(&[]);
-    Traffic::new("seed", &gateways, LOAD).seed(&lab.client(0), 8).unwrap();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+fn seed_and_train(lab: &TestCluster) {
+    let gateways = GatewayPool::new(&[]);
+    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
 }
 
 #[test]
 fn a_rolling_restart_under_load_fails_no_query_and_no_event() {
-    let mut lab = Lab::start(&Options::default()).unwrap();
+    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
     seed_and_train(&lab);
     under_load(&mut lab, "restart", |lab, traffic, gateways| restart_all(lab, traffic, gateways, None));
-    lab.docent(&["verify"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
 }
 
 /// `make test-upgrade PREV=...` builds the previous binary and passes its path in `DOCENT_PREVIOUS`.
@@ -188,11 +200,12 @@ fn a_rolling_upgrade_under_load_fails_no_query_and_no_event() {
         println!("SKIPPED: DOCENT_PREVIOUS names no other docent; `make test-upgrade` builds one");
         return;
     };
-    let ours = docent_chaos::lab::docent().unwrap();
-    let mut lab = Lab::start(&Options { binary: Some(previous), ..Options::default() }).unwrap();
+    let ours = docent_chaos::test_cluster::docent_binary().unwrap();
+    let mut lab =
+        TestCluster::start(&TestClusterOptions { binary: Some(previous), ..TestClusterOptions::default() }).unwrap();
     seed_and_train(&lab);
     under_load(&mut lab, "upgrade", |lab, traffic, gateways| restart_all(lab, traffic, gateways, Some(&ours)));
-    lab.docent(&["verify"]).unwrap();
-    lab.docent(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    lab.run_cli(&["verify"]).unwrap();
+    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     lab.kill_all_and_restart().unwrap();
 }

@@ -1,9 +1,9 @@
 //! Tests re-ranking options, onboarding and request profiles on a cluster. The items have no categories, so only their
 //! model vectors distinguish them. The test of the guide covers the fallback to categories.
 
-use crate::steering::{eventually, must};
-use docent_chaos::client::{Client, ids};
-use docent_chaos::lab::{Lab, Options};
+use crate::business_rules::{eventually, must};
+use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -15,18 +15,18 @@ fn taste(id: &str) -> usize {
 }
 
 fn tastes(answer: &Value) -> BTreeSet<usize> {
-    ids(answer).iter().map(|id| taste(id)).collect()
+    item_ids(answer).iter().map(|id| taste(id)).collect()
 }
 
 /// Requests recommendations for a user of the last taste group, five by default. That group is the least popular, so
 /// serendipity can lead away from it only by using the user's history.
-fn ask(client: &Client, mut request: Value) -> Value {
+fn ask(client: &NodeClient, mut request: Value) -> Value {
     request["user_id"] = json!("u3-0");
     request.as_object_mut().unwrap().entry("n").or_insert(json!(5));
     client.recommend_with(request).unwrap()
 }
 
-fn stock(client: &Client) {
+fn stock(client: &NodeClient) {
     let item = |at: usize| json!({ "item_id": format!("i{at}"), "attributes": { "taste": at / 20 } });
     must(client.put("/v1/items", &json!({ "items": (0..80).map(item).collect::<Vec<_>>() })));
     let users = (0..4).flat_map(|taste| (0..USERS[taste]).map(move |user| (taste, user)));
@@ -46,17 +46,17 @@ fn stock(client: &Client) {
 
 #[test]
 fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
-    let lab = Lab::start(&Options { coordinators: 1, ..Options::default() }).unwrap();
+    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let client = &lab.client(0);
     stock(client);
     let blind = ask(client, json!({ "diversity": 1 }));
     assert!(blind["warnings"].to_string().contains("neither model vectors nor categories"), "{blind}");
-    lab.docent(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
+    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
     eventually("live", || ask(client, json!({}))["items"][0]["source"] == "model");
     dials(client);
     rules(client);
     onboarding(client);
-    let shown: Value = serde_json::from_str(&lab.docent(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     for name in ["intra_list_distance", "unexpectedness"] {
         // Only eight unseen items match a user's own taste, so a longer list contains more items of other tastes.
         let [short, long] = [10, 20].map(|k| shown["metrics"][format!("{name}@{k}")].as_f64().unwrap());
@@ -64,7 +64,7 @@ fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
     }
 }
 
-fn dials(client: &Client) {
+fn dials(client: &NodeClient) {
     let plain = ask(client, json!({}));
     assert_eq!(tastes(&plain), [3].into(), "{plain}");
     assert!(plain["profile"].is_null() && plain["items"][0]["probability"].is_null(), "{plain}");
@@ -73,8 +73,8 @@ fn dials(client: &Client) {
     let wide = ask(client, json!({ "scenario": "wide", "profile": true }));
     assert!(tastes(&wide).len() >= 3 && wide["items"][0] == plain["items"][0], "{wide}");
     let stages: Vec<&Value> = wide["profile"].as_array().unwrap().iter().map(|time| &time["stage"]).collect();
-    assert_eq!(stages, ["admission", "history", "retrieval", "vectors", "variety", "metadata"]);
-    let why = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", ids(&wide)[1])));
+    assert_eq!(stages, ["admission", "history", "retrieval", "vectors", "rerank", "metadata"]);
+    let why = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", item_ids(&wide)[1])));
     assert!(why["rank"] == 2 && why["message"].to_string().contains("diversity"), "{why}");
 
     let surprising = ask(client, json!({ "serendipity": 1 }));
@@ -82,17 +82,17 @@ fn dials(client: &Client) {
 
     let draw = |_| {
         let drawn = ask(client, json!({ "exploration": 0.5 }));
-        let first = ids(&drawn).remove(0);
-        let wanted = if first == ids(&plain)[0] { 0.51 } else { 0.01 };
+        let first = item_ids(&drawn).remove(0);
+        let wanted = if first == item_ids(&plain)[0] { 0.51 } else { 0.01 };
         assert!((drawn["items"][0]["probability"].as_f64().unwrap() - wanted).abs() < 1e-6, "{drawn}");
         first
     };
     assert!((0..80).map(draw).collect::<BTreeSet<_>>().len() > 5);
 }
 
-fn rules(client: &Client) {
+fn rules(client: &NodeClient) {
     must(client.put("/v1/users/u3-0/blocks", &json!({ "item_ids": ["i25"] })));
-    let mut allowed = ids(&ask(client, json!({ "filter": "taste != 0", "n": 100 })));
+    let mut allowed = item_ids(&ask(client, json!({ "filter": "taste != 0", "n": 100 })));
     allowed.sort();
     assert_eq!(allowed.len(), 60 - 12 - 1);
     for caps in [json!([]), json!([{ "by": "taste", "max": 3, "within": 9 }])] {
@@ -105,7 +105,7 @@ fn rules(client: &Client) {
             let page = ask(client, request.clone());
             let is_complete = |one: &Value| one["item"].is_object() && one["probability"].is_number();
             assert!(page["items"].as_array().unwrap().iter().all(is_complete), "{page}");
-            list.extend(ids(&page));
+            list.extend(item_ids(&page));
             request["cursor"] = page["cursor"].clone();
         }
         assert_eq!((list[1].as_str(), &request["cursor"]), ("i30", &Value::Null));
@@ -116,21 +116,21 @@ fn rules(client: &Client) {
     }
 }
 
-fn onboarding(client: &Client) {
+fn onboarding(client: &NodeClient) {
     let get = |path: &str| must(client.get(path));
     assert_eq!(tastes(&get("/v1/popular?n=3")), [0].into());
     let questions = get("/v1/onboarding?n=4");
     assert_eq!(tastes(&questions).len(), 4, "{questions}");
     assert_eq!(tastes(&get("/v1/onboarding?n=4&filter=taste%3E1")), [2, 3].into());
     // A click counts as a response to an onboarding item, although it does not hide the item elsewhere.
-    let asked = ids(&questions);
+    let asked = item_ids(&questions);
     let answer = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
     client.ingest(&[(0, "click"), (1, "dislike")].map(answer)).unwrap();
-    let rest = ids(&get("/v1/onboarding?n=80&user_id=new"));
+    let rest = item_ids(&get("/v1/onboarding?n=80&user_id=new"));
     assert!(rest.len() == 78 && !rest.contains(&asked[0]) && !rest.contains(&asked[1]), "{rest:?}");
     assert_eq!(taste(&rest[0]), taste(&asked[2]));
     must(client.put("/v1/users/new/consent", &json!({ "collect": true, "recommend": false, "train": true })));
-    assert_eq!(ids(&get("/v1/onboarding?n=80&user_id=new")).len(), 80, "the history must not be used");
+    assert_eq!(item_ids(&get("/v1/onboarding?n=80&user_id=new")).len(), 80, "the history must not be used");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn the_guide_to_variety_works_as_written() {
         ("scenario", &["scenario discover at revision 1", "chosen for diversity and exploration"], &[]),
         ("onboarding", &["┆ tea", "┆ gear", "┆ coffee"], &[]),
         ("answer", &["accepted", r#""id":"kettle""#], &[r#""id":"sencha""#]),
-        ("profile", &["retrieval", "variety"], &[]),
+        ("profile", &["retrieval", "rerank"], &[]),
         ("evaluate", &["ndcg", "intra_list_distance ┆ 0.", "unexpectedness ┆ 0."], &[]),
     ];
     crate::guide::run("docs/variety.md", steps);

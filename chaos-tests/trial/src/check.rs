@@ -3,43 +3,43 @@
 //! A checker never guesses. If the history has too little information, it returns [`CheckVerdict::Unknown`], which is
 //! not a pass.
 
-mod answers;
 mod consent;
 pub mod coverage;
 mod events;
+mod fault_spans;
 mod identity;
-mod interval;
-mod linear;
+mod linearizability;
 mod liveness;
 mod logs;
 mod raft;
 mod recoveries;
+mod register_writes;
 mod replicas;
+mod responses;
 mod sessions;
-mod writers;
 
-pub use answers::{ClassFigures, classes};
-pub use interval::{Span, spans};
+pub use fault_spans::{FaultSpan, fault_spans};
+pub use responses::{FaultQueryStats, query_stats_by_fault};
 
 use crate::history::History;
-use crate::scenario::Expect;
+use crate::scenario::Expectations;
 use crate::text::named;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 named! {
     /// A check of one class of guarantees against a history.
-    "checker" Checker {
+    "checker" CheckerKind {
         /// No acknowledged event is lost, no event is stored twice, and every stored event was sent.
         Events = "events",
         /// Consent, blocks, profiles, seen sets, counters and cluster metadata are linearizable per key.
-        Linear = "linear",
+        Linearizability = "linear",
         /// Versions and log positions never decrease for one client, and a client reads its own writes.
         Sessions = "sessions",
         /// Replicas have the same state at the same index.
         Replicas = "replicas",
         /// Every response reports its true version and coverage, and meets the availability and latency limits.
-        Answers = "answers",
+        Responses = "answers",
         /// No response contradicts an acknowledged opt-out, block or take-down.
         Consent = "consent",
         /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
@@ -77,7 +77,7 @@ pub struct Violation {
 /// A checker's result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verdict", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Verdict {
+pub enum CheckVerdict {
     /// At least one case was checked, and no violation was found.
     Pass {
         /// Number of cases checked; never 0.
@@ -100,30 +100,30 @@ pub enum Verdict {
 }
 
 /// The maximum number of violations that a checker reports in detail. Further ones are only counted.
-pub const EVIDENCE_MAX: usize = 10;
+pub const MAX_REPORTED_VIOLATIONS: usize = 10;
 
-impl Verdict {
+impl CheckVerdict {
     /// Returns true for [`CheckVerdict::Pass`].
     pub fn is_pass(&self) -> bool {
-        matches!(self, Verdict::Pass { .. })
+        matches!(self, CheckVerdict::Pass { .. })
     }
 
     /// Returns true for [`CheckVerdict::Fail`].
     pub fn is_fail(&self) -> bool {
-        matches!(self, Verdict::Fail { .. })
+        matches!(self, CheckVerdict::Fail { .. })
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for CheckVerdict {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Verdict::Pass { judged } => write!(to, "pass ({judged} judged)"),
-            Verdict::Fail { count, evidence } => {
+            CheckVerdict::Pass { judged } => write!(to, "pass ({judged} judged)"),
+            CheckVerdict::Fail { count, evidence } => {
                 write!(to, "FAIL ({count} violations)")?;
                 evidence.iter().try_for_each(|one| write!(to, "\n  {}: {}", one.kind, one.what))
             }
-            Verdict::Unknown { why } => write!(to, "UNKNOWN: {why}"),
-            Verdict::NotApplicable { why } => write!(to, "not applicable: {why}"),
+            CheckVerdict::Unknown { why } => write!(to, "UNKNOWN: {why}"),
+            CheckVerdict::NotApplicable { why } => write!(to, "not applicable: {why}"),
         }
     }
 }
@@ -131,14 +131,14 @@ impl fmt::Display for Verdict {
 /// The verdicts of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Judgement {
+pub struct CheckResults {
     /// The verdict of each checker that ran, in the order of [`CheckerKind::ALL`].
-    pub verdicts: Vec<(Checker, Verdict)>,
+    pub verdicts: Vec<(CheckerKind, CheckVerdict)>,
 }
 
-impl Judgement {
+impl CheckResults {
     /// Returns a checker's verdict, or `None` if it did not run.
-    pub fn of(&self, checker: Checker) -> Option<&Verdict> {
+    pub fn verdict(&self, checker: CheckerKind) -> Option<&CheckVerdict> {
         self.verdicts.iter().find(|(one, _)| *one == checker).map(|(_, verdict)| verdict)
     }
 
@@ -147,73 +147,74 @@ impl Judgement {
     /// An inapplicable checker does not fail the run, because [`CheckerKind::Coverage`] enforces what a run must
     /// exercise.
     pub fn is_pass(&self) -> bool {
-        let is_well = |verdict: &Verdict| matches!(verdict, Verdict::Pass { .. } | Verdict::NotApplicable { .. });
+        let is_well =
+            |verdict: &CheckVerdict| matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. });
         self.verdicts.iter().any(|(_, verdict)| verdict.is_pass())
             && self.verdicts.iter().all(|(_, verdict)| is_well(verdict))
     }
 }
 
 /// Runs one checker on a history.
-pub fn judge(checker: Checker, history: &History, expect: &Expect) -> Verdict {
+pub fn run_checker(checker: CheckerKind, history: &History, expect: &Expectations) -> CheckVerdict {
     match checker {
-        Checker::Events => events::check(history),
-        Checker::Linear => linear::check(history),
-        Checker::Sessions => sessions::check(history),
-        Checker::Replicas => replicas::check(history),
-        Checker::Answers => answers::check(history, expect),
-        Checker::Consent => consent::check(history),
-        Checker::Merges => identity::check_merges(history),
-        Checker::Backups => identity::check_backups(history),
-        Checker::Raft => raft::check(history),
-        Checker::Liveness => liveness::check(history, expect),
-        Checker::Coverage => coverage::check(history, expect),
-        Checker::Logs => logs::check(history, expect),
+        CheckerKind::Events => events::check(history),
+        CheckerKind::Linearizability => linearizability::check(history),
+        CheckerKind::Sessions => sessions::check(history),
+        CheckerKind::Replicas => replicas::check(history),
+        CheckerKind::Responses => responses::check(history, expect),
+        CheckerKind::Consent => consent::check(history),
+        CheckerKind::Merges => identity::check_merges(history),
+        CheckerKind::Backups => identity::check_backups(history),
+        CheckerKind::Raft => raft::check(history),
+        CheckerKind::Liveness => liveness::check(history, expect),
+        CheckerKind::Coverage => coverage::check(history, expect),
+        CheckerKind::Logs => logs::check(history, expect),
     }
 }
 
 /// Runs each checker that the scenario lists, once.
-pub fn judge_all(history: &History, expect: &Expect) -> Judgement {
-    let asked = Checker::ALL.iter().filter(|checker| expect.checkers.contains(checker));
-    Judgement { verdicts: asked.map(|checker| (*checker, judge(*checker, history, expect))).collect() }
+pub fn check_history(history: &History, expect: &Expectations) -> CheckResults {
+    let asked = CheckerKind::ALL.iter().filter(|checker| expect.checkers.contains(checker));
+    CheckResults { verdicts: asked.map(|checker| (*checker, run_checker(*checker, history, expect))).collect() }
 }
 
 /// Collects violations for a verdict. It counts all of them and retains the first few of each kind.
 #[derive(Clone, Debug, Default)]
-struct Findings {
-    judged: u64,
-    count: u64,
+struct ViolationCollector {
+    checked_count: u64,
+    violation_count: u64,
     evidence: Vec<Violation>,
 }
 
 /// Limits the reported violations of each kind, so that a frequent kind cannot hide a rare one.
-const EVIDENCE_OF_KIND_MAX: usize = 3;
+const MAX_REPORTED_VIOLATIONS_PER_KIND: usize = 3;
 
-impl Findings {
+impl ViolationCollector {
     fn add(&mut self, kind: &str, what: String, operations: Vec<u64>, at_us: Option<u64>) {
-        self.count += 1;
+        self.violation_count += 1;
         let told = self.evidence.iter().filter(|one| one.kind == kind).count();
-        if told < EVIDENCE_OF_KIND_MAX && self.evidence.len() < EVIDENCE_MAX {
+        if told < MAX_REPORTED_VIOLATIONS_PER_KIND && self.evidence.len() < MAX_REPORTED_VIOLATIONS {
             self.evidence.push(Violation { kind: kind.to_owned(), what, operations, at_us });
         }
     }
 
     /// Returns `Fail` if there is a violation, `Pass` if anything was checked, and otherwise `NotApplicable` with the
     /// given reason.
-    fn verdict(self, lacking: &str) -> Verdict {
-        match (self.count, self.judged) {
-            (0, 0) => Verdict::NotApplicable { why: lacking.to_owned() },
-            (0, judged) => Verdict::Pass { judged },
-            (count, _) => Verdict::Fail { count, evidence: self.evidence },
+    fn into_verdict(self, lacking: &str) -> CheckVerdict {
+        match (self.violation_count, self.checked_count) {
+            (0, 0) => CheckVerdict::NotApplicable { why: lacking.to_owned() },
+            (0, judged) => CheckVerdict::Pass { judged },
+            (count, _) => CheckVerdict::Fail { count, evidence: self.evidence },
         }
     }
 }
 
 /// Formats microseconds as seconds with three decimals.
-fn at(us: u64) -> String {
+fn format_seconds(us: u64) -> String {
     format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000)
 }
 
 #[cfg(test)]
-pub(crate) mod story;
+pub(crate) mod history_builder;
 #[cfg(test)]
 mod tests;

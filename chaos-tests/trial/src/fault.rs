@@ -4,16 +4,16 @@
 //! verbs. Its effect lasts until another fault undoes it ([`Fault::inverse`], [`Fault::Heal`]) or the affected member
 //! exits.
 
-mod line;
+mod text_format;
 
-use crate::name::{Group, Member};
-use crate::target::Target;
+use crate::names::{GroupName, MemberName};
+use crate::target::FaultTarget;
 use crate::text::named;
 use std::collections::BTreeSet;
 
 named! {
     /// The type of a fault, without target or parameters. It is the verb of the text form.
-    "fault" Kind {
+    "fault" FaultKind {
         /// Kills a process with SIGKILL. It stays down until it is restarted.
         Kill = "kill",
         /// Suspends a process with SIGSTOP.
@@ -27,7 +27,7 @@ named! {
         Wipe = "wipe",
         /// Kills a process permanently. Healing restores neither it nor its disk, and no operator removes it from the
         /// cluster.
-        KillForGood = "kill-for-good",
+        KillPermanently = "kill-for-good",
         /// Kills a process and discards its unsynced writes.
         PowerLoss = "power-loss",
         /// Drops all traffic between two sides, in both directions.
@@ -92,7 +92,7 @@ named! {
         /// Destroys nodes and their disks, then recovers as an operator would: each shard without a majority continues
         /// from the survivor with the longest log, and the nodes are removed. Acknowledged writes beyond that log are
         /// lost, which the `recovered` observation records.
-        LoseForGood = "lose-for-good",
+        LosePermanently = "lose-for-good",
         /// Moves a replica from one node to another.
         MoveShard = "move-shard",
         /// Transfers the leadership of a group.
@@ -112,7 +112,7 @@ named! {
 
 named! {
     /// The subsystem that a fault breaks and [`Fault::Heal`] repairs.
-    "layer" Layer {
+    "layer" FaultLayer {
         /// Process faults. Healing restarts killed processes and resumes paused ones.
         Process = "process",
         /// Network faults. Healing ends partitions, packet loss, delays, duplication and bandwidth limits.
@@ -130,28 +130,49 @@ named! {
     }
 }
 
-impl Kind {
+impl FaultKind {
     /// Returns the subsystem that this kind of fault affects.
-    pub fn layer(self) -> Layer {
+    pub fn layer(self) -> FaultLayer {
         match self {
-            Kind::Kill | Kind::Pause | Kind::Continue | Kind::Restart | Kind::Wipe | Kind::PowerLoss => Layer::Process,
-            Kind::KillForGood => Layer::Process,
-            Kind::Partition | Kind::OneWay | Kind::Bridge | Kind::Loss | Kind::Delay => Layer::Network,
-            Kind::Jitter | Kind::Reorder | Kind::Duplicate | Kind::Reset | Kind::Refuse | Kind::Bandwidth => {
-                Layer::Network
+            FaultKind::Kill
+            | FaultKind::Pause
+            | FaultKind::Continue
+            | FaultKind::Restart
+            | FaultKind::Wipe
+            | FaultKind::PowerLoss => FaultLayer::Process,
+            FaultKind::KillPermanently => FaultLayer::Process,
+            FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge | FaultKind::Loss | FaultKind::Delay => {
+                FaultLayer::Network
             }
-            Kind::DiskFull | Kind::DiskReadOnly | Kind::SyncError | Kind::SlowSync => Layer::Disk,
-            Kind::TornWrite | Kind::LostWrites | Kind::BitRot | Kind::CopyDisk | Kind::RestoreDisk => Layer::Disk,
-            Kind::ClockJump | Kind::ClockDrift => Layer::Clock,
-            Kind::Cpu | Kind::Memory => Layer::Resource,
-            Kind::Join | Kind::Drain | Kind::Resume | Kind::Remove | Kind::Replace | Kind::MoveShard => Layer::Operator,
-            Kind::LoseForGood
-            | Kind::TransferLeader
-            | Kind::Train
-            | Kind::Activate
-            | Kind::RollBack
-            | Kind::RestartWith => Layer::Operator,
-            Kind::Heal => Layer::Everything,
+            FaultKind::Jitter
+            | FaultKind::Reorder
+            | FaultKind::Duplicate
+            | FaultKind::Reset
+            | FaultKind::Refuse
+            | FaultKind::Bandwidth => FaultLayer::Network,
+            FaultKind::DiskFull | FaultKind::DiskReadOnly | FaultKind::SyncError | FaultKind::SlowSync => {
+                FaultLayer::Disk
+            }
+            FaultKind::TornWrite
+            | FaultKind::LostWrites
+            | FaultKind::BitRot
+            | FaultKind::CopyDisk
+            | FaultKind::RestoreDisk => FaultLayer::Disk,
+            FaultKind::ClockJump | FaultKind::ClockDrift => FaultLayer::Clock,
+            FaultKind::Cpu | FaultKind::Memory => FaultLayer::Resource,
+            FaultKind::Join
+            | FaultKind::Drain
+            | FaultKind::Resume
+            | FaultKind::Remove
+            | FaultKind::Replace
+            | FaultKind::MoveShard => FaultLayer::Operator,
+            FaultKind::LosePermanently
+            | FaultKind::TransferLeader
+            | FaultKind::Train
+            | FaultKind::Activate
+            | FaultKind::RollBack
+            | FaultKind::RestartWith => FaultLayer::Operator,
+            FaultKind::Heal => FaultLayer::Everything,
         }
     }
 
@@ -159,138 +180,138 @@ impl Kind {
     pub fn takes_down(self) -> bool {
         matches!(
             self,
-            Kind::Kill
-                | Kind::Pause
-                | Kind::Wipe
-                | Kind::KillForGood
-                | Kind::PowerLoss
-                | Kind::Partition
-                | Kind::OneWay
-                | Kind::Bridge
-                | Kind::Refuse
-                | Kind::DiskFull
-                | Kind::DiskReadOnly
-                | Kind::SyncError
-                | Kind::BitRot
-                | Kind::CopyDisk
-                | Kind::RestoreDisk
-                | Kind::RestartWith
-                | Kind::Restart
-                | Kind::Replace
-                | Kind::LoseForGood
+            FaultKind::Kill
+                | FaultKind::Pause
+                | FaultKind::Wipe
+                | FaultKind::KillPermanently
+                | FaultKind::PowerLoss
+                | FaultKind::Partition
+                | FaultKind::OneWay
+                | FaultKind::Bridge
+                | FaultKind::Refuse
+                | FaultKind::DiskFull
+                | FaultKind::DiskReadOnly
+                | FaultKind::SyncError
+                | FaultKind::BitRot
+                | FaultKind::CopyDisk
+                | FaultKind::RestoreDisk
+                | FaultKind::RestartWith
+                | FaultKind::Restart
+                | FaultKind::Replace
+                | FaultKind::LosePermanently
         )
     }
 }
 
-/// An action on a cluster. Each variant is documented at the [`Kind`] of the same name.
+/// An action on a cluster. Each variant is documented at the [`FaultKind`] of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    Kill(Target),
-    Pause(Target),
-    Continue(Target),
-    Restart(Target),
-    Wipe(Target),
-    KillForGood(Target),
-    PowerLoss(Target),
+    Kill(FaultTarget),
+    Pause(FaultTarget),
+    Continue(FaultTarget),
+    Restart(FaultTarget),
+    Wipe(FaultTarget),
+    KillPermanently(FaultTarget),
+    PowerLoss(FaultTarget),
     Partition {
-        side: Target,
+        side: FaultTarget,
         /// The other side; [`FaultTarget::Rest`] selects all remaining members.
-        from: Target,
+        from: FaultTarget,
     },
     OneWay {
         /// The senders whose packets are dropped.
-        from: Target,
+        from: FaultTarget,
         /// The receivers that miss them.
-        to: Target,
+        to: FaultTarget,
     },
     Bridge {
-        side: Target,
-        from: Target,
-        /// The members that still reach both sides; may be [`Target::Rest`].
-        through: Target,
+        side: FaultTarget,
+        from: FaultTarget,
+        /// The members that still reach both sides; may be [`FaultTarget::Rest`].
+        through: FaultTarget,
     },
     Loss {
-        on: Target,
+        on: FaultTarget,
         percent: u8,
     },
     Delay {
-        on: Target,
+        on: FaultTarget,
         /// The added one-way delay, in milliseconds.
         ms: u32,
     },
     Jitter {
-        on: Target,
+        on: FaultTarget,
         /// The maximum added delay, in milliseconds.
         ms: u32,
     },
     Reorder {
-        on: Target,
+        on: FaultTarget,
         percent: u8,
     },
     Duplicate {
-        on: Target,
+        on: FaultTarget,
         percent: u8,
     },
-    Reset(Target),
-    Refuse(Target),
+    Reset(FaultTarget),
+    Refuse(FaultTarget),
     Bandwidth {
-        on: Target,
+        on: FaultTarget,
         /// The limit, in kilobits per second.
         kbit: u32,
     },
-    DiskFull(Target),
-    DiskReadOnly(Target),
-    SyncError(Target),
+    DiskFull(FaultTarget),
+    DiskReadOnly(FaultTarget),
+    SyncError(FaultTarget),
     SlowSync {
-        on: Target,
+        on: FaultTarget,
         /// The latency added to each sync, in milliseconds.
         ms: u32,
     },
-    TornWrite(Target),
-    LostWrites(Target),
+    TornWrite(FaultTarget),
+    LostWrites(FaultTarget),
     BitRot {
-        on: Target,
+        on: FaultTarget,
         /// Number of bits to flip.
         bits: u32,
     },
-    CopyDisk(Target),
-    RestoreDisk(Target),
+    CopyDisk(FaultTarget),
+    RestoreDisk(FaultTarget),
     ClockJump {
-        on: Target,
+        on: FaultTarget,
         /// The jump in milliseconds. A negative value moves the clock backwards.
         ms: i64,
     },
     ClockDrift {
-        on: Target,
+        on: FaultTarget,
         /// The drift in parts per million. A negative value slows the clock down.
         ppm: i32,
     },
     Cpu {
-        on: Target,
+        on: FaultTarget,
         /// The limit, as a percentage of one CPU.
         percent: u8,
     },
     Memory {
-        on: Target,
+        on: FaultTarget,
         mib: u32,
     },
     Join {
         /// The new node's zone; `None` lets the backend choose.
         zone: Option<String>,
     },
-    Drain(Target),
-    Resume(Target),
-    Remove(Target),
-    Replace(Target),
-    LoseForGood(Target),
+    Drain(FaultTarget),
+    Resume(FaultTarget),
+    Remove(FaultTarget),
+    Replace(FaultTarget),
+    LosePermanently(FaultTarget),
     MoveShard {
-        shard: Group,
-        from: Target,
-        to: Target,
+        shard: GroupName,
+        from: FaultTarget,
+        to: FaultTarget,
     },
     TransferLeader {
-        group: Group,
-        to: Target,
+        group: GroupName,
+        to: FaultTarget,
     },
     Train,
     Activate {
@@ -299,75 +320,75 @@ pub enum Fault {
     },
     RollBack,
     RestartWith {
-        on: Target,
+        on: FaultTarget,
         /// The backend's name for the binary: `previous`, `current`, or a path without spaces.
         version: String,
     },
     Heal {
-        on: Target,
-        layer: Layer,
+        on: FaultTarget,
+        layer: FaultLayer,
     },
 }
 
 impl Fault {
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> FaultKind {
         match self {
-            Fault::Kill(_) => Kind::Kill,
-            Fault::Pause(_) => Kind::Pause,
-            Fault::Continue(_) => Kind::Continue,
-            Fault::Restart(_) => Kind::Restart,
-            Fault::Wipe(_) => Kind::Wipe,
-            Fault::KillForGood(_) => Kind::KillForGood,
-            Fault::PowerLoss(_) => Kind::PowerLoss,
-            Fault::Partition { .. } => Kind::Partition,
-            Fault::OneWay { .. } => Kind::OneWay,
-            Fault::Bridge { .. } => Kind::Bridge,
-            Fault::Loss { .. } => Kind::Loss,
-            Fault::Delay { .. } => Kind::Delay,
-            Fault::Jitter { .. } => Kind::Jitter,
-            Fault::Reorder { .. } => Kind::Reorder,
-            Fault::Duplicate { .. } => Kind::Duplicate,
-            Fault::Reset(_) => Kind::Reset,
-            Fault::Refuse(_) => Kind::Refuse,
-            Fault::Bandwidth { .. } => Kind::Bandwidth,
-            Fault::DiskFull(_) => Kind::DiskFull,
-            Fault::DiskReadOnly(_) => Kind::DiskReadOnly,
-            Fault::SyncError(_) => Kind::SyncError,
-            Fault::SlowSync { .. } => Kind::SlowSync,
-            Fault::TornWrite(_) => Kind::TornWrite,
-            Fault::LostWrites(_) => Kind::LostWrites,
-            Fault::BitRot { .. } => Kind::BitRot,
-            Fault::CopyDisk(_) => Kind::CopyDisk,
-            Fault::RestoreDisk(_) => Kind::RestoreDisk,
-            Fault::ClockJump { .. } => Kind::ClockJump,
-            Fault::ClockDrift { .. } => Kind::ClockDrift,
-            Fault::Cpu { .. } => Kind::Cpu,
-            Fault::Memory { .. } => Kind::Memory,
-            Fault::Join { .. } => Kind::Join,
-            Fault::Drain(_) => Kind::Drain,
-            Fault::Resume(_) => Kind::Resume,
-            Fault::Remove(_) => Kind::Remove,
-            Fault::Replace(_) => Kind::Replace,
-            Fault::LoseForGood(_) => Kind::LoseForGood,
-            Fault::MoveShard { .. } => Kind::MoveShard,
-            Fault::TransferLeader { .. } => Kind::TransferLeader,
-            Fault::Train => Kind::Train,
-            Fault::Activate { .. } => Kind::Activate,
-            Fault::RollBack => Kind::RollBack,
-            Fault::RestartWith { .. } => Kind::RestartWith,
-            Fault::Heal { .. } => Kind::Heal,
+            Fault::Kill(_) => FaultKind::Kill,
+            Fault::Pause(_) => FaultKind::Pause,
+            Fault::Continue(_) => FaultKind::Continue,
+            Fault::Restart(_) => FaultKind::Restart,
+            Fault::Wipe(_) => FaultKind::Wipe,
+            Fault::KillPermanently(_) => FaultKind::KillPermanently,
+            Fault::PowerLoss(_) => FaultKind::PowerLoss,
+            Fault::Partition { .. } => FaultKind::Partition,
+            Fault::OneWay { .. } => FaultKind::OneWay,
+            Fault::Bridge { .. } => FaultKind::Bridge,
+            Fault::Loss { .. } => FaultKind::Loss,
+            Fault::Delay { .. } => FaultKind::Delay,
+            Fault::Jitter { .. } => FaultKind::Jitter,
+            Fault::Reorder { .. } => FaultKind::Reorder,
+            Fault::Duplicate { .. } => FaultKind::Duplicate,
+            Fault::Reset(_) => FaultKind::Reset,
+            Fault::Refuse(_) => FaultKind::Refuse,
+            Fault::Bandwidth { .. } => FaultKind::Bandwidth,
+            Fault::DiskFull(_) => FaultKind::DiskFull,
+            Fault::DiskReadOnly(_) => FaultKind::DiskReadOnly,
+            Fault::SyncError(_) => FaultKind::SyncError,
+            Fault::SlowSync { .. } => FaultKind::SlowSync,
+            Fault::TornWrite(_) => FaultKind::TornWrite,
+            Fault::LostWrites(_) => FaultKind::LostWrites,
+            Fault::BitRot { .. } => FaultKind::BitRot,
+            Fault::CopyDisk(_) => FaultKind::CopyDisk,
+            Fault::RestoreDisk(_) => FaultKind::RestoreDisk,
+            Fault::ClockJump { .. } => FaultKind::ClockJump,
+            Fault::ClockDrift { .. } => FaultKind::ClockDrift,
+            Fault::Cpu { .. } => FaultKind::Cpu,
+            Fault::Memory { .. } => FaultKind::Memory,
+            Fault::Join { .. } => FaultKind::Join,
+            Fault::Drain(_) => FaultKind::Drain,
+            Fault::Resume(_) => FaultKind::Resume,
+            Fault::Remove(_) => FaultKind::Remove,
+            Fault::Replace(_) => FaultKind::Replace,
+            Fault::LosePermanently(_) => FaultKind::LosePermanently,
+            Fault::MoveShard { .. } => FaultKind::MoveShard,
+            Fault::TransferLeader { .. } => FaultKind::TransferLeader,
+            Fault::Train => FaultKind::Train,
+            Fault::Activate { .. } => FaultKind::Activate,
+            Fault::RollBack => FaultKind::RollBack,
+            Fault::RestartWith { .. } => FaultKind::RestartWith,
+            Fault::Heal { .. } => FaultKind::Heal,
         }
     }
 
     /// Returns the primary target, or `None` if the fault targets no particular member.
-    pub fn target(&self) -> Option<&Target> {
+    pub fn target(&self) -> Option<&FaultTarget> {
         match self {
             Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => Some(on),
             Fault::PowerLoss(on) | Fault::Reset(on) | Fault::Refuse(on) | Fault::DiskFull(on) => Some(on),
             Fault::DiskReadOnly(on) => Some(on),
             Fault::SyncError(on) | Fault::TornWrite(on) | Fault::LostWrites(on) | Fault::Drain(on) => Some(on),
-            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LoseForGood(on) => Some(on),
-            Fault::KillForGood(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => Some(on),
+            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LosePermanently(on) => Some(on),
+            Fault::KillPermanently(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => Some(on),
             Fault::Loss { on, .. } | Fault::Delay { on, .. } | Fault::Jitter { on, .. } => Some(on),
             Fault::Reorder { on, .. } | Fault::Duplicate { on, .. } | Fault::Bandwidth { on, .. } => Some(on),
             Fault::SlowSync { on, .. } | Fault::BitRot { on, .. } | Fault::ClockJump { on, .. } => Some(on),
@@ -382,7 +403,7 @@ impl Fault {
     }
 
     /// Returns a copy with a different primary target. A fault without a target is returned unchanged.
-    pub fn with_target(&self, target: Target) -> Fault {
+    pub fn with_target(&self, target: FaultTarget) -> Fault {
         let mut fault = self.clone();
         match &mut fault {
             Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => {
@@ -391,8 +412,8 @@ impl Fault {
             Fault::PowerLoss(on) | Fault::Reset(on) | Fault::Refuse(on) | Fault::DiskFull(on) => *on = target,
             Fault::DiskReadOnly(on) => *on = target,
             Fault::SyncError(on) | Fault::TornWrite(on) | Fault::LostWrites(on) | Fault::Drain(on) => *on = target,
-            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LoseForGood(on) => *on = target,
-            Fault::KillForGood(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => *on = target,
+            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LosePermanently(on) => *on = target,
+            Fault::KillPermanently(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => *on = target,
             Fault::Loss { on, .. } | Fault::Delay { on, .. } | Fault::Jitter { on, .. } => *on = target,
             Fault::Reorder { on, .. } | Fault::Duplicate { on, .. } | Fault::Bandwidth { on, .. } => *on = target,
             Fault::SlowSync { on, .. } | Fault::BitRot { on, .. } | Fault::ClockJump { on, .. } => *on = target,
@@ -411,17 +432,22 @@ impl Fault {
     ///
     /// Undoing a network, disk, clock or resource fault heals that entire layer on those members, which also ends their
     /// other faults of that layer.
-    pub fn undone(&self, hit: &BTreeSet<Member>) -> Option<Fault> {
-        let on: Target = hit.iter().copied().collect();
+    pub fn inverse(&self, hit: &BTreeSet<MemberName>) -> Option<Fault> {
+        let on: FaultTarget = hit.iter().copied().collect();
         match self.kind() {
-            Kind::Continue | Kind::Restart | Kind::Wipe | Kind::Reset | Kind::BitRot | Kind::Heal => None,
-            Kind::KillForGood | Kind::RestoreDisk => None,
-            Kind::CopyDisk => Some(Fault::RestoreDisk(on)),
-            Kind::Kill | Kind::PowerLoss => Some(Fault::Restart(on)),
-            Kind::Pause => Some(Fault::Continue(on)),
-            Kind::Drain => Some(Fault::Resume(on)),
-            Kind::RestartWith => Some(Fault::RestartWith { on, version: "current".to_owned() }),
-            kind if kind.layer() == Layer::Operator => None,
+            FaultKind::Continue
+            | FaultKind::Restart
+            | FaultKind::Wipe
+            | FaultKind::Reset
+            | FaultKind::BitRot
+            | FaultKind::Heal => None,
+            FaultKind::KillPermanently | FaultKind::RestoreDisk => None,
+            FaultKind::CopyDisk => Some(Fault::RestoreDisk(on)),
+            FaultKind::Kill | FaultKind::PowerLoss => Some(Fault::Restart(on)),
+            FaultKind::Pause => Some(Fault::Continue(on)),
+            FaultKind::Drain => Some(Fault::Resume(on)),
+            FaultKind::RestartWith => Some(Fault::RestartWith { on, version: "current".to_owned() }),
+            kind if kind.layer() == FaultLayer::Operator => None,
             kind => Some(Fault::Heal { on, layer: kind.layer() }),
         }
     }

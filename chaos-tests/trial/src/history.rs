@@ -4,32 +4,34 @@
 //! describes the JSON Lines format, so that external checkers can read it.
 
 mod identity;
-mod lines;
-mod observed;
+mod json_lines;
+mod observation;
 mod operation;
 
 pub use identity::{
-    ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome, SnapshotSource, StoredEvent, UserSnapshot, UserState,
+    ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome, RecordedUserSnapshot, RecordedUserState,
+    SnapshotEvent, UserSnapshotSource,
 };
-pub use lines::{FORMAT, LineError, Reader, write};
-pub use observed::{Level, Observed, Sight};
+pub use json_lines::{HISTORY_FORMAT_VERSION, HistoryReadError, HistoryReader, write_record};
+pub use observation::{LogLevel, Observation, ObservationKind};
 pub use operation::{
-    Answer, Call, Consent, Coverage, Degraded, EventOutcome, Listing, Missing, Operation, Outcome, Refusal, Scored,
-    Source,
+    CallError, CallOutcome, CallResponse, ClientCall, ClientOperation, RecordedConsent, RecordedCoverage,
+    RecordedDegradation, RecordedDegradationKind, RecordedEventOutcome, RecordedItem, RecordedItemSource,
+    RecordedRecommendation,
 };
 
+use crate::backend::{BackendKind, InjectionResult, RunPhase};
 use crate::fault::Fault;
-use crate::target::Scene;
-use crate::world::{Applied, Phase, WorldKind};
+use crate::target::ClusterRoles;
 use serde::{Deserialize, Serialize};
 
 /// The parameters of a run; the first record of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Header {
+pub struct HistoryHeader {
     /// The format version; see [`HISTORY_FORMAT_VERSION`].
     pub format: u32,
-    pub world: WorldKind,
+    pub world: BackendKind,
     /// The scenario's name.
     pub scenario: String,
     /// The seed of the fault schedule and the workload.
@@ -53,22 +55,22 @@ pub struct Header {
 /// One record of a history, stored as one line of JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "record", rename_all = "snake_case")]
-pub enum Record {
+pub enum HistoryRecord {
     /// The run's parameters. It appears exactly once, as the first record.
-    Header(Header),
+    Header(HistoryHeader),
     /// A client call and its outcome.
-    Operation(Operation),
+    Operation(ClientOperation),
     /// A fault was injected or undone.
-    Fault(FaultMark),
+    Fault(FaultRecord),
     /// A phase began.
-    Phase(PhaseMark),
+    Phase(PhaseRecord),
     /// The backend made an observation.
-    Observed(Sighting),
+    Observed(TimedObservation),
 }
 
 /// Records that a fault was injected or undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FaultMark {
+pub struct FaultRecord {
     /// The time injection began.
     pub from_us: u64,
     /// The time injection finished.
@@ -81,74 +83,74 @@ pub struct FaultMark {
     #[serde(default)]
     pub is_end: bool,
     #[serde(flatten)]
-    pub applied: Applied,
+    pub applied: InjectionResult,
 }
 
 /// Records the start of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PhaseMark {
+pub struct PhaseRecord {
     pub at_us: u64,
-    pub phase: Phase,
+    pub phase: RunPhase,
 }
 
 /// An observation and the time at which it was made.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct TimedObservation {
     pub at_us: u64,
     #[serde(flatten)]
-    pub what: Observed,
+    pub what: Observation,
 }
 
 /// All records of a run, grouped by type.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
-    pub header: Header,
+    pub header: HistoryHeader,
     /// Client operations, in call or recording order.
-    pub operations: Vec<Operation>,
-    pub faults: Vec<FaultMark>,
+    pub operations: Vec<ClientOperation>,
+    pub faults: Vec<FaultRecord>,
     /// The start of each phase.
-    pub phases: Vec<PhaseMark>,
-    pub observed: Vec<Sighting>,
+    pub phases: Vec<PhaseRecord>,
+    pub observations: Vec<TimedObservation>,
 }
 
 impl History {
     /// Creates an empty history.
-    pub fn new(header: Header) -> History {
-        History { header, operations: Vec::new(), faults: Vec::new(), phases: Vec::new(), observed: Vec::new() }
+    pub fn new(header: HistoryHeader) -> History {
+        History { header, operations: Vec::new(), faults: Vec::new(), phases: Vec::new(), observations: Vec::new() }
     }
 
     /// Adds a record. A header record replaces the current header.
-    pub fn push(&mut self, record: Record) {
+    pub fn push(&mut self, record: HistoryRecord) {
         match record {
-            Record::Header(header) => self.header = header,
-            Record::Operation(operation) => self.operations.push(operation),
-            Record::Fault(mark) => self.faults.push(mark),
-            Record::Phase(mark) => self.phases.push(mark),
-            Record::Observed(sighting) => self.observed.push(sighting),
+            HistoryRecord::Header(header) => self.header = header,
+            HistoryRecord::Operation(operation) => self.operations.push(operation),
+            HistoryRecord::Fault(mark) => self.faults.push(mark),
+            HistoryRecord::Phase(mark) => self.phases.push(mark),
+            HistoryRecord::Observed(sighting) => self.observations.push(sighting),
         }
     }
 
     /// Adds an observation.
-    pub fn see(&mut self, at_us: u64, what: Observed) {
-        self.observed.push(Sighting { at_us, what });
+    pub fn observe(&mut self, at_us: u64, what: Observation) {
+        self.observations.push(TimedObservation { at_us, what });
     }
 
     /// Returns the start time of a phase, or `None` if the run did not reach it.
-    pub fn began_us(&self, phase: Phase) -> Option<u64> {
+    pub fn phase_start_us(&self, phase: RunPhase) -> Option<u64> {
         self.phases.iter().find(|mark| mark.phase == phase).map(|mark| mark.at_us)
     }
 
     /// Returns the phase at the given time. Times before the first phase record count as [`RunPhase::Baseline`].
-    pub fn phase_at(&self, at_us: u64) -> Phase {
+    pub fn phase_at(&self, at_us: u64) -> RunPhase {
         let begun = self.phases.iter().filter(|mark| mark.at_us <= at_us);
-        begun.max_by_key(|mark| mark.at_us).map_or(Phase::Baseline, |mark| mark.phase)
+        begun.max_by_key(|mark| mark.at_us).map_or(RunPhase::Baseline, |mark| mark.phase)
     }
 
     /// Returns each recorded state of the members' roles, with its time in microseconds.
-    pub fn scenes(&self) -> impl Iterator<Item = (u64, &Scene)> {
-        self.observed.iter().filter_map(|sighting| match &sighting.what {
-            Observed::Scene { scene } => Some((sighting.at_us, scene)),
+    pub fn cluster_roles(&self) -> impl Iterator<Item = (u64, &ClusterRoles)> {
+        self.observations.iter().filter_map(|sighting| match &sighting.what {
+            Observation::Scene { scene } => Some((sighting.at_us, scene)),
             _ => None,
         })
     }

@@ -17,23 +17,23 @@
 //! | [`history`] | the recorded calls, responses, faults and observations, and their JSON Lines format |
 //! | [`check`] | the checkers |
 
+pub mod backend;
 pub mod check;
 pub mod fault;
 pub mod history;
 pub mod matrix;
-pub mod name;
+pub mod names;
 pub mod scenario;
 pub mod schedule;
 pub mod target;
 pub mod text;
 pub mod workload;
-pub mod world;
 
-pub use fault::{Fault, Kind, Layer};
+pub use backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
+pub use fault::{Fault, FaultKind, FaultLayer};
 pub use history::History;
-pub use name::{Group, Member, Position, Role};
-pub use scenario::Scenario;
-pub use schedule::{Schedule, Step, Trigger};
-pub use target::{Scene, Target};
+pub use names::{GroupName, MemberKind, MemberName, RecordedLogPosition};
+pub use scenario::ChaosScenario;
+pub use schedule::{FaultSchedule, FaultStep, FaultTrigger};
+pub use target::{ClusterRoles, FaultTarget};
 pub use workload::Workload;
-pub use world::{Applied, Phase, World, WorldKind};

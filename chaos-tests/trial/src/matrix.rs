@@ -1,125 +1,134 @@
 //! The matrix of required scenarios. A scenario that is not implemented is reported as missing, never as passed.
 
+use crate::backend::BackendKind;
 use crate::text::named;
-use crate::world::WorldKind;
 
 /// A required scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct MatrixRow {
     /// The name, which matches [`crate::ChaosScenario::name`].
     pub name: &'static str,
     /// A description of the scenario.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The backends on which the scenario is required.
-    pub worlds: &'static [WorldKind],
+    pub backends: &'static [BackendKind],
     /// The feature that Docent lacks for it, if any.
-    pub lacks: Option<&'static str>,
+    pub missing_feature: Option<&'static str>,
 }
 
-const BOTH: &[WorldKind] = &[WorldKind::Sim, WorldKind::Lab];
-const LAB: &[WorldKind] = &[WorldKind::Lab];
-const ALL: &[WorldKind] = &[WorldKind::Sim, WorldKind::Lab, WorldKind::Drill];
+const SIM_AND_LOCAL: &[BackendKind] = &[BackendKind::Sim, BackendKind::Local];
+const LOCAL_ONLY: &[BackendKind] = &[BackendKind::Local];
+const ALL_BACKENDS: &[BackendKind] = &[BackendKind::Sim, BackendKind::Local, BackendKind::Drill];
 
-const fn row(name: &'static str, what: &'static str, worlds: &'static [WorldKind]) -> Row {
-    Row { name, what, worlds, lacks: None }
+const fn row(name: &'static str, what: &'static str, worlds: &'static [BackendKind]) -> MatrixRow {
+    MatrixRow { name, description: what, backends: worlds, missing_feature: None }
 }
 
-const fn lacking(name: &'static str, what: &'static str, worlds: &'static [WorldKind], lacks: &'static str) -> Row {
-    Row { name, what, worlds, lacks: Some(lacks) }
+const fn unsupported_row(
+    name: &'static str,
+    what: &'static str,
+    worlds: &'static [BackendKind],
+    lacks: &'static str,
+) -> MatrixRow {
+    MatrixRow { name, description: what, backends: worlds, missing_feature: Some(lacks) }
 }
 
 /// All required scenarios.
-pub const MATRIX: &[Row] = &[
-    row("leader-loss", "the node that leads most shards is killed", ALL),
-    row("follower-loss", "a node that leads few shards is killed", ALL),
-    row("node-loss-under-write-load", "a node is killed while many events come in", ALL),
-    row("rolling-restart", "every member is restarted in order, one after the other", ALL),
-    row("whole-cluster-kill", "every process is killed at once and started again", BOTH),
-    row("whole-cluster-power-loss", "every process ends at once and nothing unsynced is left", BOTH),
-    row("coordinator-leader-loss", "the coordinator that leads is killed", ALL),
-    row("coordinator-quorum-loss", "most coordinators are dead: queries and events go on", BOTH),
-    row("partition-symmetric", "a node is cut off from everybody", BOTH),
-    row("partition-asymmetric", "a node hears nobody, or is heard by nobody", BOTH),
-    row("partition-bridge", "two nodes hear only the third, not each other", BOTH),
-    row("minority-leader", "a leader is isolated with its clients: no stale read, no zombie ack", BOTH),
-    row("refused-leader", "a leader is taken for dead while it serves its clients: no stale read", BOTH),
-    row("pause-between-check-and-reply", "a leader is stopped between its check and its reply", BOTH),
-    row("flapping-node", "a node comes and goes: the term must not climb", BOTH),
-    row("slow-disk", "the syncs of a node are slow", BOTH),
-    row("full-disk", "a node's disk is full: writes refused, reads go on", BOTH),
-    row("sync-error", "the syncs of a node fail", BOTH),
-    row("clock-jump", "a node's clock jumps: no promise depends on it", BOTH),
-    row("join", "a node joins under load", ALL),
-    row("drain", "a node gives everything away under load", ALL),
-    row("replace", "a dead node is replaced", BOTH),
-    row("shard-there-and-back", "a shard moves from A to B and back to A", BOTH),
-    row("move-kill-begun-coordinator", "the coordinators' leader dies when a move begins", BOTH),
-    row("move-kill-begun-source", "a move's source dies when it begins", BOTH),
-    row("move-kill-begun-target", "a move's target dies when it begins", BOTH),
-    row("move-kill-learner-coordinator", "the coordinators' leader dies while the new replica learns", BOTH),
-    row("move-kill-learner-source", "a move's source dies while the new replica learns", BOTH),
-    row("move-kill-learner-target", "a move's target dies while it learns", BOTH),
-    row("move-kill-joint-coordinator", "the coordinators' leader dies while the membership is joint", BOTH),
-    row("move-kill-joint-source", "a move's source dies while the membership is joint", BOTH),
-    row("move-kill-joint-target", "a move's target dies while the membership is joint", BOTH),
-    row("move-kill-leaving-coordinator", "the coordinators' leader dies while the old replica leaves", BOTH),
-    row("move-kill-leaving-source", "a move's source dies while its replica leaves", BOTH),
-    row("move-kill-leaving-target", "a move's target dies while the old replica leaves", BOTH),
-    row("training-kill-at-90", "the driver of a training is killed when 90 % is done", LAB),
-    lacking(
+pub const MATRIX: &[MatrixRow] = &[
+    row("leader-loss", "the node that leads most shards is killed", ALL_BACKENDS),
+    row("follower-loss", "a node that leads few shards is killed", ALL_BACKENDS),
+    row("node-loss-under-write-load", "a node is killed while many events come in", ALL_BACKENDS),
+    row("rolling-restart", "every member is restarted in order, one after the other", ALL_BACKENDS),
+    row("whole-cluster-kill", "every process is killed at once and started again", SIM_AND_LOCAL),
+    row("whole-cluster-power-loss", "every process ends at once and nothing unsynced is left", SIM_AND_LOCAL),
+    row("coordinator-leader-loss", "the coordinator that leads is killed", ALL_BACKENDS),
+    row("coordinator-quorum-loss", "most coordinators are dead: queries and events go on", SIM_AND_LOCAL),
+    row("partition-symmetric", "a node is cut off from everybody", SIM_AND_LOCAL),
+    row("partition-asymmetric", "a node hears nobody, or is heard by nobody", SIM_AND_LOCAL),
+    row("partition-bridge", "two nodes hear only the third, not each other", SIM_AND_LOCAL),
+    row("minority-leader", "a leader is isolated with its clients: no stale read, no zombie ack", SIM_AND_LOCAL),
+    row("refused-leader", "a leader is taken for dead while it serves its clients: no stale read", SIM_AND_LOCAL),
+    row("pause-between-check-and-reply", "a leader is stopped between its check and its reply", SIM_AND_LOCAL),
+    row("flapping-node", "a node comes and goes: the term must not climb", SIM_AND_LOCAL),
+    row("slow-disk", "the syncs of a node are slow", SIM_AND_LOCAL),
+    row("full-disk", "a node's disk is full: writes refused, reads go on", SIM_AND_LOCAL),
+    row("sync-error", "the syncs of a node fail", SIM_AND_LOCAL),
+    row("clock-jump", "a node's clock jumps: no promise depends on it", SIM_AND_LOCAL),
+    row("join", "a node joins under load", ALL_BACKENDS),
+    row("drain", "a node gives everything away under load", ALL_BACKENDS),
+    row("replace", "a dead node is replaced", SIM_AND_LOCAL),
+    row("shard-there-and-back", "a shard moves from A to B and back to A", SIM_AND_LOCAL),
+    row("move-kill-begun-coordinator", "the coordinators' leader dies when a move begins", SIM_AND_LOCAL),
+    row("move-kill-begun-source", "a move's source dies when it begins", SIM_AND_LOCAL),
+    row("move-kill-begun-target", "a move's target dies when it begins", SIM_AND_LOCAL),
+    row("move-kill-learner-coordinator", "the coordinators' leader dies while the new replica learns", SIM_AND_LOCAL),
+    row("move-kill-learner-source", "a move's source dies while the new replica learns", SIM_AND_LOCAL),
+    row("move-kill-learner-target", "a move's target dies while it learns", SIM_AND_LOCAL),
+    row("move-kill-joint-coordinator", "the coordinators' leader dies while the membership is joint", SIM_AND_LOCAL),
+    row("move-kill-joint-source", "a move's source dies while the membership is joint", SIM_AND_LOCAL),
+    row("move-kill-joint-target", "a move's target dies while the membership is joint", SIM_AND_LOCAL),
+    row("move-kill-leaving-coordinator", "the coordinators' leader dies while the old replica leaves", SIM_AND_LOCAL),
+    row("move-kill-leaving-source", "a move's source dies while its replica leaves", SIM_AND_LOCAL),
+    row("move-kill-leaving-target", "a move's target dies while the old replica leaves", SIM_AND_LOCAL),
+    row("training-kill-at-90", "the driver of a training is killed when 90 % is done", LOCAL_ONLY),
+    unsupported_row(
         "training-duplicate-push",
         "every push of gradients comes twice",
-        BOTH,
+        SIM_AND_LOCAL,
         "no scenario: a test makes every request between trainers twice (it::training, and in one process docent-train)",
     ),
-    row("training-network-cut", "a host of a training is cut off", LAB),
-    row("activations-under-load", "50 activations under load, with kills", BOTH),
-    row("opt-out-race", "opt-outs race queries on other gateways", ALL),
-    row("block-race", "block lists race queries on other gateways", ALL),
-    row("take-down-race", "take-downs race queries on other gateways", ALL),
-    row("zone-loss", "every member of a zone is lost", BOTH),
-    row("majority-lost-for-good", "most replicas of a shard are gone for good: what is lost is said exactly", LAB),
-    row("overload", "five times the load, open loop, and recovery", LAB),
-    row("gray-failure", "one node is ten times slower", BOTH),
-    row("late-syncs", "a node dies while its disk is late, and a newcomer is filled from its log", LAB),
-    row("coordinator-replaced", "a coordinator starts on an empty directory while another is dead", LAB),
-    row("old-copy", "a node goes on from an old copy of its directory", LAB),
-    row("dead-target", "a node dies for good while replicas are on their way to it", LAB),
-    row("one-replica", "a node drains where each shard has one replica", BOTH),
-    row("heavy-account", "queries for an account that has seen 20,000 items, beside everybody else's", LAB),
-    row("growing-catalogue", "a training after the catalogue has grown tenfold", LAB),
-    row("second-thoughts", "events are taken back and their meaning changes while nodes die", LAB),
-    row("greedy-readers", "clients that ask for hundreds of long lists at a time", LAB),
-    row("slow-readers", "clients that ask for megabytes and hardly read them", LAB),
+    row("training-network-cut", "a host of a training is cut off", LOCAL_ONLY),
+    row("activations-under-load", "50 activations under load, with kills", SIM_AND_LOCAL),
+    row("opt-out-race", "opt-outs race queries on other gateways", ALL_BACKENDS),
+    row("block-race", "block lists race queries on other gateways", ALL_BACKENDS),
+    row("take-down-race", "take-downs race queries on other gateways", ALL_BACKENDS),
+    row("zone-loss", "every member of a zone is lost", SIM_AND_LOCAL),
+    row(
+        "majority-lost-for-good",
+        "most replicas of a shard are gone for good: what is lost is said exactly",
+        LOCAL_ONLY,
+    ),
+    row("overload", "five times the load, open loop, and recovery", LOCAL_ONLY),
+    row("gray-failure", "one node is ten times slower", SIM_AND_LOCAL),
+    row("late-syncs", "a node dies while its disk is late, and a newcomer is filled from its log", LOCAL_ONLY),
+    row("coordinator-replaced", "a coordinator starts on an empty directory while another is dead", LOCAL_ONLY),
+    row("old-copy", "a node goes on from an old copy of its directory", LOCAL_ONLY),
+    row("dead-target", "a node dies for good while replicas are on their way to it", LOCAL_ONLY),
+    row("one-replica", "a node drains where each shard has one replica", SIM_AND_LOCAL),
+    row("heavy-account", "queries for an account that has seen 20,000 items, beside everybody else's", LOCAL_ONLY),
+    row("growing-catalogue", "a training after the catalogue has grown tenfold", LOCAL_ONLY),
+    row("second-thoughts", "events are taken back and their meaning changes while nodes die", LOCAL_ONLY),
+    row("greedy-readers", "clients that ask for hundreds of long lists at a time", LOCAL_ONLY),
+    row("slow-readers", "clients that ask for megabytes and hardly read them", LOCAL_ONLY),
 ];
 
 named! {
     /// The implementation status of a scenario on a backend.
-    "state of a scenario" State {
+    "state of a scenario" ImplementationState {
         /// The scenario can be run.
-        Built = "built",
+        Implemented = "built",
         /// Docent supports the scenario, but it has not been written.
         Unwritten = "missing: not written",
         /// The scenario needs a feature that Docent does not have yet.
-        Lacking = "missing: feature",
+        MissingFeature = "missing: feature",
     }
 }
 
 /// The status of one scenario on one backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    pub row: &'static Row,
-    pub world: WorldKind,
-    pub state: State,
+pub struct ScenarioStatus {
+    pub row: &'static MatrixRow,
+    pub backend: BackendKind,
+    pub state: ImplementationState,
 }
 
-impl Standing {
+impl ScenarioStatus {
     /// Returns the reason that the scenario is missing, or an empty string if it is implemented.
-    pub fn why(&self) -> String {
+    pub fn missing_reason(&self) -> String {
         match self.state {
-            State::Built => String::new(),
-            State::Unwritten => format!("nobody wrote {} for the {}", self.row.name, self.world),
-            State::Lacking => self.row.lacks.unwrap_or_default().to_owned(),
+            ImplementationState::Implemented => String::new(),
+            ImplementationState::Unwritten => format!("nobody wrote {} for the {}", self.row.name, self.backend),
+            ImplementationState::MissingFeature => self.row.missing_feature.unwrap_or_default().to_owned(),
         }
     }
 }
@@ -127,21 +136,21 @@ impl Standing {
 /// Returns the status of each required scenario on each of its backends, given the pairs that the runner implements.
 ///
 /// Scenarios outside the matrix are ignored. A row with a missing feature is reported as such even if it is in `built`.
-pub fn standings(built: &[(&str, WorldKind)]) -> Vec<Standing> {
-    let each = MATRIX.iter().flat_map(|row| row.worlds.iter().map(move |world| (row, *world)));
+pub fn scenario_statuses(built: &[(&str, BackendKind)]) -> Vec<ScenarioStatus> {
+    let each = MATRIX.iter().flat_map(|row| row.backends.iter().map(move |world| (row, *world)));
     let standing = each.map(|(row, world)| {
-        let state = match (row.lacks, built.contains(&(row.name, world))) {
-            (Some(_), _) => State::Lacking,
-            (None, true) => State::Built,
-            (None, false) => State::Unwritten,
+        let state = match (row.missing_feature, built.contains(&(row.name, world))) {
+            (Some(_), _) => ImplementationState::MissingFeature,
+            (None, true) => ImplementationState::Implemented,
+            (None, false) => ImplementationState::Unwritten,
         };
-        Standing { row, world, state }
+        ScenarioStatus { row, backend: world, state }
     });
     standing.collect()
 }
 
 /// Returns the row with the given name, if there is one.
-pub fn find(name: &str) -> Option<&'static Row> {
+pub fn find(name: &str) -> Option<&'static MatrixRow> {
     MATRIX.iter().find(|row| row.name == name)
 }
 
@@ -156,7 +165,7 @@ mod tests {
         assert_eq!(names.len(), MATRIX.len());
         let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         assert!(names.iter().all(|name| name.len() <= 64 && name.bytes().all(is_word)));
-        assert!(MATRIX.iter().all(|row| !row.worlds.is_empty() && !row.what.is_empty()));
+        assert!(MATRIX.iter().all(|row| !row.backends.is_empty() && !row.description.is_empty()));
     }
 
     #[test]
@@ -170,13 +179,18 @@ mod tests {
 
     #[test]
     fn what_nobody_built_counts_as_missing_and_what_docent_lacks_says_so() {
-        let standings = standings(&[("leader-loss", WorldKind::Lab), ("training-duplicate-push", WorldKind::Lab)]);
+        let standings =
+            scenario_statuses(&[("leader-loss", BackendKind::Local), ("training-duplicate-push", BackendKind::Local)]);
         let state = |name: &str, world| {
-            standings.iter().find(|one| one.row.name == name && one.world == world).map(|one| one.state)
+            standings.iter().find(|one| one.row.name == name && one.backend == world).map(|one| one.state)
         };
-        assert_eq!(state("leader-loss", WorldKind::Lab), Some(State::Built));
-        assert_eq!(state("leader-loss", WorldKind::Sim), Some(State::Unwritten));
-        assert_eq!(state("training-duplicate-push", WorldKind::Lab), Some(State::Lacking));
-        assert!(standings.iter().all(|one| (one.state == State::Built) == one.why().is_empty()));
+        assert_eq!(state("leader-loss", BackendKind::Local), Some(ImplementationState::Implemented));
+        assert_eq!(state("leader-loss", BackendKind::Sim), Some(ImplementationState::Unwritten));
+        assert_eq!(state("training-duplicate-push", BackendKind::Local), Some(ImplementationState::MissingFeature));
+        assert!(
+            standings
+                .iter()
+                .all(|one| (one.state == ImplementationState::Implemented) == one.missing_reason().is_empty())
+        );
     }
 }

@@ -13,51 +13,51 @@
 //! elections = 1
 //! ```
 
-use crate::check::Checker;
-use crate::fault::Kind;
-use crate::history::Sight;
-use crate::schedule::{Schedule, Space, Step};
-use crate::target::is_zone;
+use crate::backend::{BackendKind, RunPhase};
+use crate::check::CheckerKind;
+use crate::fault::FaultKind;
+use crate::history::ObservationKind;
+use crate::schedule::{FaultSchedule, FaultSpace, FaultStep};
+use crate::target::is_valid_zone_name;
 use crate::workload::Workload;
-use crate::world::{Phase, WorldKind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The definition of a chaos run: cluster, workload, faults and expectations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scenario {
+pub struct ChaosScenario {
     /// Lower-case words joined by `-`; one of [`crate::matrix::MATRIX`], or an operator's own.
     pub name: String,
     /// The guarantee that the scenario tests, in one sentence.
     pub shows: String,
     /// The backends on which it can run.
     #[serde(default = "every_world")]
-    pub worlds: Vec<WorldKind>,
+    pub worlds: Vec<BackendKind>,
     /// A fixed schedule, timed from the start of the chaos phase. Set either this or `space`.
     #[serde(default)]
-    pub steps: Vec<Step>,
+    pub steps: Vec<FaultStep>,
     #[serde(default)]
-    pub cluster: Needs,
+    pub cluster: ClusterRequirements,
     #[serde(default)]
-    pub phases: Lengths,
+    pub phases: PhaseDurations,
     #[serde(default)]
     pub workload: Workload,
     /// The space from which a random schedule is generated, using the run's seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub space: Option<Space>,
+    pub space: Option<FaultSpace>,
     #[serde(default)]
-    pub expect: Expect,
+    pub expect: Expectations,
 }
 
-fn every_world() -> Vec<WorldKind> {
-    WorldKind::ALL.to_vec()
+fn every_world() -> Vec<BackendKind> {
+    BackendKind::ALL.to_vec()
 }
 
 /// The cluster that a scenario requires. A drill uses an existing cluster, and skips the scenario if that is too small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Needs {
+pub struct ClusterRequirements {
     /// The initial number of nodes.
     pub nodes: u32,
     pub coordinators: u32,
@@ -73,9 +73,9 @@ pub struct Needs {
     pub repair_after_ms: u64,
 }
 
-impl Default for Needs {
-    fn default() -> Needs {
-        Needs {
+impl Default for ClusterRequirements {
+    fn default() -> ClusterRequirements {
+        ClusterRequirements {
             nodes: 3,
             coordinators: 3,
             replication: 3,
@@ -91,23 +91,23 @@ impl Default for Needs {
 /// Durations of the phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Lengths {
+pub struct PhaseDurations {
     pub baseline_ms: u64,
     pub chaos_ms: u64,
     /// The maximum duration of [`RunPhase::Converge`]. The phase ends shortly after the cluster has recovered.
     pub converge_ms: u64,
 }
 
-impl Default for Lengths {
-    fn default() -> Lengths {
-        Lengths { baseline_ms: 2_000, chaos_ms: 20_000, converge_ms: 30_000 }
+impl Default for PhaseDurations {
+    fn default() -> PhaseDurations {
+        PhaseDurations { baseline_ms: 2_000, chaos_ms: 20_000, converge_ms: 30_000 }
     }
 }
 
 /// The conditions that a run must meet to pass.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Expect {
+pub struct Expectations {
     /// The number of queries that may fail on healthy gateways.
     pub queries_fail_max: u64,
     /// Maximum p99 latency of answered queries while no fault is active; `None` disables the check.
@@ -118,24 +118,24 @@ pub struct Expect {
     pub writes_after_heal_ms: u64,
     /// If true, all replica moves must have finished by the end of the run.
     pub moves_end: bool,
-    pub checkers: Vec<Checker>,
+    pub checkers: Vec<CheckerKind>,
     /// Minimum counts of observed events. A run below them is vacuous and fails.
-    pub sights: BTreeMap<Sight, u64>,
+    pub sights: BTreeMap<ObservationKind, u64>,
     /// Minimum counts of injected faults. A run below them is vacuous and fails.
-    pub faults: BTreeMap<Kind, u64>,
+    pub faults: BTreeMap<FaultKind, u64>,
     /// Substrings of log lines that are expected in this scenario, in addition to those that its faults explain.
     pub logs: Vec<String>,
 }
 
-impl Default for Expect {
-    fn default() -> Expect {
-        Expect {
+impl Default for Expectations {
+    fn default() -> Expectations {
+        Expectations {
             queries_fail_max: 0,
             p99_ms_max: None,
             slower_max: None,
             writes_after_heal_ms: 5_000,
             moves_end: true,
-            checkers: Checker::ALL.to_vec(),
+            checkers: CheckerKind::ALL.to_vec(),
             sights: BTreeMap::new(),
             faults: BTreeMap::new(),
             logs: Vec::new(),
@@ -146,32 +146,32 @@ impl Default for Expect {
 /// An error in parsing or validating a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ScenarioError {
+pub enum ChaosScenarioError {
     /// The file is not valid TOML, or has an unknown key or an unparsable value.
     #[error("the scenario cannot be read: {0}")]
-    Form(String),
+    Syntax(String),
     /// A value is out of range or conflicts with another.
-    #[error("`{field}` of the scenario {why}")]
-    Field {
+    #[error("`{field}` of the scenario {reason}")]
+    InvalidField {
         /// The path of the key.
         field: String,
         /// The problem and the allowed values.
-        why: String,
+        reason: String,
     },
 }
 
 /// The maximum duration of a phase: one day.
-const PHASE_MS_MAX: u64 = 86_400_000;
+const MAX_PHASE_MS: u64 = 86_400_000;
 
-impl Scenario {
+impl ChaosScenario {
     /// Parses and validates a scenario.
     ///
     /// # Errors
     /// Returns the first error, with its position in the file or the path of its key.
-    pub fn from_toml(text: &str) -> Result<Scenario, ScenarioError> {
-        let scenario: Scenario =
-            toml::from_str(text).map_err(|error| ScenarioError::Form(error.to_string().trim_end().to_owned()))?;
-        scenario.check()?;
+    pub fn from_toml(text: &str) -> Result<ChaosScenario, ChaosScenarioError> {
+        let scenario: ChaosScenario = toml::from_str(text)
+            .map_err(|error| ChaosScenarioError::Syntax(error.to_string().trim_end().to_owned()))?;
+        scenario.validate()?;
         Ok(scenario)
     }
 
@@ -179,15 +179,15 @@ impl Scenario {
     ///
     /// # Errors
     /// Fails if a number is too large for TOML (above 2^63).
-    pub fn to_toml(&self) -> Result<String, ScenarioError> {
-        toml::to_string(self).map_err(|error| ScenarioError::Form(error.to_string()))
+    pub fn to_toml(&self) -> Result<String, ChaosScenarioError> {
+        toml::to_string(self).map_err(|error| ChaosScenarioError::Syntax(error.to_string()))
     }
 
     /// Checks that all values are in range and consistent with each other.
     ///
     /// # Errors
     /// Returns an error that names the first invalid field.
-    pub fn check(&self) -> Result<(), ScenarioError> {
+    pub fn validate(&self) -> Result<(), ChaosScenarioError> {
         let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         let is_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_word);
         let rules = [
@@ -195,7 +195,7 @@ impl Scenario {
             (!self.shows.trim().is_empty(), "shows", "is empty: say which promise it attacks"),
             (!self.worlds.is_empty(), "worlds", "is empty: name sim, lab or drill"),
             (
-                self.steps.is_empty() != self.space.is_none() || self.is_calm(),
+                self.steps.is_empty() != self.space.is_none() || self.is_fault_free(),
                 "steps",
                 "and `space` exclude each other",
             ),
@@ -208,18 +208,22 @@ impl Scenario {
             ),
             ((1..=64).contains(&self.cluster.user_shards), "cluster.user_shards", "must be 1 to 64"),
             ((1..=64).contains(&self.cluster.item_shards), "cluster.item_shards", "must be 1 to 64"),
-            (self.cluster.zones.iter().all(|zone| is_zone(zone)), "cluster.zones", "must be letters, digits, - and _"),
-            (self.phases.baseline_ms <= PHASE_MS_MAX, "phases.baseline_ms", "is more than a day"),
-            ((1..=PHASE_MS_MAX).contains(&self.phases.chaos_ms), "phases.chaos_ms", "must be 1 to a day"),
-            (self.phases.converge_ms <= PHASE_MS_MAX, "phases.converge_ms", "is more than a day"),
+            (
+                self.cluster.zones.iter().all(|zone| is_valid_zone_name(zone)),
+                "cluster.zones",
+                "must be letters, digits, - and _",
+            ),
+            (self.phases.baseline_ms <= MAX_PHASE_MS, "phases.baseline_ms", "is more than a day"),
+            ((1..=MAX_PHASE_MS).contains(&self.phases.chaos_ms), "phases.chaos_ms", "must be 1 to a day"),
+            (self.phases.converge_ms <= MAX_PHASE_MS, "phases.converge_ms", "is more than a day"),
             (!self.expect.checkers.is_empty(), "expect.checkers", "is empty: nobody would judge"),
         ];
         if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
             return Err(field_error(field, why));
         }
-        self.workload.check().map_err(|(field, why)| field_error(&format!("workload.{field}"), why))?;
+        self.workload.validate().map_err(|(field, why)| field_error(&format!("workload.{field}"), why))?;
         if let Some(space) = &self.space {
-            space.check().map_err(|error| field_error(&format!("space.{}", error.field), error.why))?;
+            space.validate().map_err(|error| field_error(&format!("space.{}", error.field), error.reason))?;
             if space.length_ms > self.phases.chaos_ms {
                 return Err(field_error("space.length_ms", "is above phases.chaos_ms"));
             }
@@ -231,7 +235,7 @@ impl Scenario {
     }
 
     /// Returns true if the scenario only runs the workload and injects no faults.
-    fn is_calm(&self) -> bool {
+    fn is_fault_free(&self) -> bool {
         self.steps.is_empty() && self.space.is_none()
     }
 
@@ -239,28 +243,28 @@ impl Scenario {
     ///
     /// # Errors
     /// Fails if `space` is invalid; see [`FaultSpace::generate`].
-    pub fn schedule(&self, seed: u64) -> Result<Schedule, ScenarioError> {
+    pub fn schedule(&self, seed: u64) -> Result<FaultSchedule, ChaosScenarioError> {
         match &self.space {
             Some(space) => {
-                space.generate(seed).map_err(|error| field_error(&format!("space.{}", error.field), error.why))
+                space.generate(seed).map_err(|error| field_error(&format!("space.{}", error.field), error.reason))
             }
-            None => Ok(Schedule::new(seed, self.steps.clone())),
+            None => Ok(FaultSchedule::new(seed, self.steps.clone())),
         }
     }
 
     /// Returns a phase's planned duration, or 0 for a phase that lasts until its work is done.
-    pub fn length_ms(&self, phase: Phase) -> u64 {
+    pub fn phase_duration_ms(&self, phase: RunPhase) -> u64 {
         match phase {
-            Phase::Baseline => self.phases.baseline_ms,
-            Phase::Chaos => self.phases.chaos_ms,
-            Phase::Converge => self.phases.converge_ms,
-            Phase::Heal | Phase::Audit => 0,
+            RunPhase::Baseline => self.phases.baseline_ms,
+            RunPhase::Chaos => self.phases.chaos_ms,
+            RunPhase::Converge => self.phases.converge_ms,
+            RunPhase::Heal | RunPhase::Audit => 0,
         }
     }
 }
 
-fn field_error(field: &str, why: impl Into<String>) -> ScenarioError {
-    ScenarioError::Field { field: field.to_owned(), why: why.into() }
+fn field_error(field: &str, why: impl Into<String>) -> ChaosScenarioError {
+    ChaosScenarioError::InvalidField { field: field.to_owned(), reason: why.into() }
 }
 
 #[cfg(test)]
@@ -291,26 +295,26 @@ mod tests {
 
     #[test]
     fn a_file_of_an_operator_is_read_and_written() {
-        let scenario = Scenario::from_toml(FILE).unwrap();
+        let scenario = ChaosScenario::from_toml(FILE).unwrap();
         assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "what is not said has its default");
-        assert_eq!(scenario.expect.sights.get(&Sight::Elections), Some(&1));
+        assert_eq!(scenario.expect.sights.get(&ObservationKind::Elections), Some(&1));
         assert_eq!(scenario.schedule(9).unwrap().to_string(), "seed 9\n2000ms for 8000ms kill leader-of-most-shards\n");
         assert_eq!(scenario.workload.factor_at(1_200), 5.0);
-        assert_eq!(Scenario::from_toml(&scenario.to_toml().unwrap()).unwrap(), scenario);
+        assert_eq!(ChaosScenario::from_toml(&scenario.to_toml().unwrap()).unwrap(), scenario);
     }
 
     #[test]
     fn a_space_is_drawn_from_by_the_seed() {
         let text = "name = \"any\"\nshows = \"x\"\n[space]\nkinds = [\"kill\", \"partition\"]\n";
-        let scenario = Scenario::from_toml(text).unwrap();
+        let scenario = ChaosScenario::from_toml(text).unwrap();
         assert_eq!(scenario.schedule(4).unwrap(), scenario.schedule(4).unwrap());
         assert!((0..9).any(|seed| scenario.schedule(seed).unwrap() != scenario.schedule(9).unwrap()));
-        assert_eq!(Scenario::from_toml(&scenario.to_toml().unwrap()).unwrap(), scenario);
+        assert_eq!(ChaosScenario::from_toml(&scenario.to_toml().unwrap()).unwrap(), scenario);
     }
 
     #[test]
     fn what_is_wrong_is_told_by_its_name() {
-        let wrong = |from: &str, to: &str| Scenario::from_toml(&FILE.replace(from, to)).unwrap_err().to_string();
+        let wrong = |from: &str, to: &str| ChaosScenario::from_toml(&FILE.replace(from, to)).unwrap_err().to_string();
         let named = [
             ("name = \"leader-loss\"", "name = \"Leader Loss\"", "`name`"),
             ("nodes = 5", "nodes = 0", "`cluster.nodes`"),
@@ -331,6 +335,6 @@ mod tests {
             assert!(wrong(from, to).contains(name), "{to}: {}", wrong(from, to));
         }
         let space = "name = \"any\"\nshows = \"x\"\n[space]\nfault_ms_min = 0\n";
-        assert!(Scenario::from_toml(space).unwrap_err().to_string().contains("`space.fault_ms_min`"));
+        assert!(ChaosScenario::from_toml(space).unwrap_err().to_string().contains("`space.fault_ms_min`"));
     }
 }

@@ -6,16 +6,16 @@
 //! 9000ms when training 90% kill training-driver
 //! ```
 
-mod conductor;
-mod generate;
+mod generator;
+mod nemesis;
 mod shrink;
 
-pub use conductor::{Conductor, Done};
-pub use generate::{Space, SpaceError};
-pub use shrink::{Minimised, minimise};
+pub use generator::{FaultSpace, FaultSpaceError};
+pub use nemesis::{Nemesis, NemesisAction};
+pub use shrink::{MinimizedSchedule, minimize};
 
 use crate::fault::Fault;
-use crate::text::{ParseError, Words, as_text, named};
+use crate::text::{TextParseError, WordParser, as_text, named};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -36,7 +36,7 @@ named! {
 
 /// A condition that a step waits for once it is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trigger {
+pub enum FaultTrigger {
     /// `training 90%`: a training job has completed this percentage of its epochs.
     Training { percent: u8 },
     /// `move joint`: a replica move has reached this phase.
@@ -45,117 +45,117 @@ pub enum Trigger {
     Staged,
 }
 
-impl fmt::Display for Trigger {
+impl fmt::Display for FaultTrigger {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trigger::Training { percent } => write!(to, "training {percent}%"),
-            Trigger::Move(phase) => write!(to, "move {phase}"),
-            Trigger::Staged => to.write_str("model staged"),
+            FaultTrigger::Training { percent } => write!(to, "training {percent}%"),
+            FaultTrigger::Move(phase) => write!(to, "move {phase}"),
+            FaultTrigger::Staged => to.write_str("model staged"),
         }
     }
 }
 
-impl Trigger {
-    fn read(words: &mut Words<'_>) -> Result<Trigger, ParseError> {
-        match words.word("what to wait for")? {
-            "training" => Ok(Trigger::Training { percent: words.percent()? }),
-            "move" => Ok(Trigger::Move(words.parsed("the phase of a move")?)),
-            "model" => words.literal("staged").map(|()| Trigger::Staged),
+impl FaultTrigger {
+    fn parse_words(words: &mut WordParser<'_>) -> Result<FaultTrigger, TextParseError> {
+        match words.next_word("what to wait for")? {
+            "training" => Ok(FaultTrigger::Training { percent: words.percent()? }),
+            "move" => Ok(FaultTrigger::Move(words.parse_next("the phase of a move")?)),
+            "model" => words.expect_literal("staged").map(|()| FaultTrigger::Staged),
             other => words
                 .fail(format!("`{other}` is nothing to wait for; known are training 90%, move joint, model staged")),
         }
     }
 }
 
-impl FromStr for Trigger {
-    type Err = ParseError;
-    fn from_str(text: &str) -> Result<Trigger, ParseError> {
-        let mut words = Words::of("trigger", text);
-        let trigger = Trigger::read(&mut words)?;
-        words.end()?;
+impl FromStr for FaultTrigger {
+    type Err = TextParseError;
+    fn from_str(text: &str) -> Result<FaultTrigger, TextParseError> {
+        let mut words = WordParser::new("trigger", text);
+        let trigger = FaultTrigger::parse_words(&mut words)?;
+        words.expect_end()?;
         Ok(trigger)
     }
 }
 
 /// A fault with its start time, an optional duration and an optional trigger.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Step {
+pub struct FaultStep {
     /// The start time, in milliseconds from the start of [`crate::RunPhase::Chaos`].
     pub at_ms: u64,
     /// The time after which the fault is undone. With `None` it lasts until the phase ends.
-    pub for_ms: Option<u64>,
+    pub duration_ms: Option<u64>,
     /// A condition to wait for after the start time. The step is skipped if it is not met before the phase ends.
-    pub when: Option<Trigger>,
+    pub trigger: Option<FaultTrigger>,
     pub fault: Fault,
 }
 
-impl Step {
+impl FaultStep {
     /// Creates a step whose fault lasts until the phase ends.
-    pub fn at(at_ms: u64, fault: Fault) -> Step {
-        Step { at_ms, for_ms: None, when: None, fault }
+    pub fn starting_at(at_ms: u64, fault: Fault) -> FaultStep {
+        FaultStep { at_ms, duration_ms: None, trigger: None, fault }
     }
 
     /// Creates a step whose fault is undone after the given duration.
-    pub fn during(at_ms: u64, for_ms: u64, fault: Fault) -> Step {
-        Step { at_ms, for_ms: Some(for_ms), when: None, fault }
+    pub fn with_duration(at_ms: u64, for_ms: u64, fault: Fault) -> FaultStep {
+        FaultStep { at_ms, duration_ms: Some(for_ms), trigger: None, fault }
     }
 
     /// Makes the step wait for `trigger` before its fault is injected.
-    pub fn once(self, trigger: Trigger) -> Step {
-        Step { when: Some(trigger), ..self }
+    pub fn with_trigger(self, trigger: FaultTrigger) -> FaultStep {
+        FaultStep { trigger: Some(trigger), ..self }
     }
 
     /// Returns the end time, ignoring any wait for a trigger, or `None` if the step has no duration.
-    pub fn until_ms(&self) -> Option<u64> {
-        self.for_ms.map(|length| self.at_ms.saturating_add(length))
+    pub fn end_ms(&self) -> Option<u64> {
+        self.duration_ms.map(|length| self.at_ms.saturating_add(length))
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for FaultStep {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(to, "{}ms ", self.at_ms)?;
-        if let Some(length) = self.for_ms {
+        if let Some(length) = self.duration_ms {
             write!(to, "for {length}ms ")?;
         }
-        if let Some(trigger) = self.when {
+        if let Some(trigger) = self.trigger {
             write!(to, "when {trigger} ")?;
         }
         write!(to, "{}", self.fault)
     }
 }
 
-impl FromStr for Step {
-    type Err = ParseError;
-    fn from_str(line: &str) -> Result<Step, ParseError> {
-        let mut words = Words::of("step", line);
+impl FromStr for FaultStep {
+    type Err = TextParseError;
+    fn from_str(line: &str) -> Result<FaultStep, TextParseError> {
+        let mut words = WordParser::new("step", line);
         let at_ms = words.duration_ms()?;
-        let for_ms = if words.take("for") { Some(words.duration_ms()?) } else { None };
-        let when = if words.take("when") { Some(Trigger::read(&mut words)?) } else { None };
-        Ok(Step { at_ms, for_ms, when, fault: words.rest().parse()? })
+        let for_ms = if words.consume_if("for") { Some(words.duration_ms()?) } else { None };
+        let when = if words.consume_if("when") { Some(FaultTrigger::parse_words(&mut words)?) } else { None };
+        Ok(FaultStep { at_ms, duration_ms: for_ms, trigger: when, fault: words.remainder().parse()? })
     }
 }
 
-as_text!(Trigger, Step);
+as_text!(FaultTrigger, FaultStep);
 
 /// The faults to inject into a cluster, in chronological order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Schedule {
+pub struct FaultSchedule {
     /// Determines all random choices that are made while the schedule runs.
     pub seed: u64,
     /// The steps, sorted by start time.
-    pub steps: Vec<Step>,
+    pub steps: Vec<FaultStep>,
 }
 
-impl Schedule {
+impl FaultSchedule {
     /// Creates a schedule, sorting the steps by start time. Steps with equal times keep their order.
-    pub fn new(seed: u64, mut steps: Vec<Step>) -> Schedule {
+    pub fn new(seed: u64, mut steps: Vec<FaultStep>) -> FaultSchedule {
         steps.sort_by_key(|step| step.at_ms);
-        Schedule { seed, steps }
+        FaultSchedule { seed, steps }
     }
 
     /// Returns the seed for a step's random choices. It is the same in every replay, even if other steps were removed.
-    pub fn seed_of(&self, step: &Step) -> u64 {
+    pub fn seed_for_step(&self, step: &FaultStep) -> u64 {
         // Hash the step's text with FNV-1a. Its index would change when shrinking removes earlier steps.
         let text = format!("{step}");
         text.bytes().fold(self.seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -165,29 +165,29 @@ impl Schedule {
 
     /// Returns the time by which all steps have ended, ignoring waits for triggers.
     pub fn length_ms(&self) -> u64 {
-        self.steps.iter().map(|step| step.until_ms().unwrap_or(step.at_ms)).max().unwrap_or(0)
+        self.steps.iter().map(|step| step.end_ms().unwrap_or(step.at_ms)).max().unwrap_or(0)
     }
 }
 
-impl fmt::Display for Schedule {
+impl fmt::Display for FaultSchedule {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(to, "seed {}", self.seed)?;
         self.steps.iter().try_for_each(|step| writeln!(to, "{step}"))
     }
 }
 
-impl FromStr for Schedule {
-    type Err = ParseError;
+impl FromStr for FaultSchedule {
+    type Err = TextParseError;
     /// Parses a `seed` line followed by one step per line. Empty lines and comments after `#` are ignored.
-    fn from_str(text: &str) -> Result<Schedule, ParseError> {
+    fn from_str(text: &str) -> Result<FaultSchedule, TextParseError> {
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
         let mut lines = lines.filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
-        let mut words = Words::of("schedule", first);
-        words.literal("seed")?;
+        let mut words = WordParser::new("schedule", first);
+        words.expect_literal("seed")?;
         let seed = words.number("")?;
-        words.end()?;
-        Ok(Schedule::new(seed, lines.map(str::parse).collect::<Result<_, _>>()?))
+        words.expect_end()?;
+        Ok(FaultSchedule::new(seed, lines.map(str::parse).collect::<Result<_, _>>()?))
     }
 }
 

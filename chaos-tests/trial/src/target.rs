@@ -1,7 +1,7 @@
 //! Fault targets: members selected by name, or by their role at the moment of injection.
 
-use crate::name::{Group, Member, Role};
-use crate::text::{ParseError, as_text};
+use crate::names::{GroupName, MemberKind, MemberName};
+use crate::text::{TextParseError, as_text};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -11,15 +11,15 @@ use std::str::FromStr;
 
 /// Selects the members that a fault affects. Each variant's description begins with its text form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum FaultTarget {
     /// `node-2`, `coordinator-1`: a member by name.
-    Member(Member),
+    Member(MemberName),
     /// `leader-of-most-shards`: the running node that leads the most groups. Ties go to the lowest number.
     MostLeaders,
     /// `leader-of:users/3`: the leader of a group.
-    LeaderOf(Group),
+    LeaderOf(GroupName),
     /// `follower-of:users/3`: the lowest-numbered running follower of a group.
-    FollowerOf(Group),
+    FollowerOf(GroupName),
     /// `follower`: the running node that leads fewest groups.
     Follower,
     /// `coordinator-leader`: the leader of the coordinators.
@@ -29,7 +29,7 @@ pub enum Target {
     /// `coordinator-majority`: the leader and enough other coordinators to form a majority.
     CoordinatorMajority,
     /// `majority-of:users/3`: a group's leader and enough other replicas to form a majority.
-    MajorityOf(Group),
+    MajorityOf(GroupName),
     /// `move-source`: the source node of the replica move in progress.
     MoveSource,
     /// `move-target`: the destination node of the replica move in progress.
@@ -49,14 +49,14 @@ pub enum Target {
     /// `rest`: all members that the fault's other targets do not select.
     Rest,
     /// `node-1+node-3`: the union of several targets.
-    Many(Vec<Target>),
+    Many(Vec<FaultTarget>),
 }
 
 /// A member's state and Raft roles at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Actor {
-    pub member: Member,
+pub struct MemberRole {
+    pub member: MemberName,
     /// The member's failure domain; empty if the cluster has no zones.
     #[serde(default)]
     pub zone: String,
@@ -64,111 +64,127 @@ pub struct Actor {
     pub is_up: bool,
     /// The groups that it leads.
     #[serde(default)]
-    pub leads: BTreeSet<Group>,
+    pub leads: BTreeSet<GroupName>,
     /// The groups of which it has a voting replica.
     #[serde(default)]
-    pub holds: BTreeSet<Group>,
+    pub holds: BTreeSet<GroupName>,
 }
 
-impl Actor {
+impl MemberRole {
     /// Creates a member that has no zone and no replicas.
-    pub fn idle(member: Member, is_up: bool) -> Actor {
-        Actor { member, zone: String::new(), is_up, leads: BTreeSet::new(), holds: BTreeSet::new() }
+    pub fn idle(member: MemberName, is_up: bool) -> MemberRole {
+        MemberRole { member, zone: String::new(), is_up, leads: BTreeSet::new(), holds: BTreeSet::new() }
     }
 }
 
 /// The roles of all members at one point in time, against which fault targets are resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scene {
+pub struct ClusterRoles {
     /// Every member known to the backend, including those that are down.
-    pub actors: Vec<Actor>,
+    pub actors: Vec<MemberRole>,
     /// The source and destination of the replica move in progress, if any.
     #[serde(default)]
-    pub moving: Option<(Option<Member>, Option<Member>)>,
+    pub moving: Option<(Option<MemberName>, Option<MemberName>)>,
     /// The driver of the running training job.
     #[serde(default)]
-    pub driver: Option<Member>,
+    pub driver: Option<MemberName>,
 }
 
-impl Scene {
-    fn up(&self, role: Role) -> impl Iterator<Item = &Actor> {
-        let mut up: Vec<&Actor> = self.actors.iter().filter(|actor| actor.is_up && actor.member.role == role).collect();
+impl ClusterRoles {
+    fn running_members(&self, role: MemberKind) -> impl Iterator<Item = &MemberRole> {
+        let mut up: Vec<&MemberRole> =
+            self.actors.iter().filter(|actor| actor.is_up && actor.member.role == role).collect();
         up.sort_by_key(|actor| actor.member);
         up.into_iter()
     }
 
-    fn leader(&self, group: Group) -> Option<Member> {
+    fn leader(&self, group: GroupName) -> Option<MemberName> {
         self.actors.iter().find(|actor| actor.is_up && actor.leads.contains(&group)).map(|actor| actor.member)
     }
 
     /// Selects a majority of a group's replicas, preferring the leader and then running members.
-    fn majority(&self, group: Group, role: Role) -> BTreeSet<Member> {
-        let is_of =
-            |actor: &&Actor| actor.member.role == role && (group == Group::Catalog || actor.holds.contains(&group));
-        let mut holders: Vec<&Actor> = self.actors.iter().filter(is_of).collect();
+    fn majority(&self, group: GroupName, role: MemberKind) -> BTreeSet<MemberName> {
+        let is_of = |actor: &&MemberRole| {
+            actor.member.role == role && (group == GroupName::Metadata || actor.holds.contains(&group))
+        };
+        let mut holders: Vec<&MemberRole> = self.actors.iter().filter(is_of).collect();
         holders.sort_by_key(|actor| (!actor.leads.contains(&group), !actor.is_up, actor.member));
         holders.iter().take(holders.len() / 2 + 1).map(|actor| actor.member).collect()
     }
 
-    fn all(&self, is_wanted: impl Fn(&Actor) -> bool) -> BTreeSet<Member> {
+    fn members_matching(&self, is_wanted: impl Fn(&MemberRole) -> bool) -> BTreeSet<MemberName> {
         self.actors.iter().filter(|actor| is_wanted(actor)).map(|actor| actor.member).collect()
     }
 }
 
-impl Target {
+impl FaultTarget {
     /// Returns the members that this target selects, which is empty if none has the role. On its own,
     /// [`FaultTarget::Rest`] selects all members.
     ///
     /// `seed` determines what `random(n)` selects. Pass [`crate::FaultSchedule::seed_for_step`], so that a replay
     /// selects the same members.
-    pub fn resolve(&self, scene: &Scene, seed: u64) -> BTreeSet<Member> {
-        let one = |member: Option<Member>| member.into_iter().collect();
+    pub fn resolve(&self, scene: &ClusterRoles, seed: u64) -> BTreeSet<MemberName> {
+        let one = |member: Option<MemberName>| member.into_iter().collect();
         match self {
-            Target::Member(member) => scene.all(|actor| actor.member == *member),
-            Target::MostLeaders => {
-                let nodes = scene.up(Role::Node);
+            FaultTarget::Member(member) => scene.members_matching(|actor| actor.member == *member),
+            FaultTarget::MostLeaders => {
+                let nodes = scene.running_members(MemberKind::Node);
                 one(nodes.min_by_key(|actor| std::cmp::Reverse(actor.leads.len())).map(|actor| actor.member))
             }
-            Target::Follower => one(scene.up(Role::Node).min_by_key(|actor| actor.leads.len()).map(|a| a.member)),
-            Target::LeaderOf(group) => one(scene.leader(*group)),
-            Target::FollowerOf(group) => {
-                let is_follower = |actor: &&Actor| actor.holds.contains(group) && !actor.leads.contains(group);
-                let role = if *group == Group::Catalog { Role::Coordinator } else { Role::Node };
-                one(scene.up(role).find(is_follower).map(|actor| actor.member))
+            FaultTarget::Follower => {
+                one(scene.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|a| a.member))
             }
-            Target::CoordinatorLeader => one(scene.leader(Group::Catalog)),
-            Target::CoordinatorFollower => {
-                let mut coordinators = scene.up(Role::Coordinator);
-                one(coordinators.find(|actor| !actor.leads.contains(&Group::Catalog)).map(|actor| actor.member))
+            FaultTarget::LeaderOf(group) => one(scene.leader(*group)),
+            FaultTarget::FollowerOf(group) => {
+                let is_follower = |actor: &&MemberRole| actor.holds.contains(group) && !actor.leads.contains(group);
+                let role = if *group == GroupName::Metadata { MemberKind::Coordinator } else { MemberKind::Node };
+                one(scene.running_members(role).find(is_follower).map(|actor| actor.member))
             }
-            Target::CoordinatorMajority => scene.majority(Group::Catalog, Role::Coordinator),
-            Target::MajorityOf(Group::Catalog) => scene.majority(Group::Catalog, Role::Coordinator),
-            Target::MajorityOf(group) => scene.majority(*group, Role::Node),
-            Target::MoveSource => one(scene.moving.and_then(|(source, _)| source)),
-            Target::MoveTarget => one(scene.moving.and_then(|(_, target)| target)),
-            Target::TrainingDriver => one(scene.driver),
-            Target::Random(count) => draw(scene.up(Role::Node).map(|actor| actor.member).collect(), *count, seed),
-            Target::All | Target::Rest => scene.all(|_| true),
-            Target::AllNodes => scene.all(|actor| actor.member.role == Role::Node),
-            Target::AllCoordinators => scene.all(|actor| actor.member.role == Role::Coordinator),
-            Target::Zone(zone) => scene.all(|actor| actor.zone == *zone),
-            Target::Many(targets) => targets.iter().flat_map(|target| target.resolve(scene, seed)).collect(),
+            FaultTarget::CoordinatorLeader => one(scene.leader(GroupName::Metadata)),
+            FaultTarget::CoordinatorFollower => {
+                let mut coordinators = scene.running_members(MemberKind::Coordinator);
+                one(coordinators.find(|actor| !actor.leads.contains(&GroupName::Metadata)).map(|actor| actor.member))
+            }
+            FaultTarget::CoordinatorMajority => scene.majority(GroupName::Metadata, MemberKind::Coordinator),
+            FaultTarget::MajorityOf(GroupName::Metadata) => {
+                scene.majority(GroupName::Metadata, MemberKind::Coordinator)
+            }
+            FaultTarget::MajorityOf(group) => scene.majority(*group, MemberKind::Node),
+            FaultTarget::MoveSource => one(scene.moving.and_then(|(source, _)| source)),
+            FaultTarget::MoveTarget => one(scene.moving.and_then(|(_, target)| target)),
+            FaultTarget::TrainingDriver => one(scene.driver),
+            FaultTarget::Random(count) => sample_members(
+                scene.running_members(MemberKind::Node).map(|actor| actor.member).collect(),
+                *count,
+                seed,
+            ),
+            FaultTarget::All | FaultTarget::Rest => scene.members_matching(|_| true),
+            FaultTarget::AllNodes => scene.members_matching(|actor| actor.member.role == MemberKind::Node),
+            FaultTarget::AllCoordinators => {
+                scene.members_matching(|actor| actor.member.role == MemberKind::Coordinator)
+            }
+            FaultTarget::Zone(zone) => scene.members_matching(|actor| actor.zone == *zone),
+            FaultTarget::Many(targets) => targets.iter().flat_map(|target| target.resolve(scene, seed)).collect(),
         }
     }
 
     /// Returns true if the target selects the same members in every run, regardless of their roles.
     pub fn is_fixed(&self) -> bool {
         match self {
-            Target::Member(_) | Target::All | Target::AllNodes | Target::AllCoordinators | Target::Zone(_) => true,
-            Target::Many(targets) => targets.iter().all(Target::is_fixed),
+            FaultTarget::Member(_)
+            | FaultTarget::All
+            | FaultTarget::AllNodes
+            | FaultTarget::AllCoordinators
+            | FaultTarget::Zone(_) => true,
+            FaultTarget::Many(targets) => targets.iter().all(FaultTarget::is_fixed),
             _ => false,
         }
     }
 }
 
 /// Samples up to `count` members without replacement, deterministically for `seed`.
-fn draw(mut from: Vec<Member>, count: u32, seed: u64) -> BTreeSet<Member> {
+fn sample_members(mut from: Vec<MemberName>, count: u32, seed: u64) -> BTreeSet<MemberName> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut drawn = BTreeSet::new();
     while drawn.len() < count as usize && !from.is_empty() {
@@ -177,122 +193,124 @@ fn draw(mut from: Vec<Member>, count: u32, seed: u64) -> BTreeSet<Member> {
     drawn
 }
 
-impl From<Member> for Target {
-    fn from(member: Member) -> Target {
-        Target::Member(member)
+impl From<MemberName> for FaultTarget {
+    fn from(member: MemberName) -> FaultTarget {
+        FaultTarget::Member(member)
     }
 }
 
-impl FromIterator<Member> for Target {
+impl FromIterator<MemberName> for FaultTarget {
     /// Builds a target that selects exactly these members.
-    fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Target {
-        let mut targets: Vec<Target> = members.into_iter().map(Target::Member).collect();
-        if targets.len() == 1 { targets.remove(0) } else { Target::Many(targets) }
+    fn from_iter<I: IntoIterator<Item = MemberName>>(members: I) -> FaultTarget {
+        let mut targets: Vec<FaultTarget> = members.into_iter().map(FaultTarget::Member).collect();
+        if targets.len() == 1 { targets.remove(0) } else { FaultTarget::Many(targets) }
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for FaultTarget {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Target::Member(member) => write!(to, "{member}"),
-            Target::LeaderOf(group) => write!(to, "leader-of:{group}"),
-            Target::FollowerOf(group) => write!(to, "follower-of:{group}"),
-            Target::MajorityOf(group) => write!(to, "majority-of:{group}"),
-            Target::Random(count) => write!(to, "random({count})"),
-            Target::Zone(zone) => write!(to, "zone:{zone}"),
-            Target::Many(targets) if targets.is_empty() => to.write_str("nobody"),
-            Target::Many(targets) => {
+            FaultTarget::Member(member) => write!(to, "{member}"),
+            FaultTarget::LeaderOf(group) => write!(to, "leader-of:{group}"),
+            FaultTarget::FollowerOf(group) => write!(to, "follower-of:{group}"),
+            FaultTarget::MajorityOf(group) => write!(to, "majority-of:{group}"),
+            FaultTarget::Random(count) => write!(to, "random({count})"),
+            FaultTarget::Zone(zone) => write!(to, "zone:{zone}"),
+            FaultTarget::Many(targets) if targets.is_empty() => to.write_str("nobody"),
+            FaultTarget::Many(targets) => {
                 for (place, target) in targets.iter().enumerate() {
                     let plus = if place == 0 { "" } else { "+" };
                     write!(to, "{plus}{target}")?;
                 }
                 Ok(())
             }
-            plain => to.write_str(PLAIN.iter().find(|(_, one)| one == plain).map_or("nobody", |(name, _)| name)),
+            plain => {
+                to.write_str(KEYWORD_TARGETS.iter().find(|(_, one)| one == plain).map_or("nobody", |(name, _)| name))
+            }
         }
     }
 }
 
 /// The targets that are written as a single keyword.
-const PLAIN: &[(&str, Target)] = &[
-    ("leader-of-most-shards", Target::MostLeaders),
-    ("follower", Target::Follower),
-    ("coordinator-leader", Target::CoordinatorLeader),
-    ("coordinator-follower", Target::CoordinatorFollower),
-    ("coordinator-majority", Target::CoordinatorMajority),
-    ("move-source", Target::MoveSource),
-    ("move-target", Target::MoveTarget),
-    ("training-driver", Target::TrainingDriver),
-    ("all", Target::All),
-    ("all-nodes", Target::AllNodes),
-    ("all-coordinators", Target::AllCoordinators),
-    ("rest", Target::Rest),
-    ("nobody", Target::Many(Vec::new())),
+const KEYWORD_TARGETS: &[(&str, FaultTarget)] = &[
+    ("leader-of-most-shards", FaultTarget::MostLeaders),
+    ("follower", FaultTarget::Follower),
+    ("coordinator-leader", FaultTarget::CoordinatorLeader),
+    ("coordinator-follower", FaultTarget::CoordinatorFollower),
+    ("coordinator-majority", FaultTarget::CoordinatorMajority),
+    ("move-source", FaultTarget::MoveSource),
+    ("move-target", FaultTarget::MoveTarget),
+    ("training-driver", FaultTarget::TrainingDriver),
+    ("all", FaultTarget::All),
+    ("all-nodes", FaultTarget::AllNodes),
+    ("all-coordinators", FaultTarget::AllCoordinators),
+    ("rest", FaultTarget::Rest),
+    ("nobody", FaultTarget::Many(Vec::new())),
 ];
 
 /// Returns true for 1 to 64 ASCII letters, digits, `-` and `_`. Other characters could clash with the target syntax.
-pub(crate) fn is_zone(zone: &str) -> bool {
+pub(crate) fn is_valid_zone_name(zone: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     (1..=64).contains(&zone.len()) && zone.bytes().all(is_plain)
 }
 
-impl FromStr for Target {
-    type Err = ParseError;
-    fn from_str(text: &str) -> Result<Target, ParseError> {
+impl FromStr for FaultTarget {
+    type Err = TextParseError;
+    fn from_str(text: &str) -> Result<FaultTarget, TextParseError> {
         if text.contains('+') {
-            return Ok(Target::Many(text.split('+').map(str::parse).collect::<Result<_, _>>()?));
+            return Ok(FaultTarget::Many(text.split('+').map(str::parse).collect::<Result<_, _>>()?));
         }
-        if let Some((_, target)) = PLAIN.iter().find(|(name, _)| *name == text) {
+        if let Some((_, target)) = KEYWORD_TARGETS.iter().find(|(name, _)| *name == text) {
             return Ok(target.clone());
         }
         let bad = || {
-            let names: Vec<&str> = PLAIN.iter().map(|(name, _)| *name).collect();
+            let names: Vec<&str> = KEYWORD_TARGETS.iter().map(|(name, _)| *name).collect();
             let why = format!(
                 "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
                 names.join(", ")
             );
-            ParseError::new("target", text, why)
+            TextParseError::new("target", text, why)
         };
         match text.split_once(':') {
-            Some(("leader-of", group)) => return Ok(Target::LeaderOf(group.parse()?)),
-            Some(("follower-of", group)) => return Ok(Target::FollowerOf(group.parse()?)),
-            Some(("majority-of", group)) => return Ok(Target::MajorityOf(group.parse()?)),
-            Some(("zone", zone)) if is_zone(zone) => return Ok(Target::Zone(zone.to_owned())),
+            Some(("leader-of", group)) => return Ok(FaultTarget::LeaderOf(group.parse()?)),
+            Some(("follower-of", group)) => return Ok(FaultTarget::FollowerOf(group.parse()?)),
+            Some(("majority-of", group)) => return Ok(FaultTarget::MajorityOf(group.parse()?)),
+            Some(("zone", zone)) if is_valid_zone_name(zone) => return Ok(FaultTarget::Zone(zone.to_owned())),
             _ => {}
         }
         if let Some(count) = text.strip_prefix("random(").and_then(|rest| rest.strip_suffix(')')) {
-            return count.parse().map(Target::Random).map_err(|_| bad());
+            return count.parse().map(FaultTarget::Random).map_err(|_| bad());
         }
-        text.parse().map(Target::Member).map_err(|_| bad())
+        text.parse().map(FaultTarget::Member).map_err(|_| bad())
     }
 }
 
-as_text!(Target);
+as_text!(FaultTarget);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn actor(member: Member, zone: &str, is_up: bool, leads: &[Group]) -> Actor {
-        let holds = [Group::Users(0)].into();
-        Actor { member, zone: zone.to_owned(), is_up, leads: leads.iter().copied().collect(), holds }
+    fn actor(member: MemberName, zone: &str, is_up: bool, leads: &[GroupName]) -> MemberRole {
+        let holds = [GroupName::Users(0)].into();
+        MemberRole { member, zone: zone.to_owned(), is_up, leads: leads.iter().copied().collect(), holds }
     }
 
-    fn scene() -> Scene {
+    fn scene() -> ClusterRoles {
         let actors = vec![
-            actor(Member::node(1), "a", true, &[Group::Users(0)]),
-            actor(Member::node(2), "a", true, &[Group::Items(0), Group::Items(1)]),
-            actor(Member::node(3), "b", false, &[]),
-            actor(Member::coordinator(1), "a", true, &[]),
-            actor(Member::coordinator(2), "b", true, &[Group::Catalog]),
-            actor(Member::coordinator(3), "b", true, &[]),
+            actor(MemberName::node(1), "a", true, &[GroupName::Users(0)]),
+            actor(MemberName::node(2), "a", true, &[GroupName::Items(0), GroupName::Items(1)]),
+            actor(MemberName::node(3), "b", false, &[]),
+            actor(MemberName::coordinator(1), "a", true, &[]),
+            actor(MemberName::coordinator(2), "b", true, &[GroupName::Metadata]),
+            actor(MemberName::coordinator(3), "b", true, &[]),
         ];
-        Scene { actors, moving: Some((Some(Member::node(1)), None)), driver: Some(Member::node(2)) }
+        ClusterRoles { actors, moving: Some((Some(MemberName::node(1)), None)), driver: Some(MemberName::node(2)) }
     }
 
     fn who(target: &str) -> Vec<String> {
-        let target: Target = target.parse().unwrap();
-        target.resolve(&scene(), 7).iter().map(Member::to_string).collect()
+        let target: FaultTarget = target.parse().unwrap();
+        target.resolve(&scene(), 7).iter().map(MemberName::to_string).collect()
     }
 
     #[test]
@@ -325,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_draw_is_the_same_for_a_seed_and_not_for_all() {
-        let drawn = |seed| Target::Random(1).resolve(&scene(), seed);
+        let drawn = |seed| FaultTarget::Random(1).resolve(&scene(), seed);
         assert!((0..20).all(|seed| drawn(seed) == drawn(seed) && drawn(seed).len() == 1));
         assert!((0..20).any(|seed| drawn(seed) != drawn(0)));
     }

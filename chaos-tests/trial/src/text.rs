@@ -1,46 +1,46 @@
 //! Helpers for parsing the one-line text formats of faults, steps and triggers.
 
-use crate::name::Group;
-use crate::target::Target;
+use crate::names::GroupName;
+use crate::target::FaultTarget;
 use std::str::FromStr;
 
 /// An error in parsing a name, fault, step or schedule from text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} cannot be read from `{text}`: {why}")]
-pub struct ParseError {
+#[error("{subject} cannot be read from `{text}`: {reason}")]
+pub struct TextParseError {
     /// The construct being parsed: `target`, `fault`, `step`, ...
-    pub what: &'static str,
+    pub subject: &'static str,
     /// The input, truncated to 120 characters.
     pub text: String,
     /// A description of the expected input.
-    pub why: String,
+    pub reason: String,
 }
 
-impl ParseError {
+impl TextParseError {
     /// Creates an error for the input `text`, of which it retains the first 120 characters.
-    pub fn new(what: &'static str, text: &str, why: impl Into<String>) -> ParseError {
-        ParseError { what, text: text.chars().take(120).collect(), why: why.into() }
+    pub fn new(what: &'static str, text: &str, why: impl Into<String>) -> TextParseError {
+        TextParseError { subject: what, text: text.chars().take(120).collect(), reason: why.into() }
     }
 }
 
 /// A cursor over the words of a line.
 #[derive(Clone, Debug)]
-pub(crate) struct Words<'a> {
-    what: &'static str,
+pub(crate) struct WordParser<'a> {
+    subject: &'static str,
     line: &'a str,
     words: std::iter::Peekable<std::str::SplitAsciiWhitespace<'a>>,
 }
 
-impl<'a> Words<'a> {
-    pub(crate) fn of(what: &'static str, line: &'a str) -> Words<'a> {
-        Words { what, line, words: line.split_ascii_whitespace().peekable() }
+impl<'a> WordParser<'a> {
+    pub(crate) fn new(what: &'static str, line: &'a str) -> WordParser<'a> {
+        WordParser { subject: what, line, words: line.split_ascii_whitespace().peekable() }
     }
 
-    pub(crate) fn fail<T>(&self, why: impl Into<String>) -> Result<T, ParseError> {
-        Err(ParseError::new(self.what, self.line, why))
+    pub(crate) fn fail<T>(&self, why: impl Into<String>) -> Result<T, TextParseError> {
+        Err(TextParseError::new(self.subject, self.line, why))
     }
 
-    pub(crate) fn word(&mut self, wanted: &str) -> Result<&'a str, ParseError> {
+    pub(crate) fn next_word(&mut self, wanted: &str) -> Result<&'a str, TextParseError> {
         match self.words.next() {
             Some(word) => Ok(word),
             None => self.fail(format!("{wanted} is missing at the end")),
@@ -48,30 +48,30 @@ impl<'a> Words<'a> {
     }
 
     /// Consumes the next word if it equals `literal`, and returns whether it did.
-    pub(crate) fn take(&mut self, literal: &str) -> bool {
+    pub(crate) fn consume_if(&mut self, literal: &str) -> bool {
         self.words.next_if(|word| *word == literal).is_some()
     }
 
-    pub(crate) fn literal(&mut self, literal: &str) -> Result<(), ParseError> {
-        let word = self.word(&format!("`{literal}`"))?;
+    pub(crate) fn expect_literal(&mut self, literal: &str) -> Result<(), TextParseError> {
+        let word = self.next_word(&format!("`{literal}`"))?;
         if word == literal { Ok(()) } else { self.fail(format!("`{literal}` was expected where `{word}` stands")) }
     }
 
-    pub(crate) fn parsed<T: FromStr<Err = ParseError>>(&mut self, wanted: &str) -> Result<T, ParseError> {
-        self.word(wanted)?.parse()
+    pub(crate) fn parse_next<T: FromStr<Err = TextParseError>>(&mut self, wanted: &str) -> Result<T, TextParseError> {
+        self.next_word(wanted)?.parse()
     }
 
-    pub(crate) fn target(&mut self) -> Result<Target, ParseError> {
-        self.parsed("a target, such as node-2,")
+    pub(crate) fn target(&mut self) -> Result<FaultTarget, TextParseError> {
+        self.parse_next("a target, such as node-2,")
     }
 
-    pub(crate) fn group(&mut self) -> Result<Group, ParseError> {
-        self.parsed("a shard, such as users/3,")
+    pub(crate) fn group(&mut self) -> Result<GroupName, TextParseError> {
+        self.parse_next("a shard, such as users/3,")
     }
 
     /// Parses a number followed by its unit, such as `50ms`.
-    pub(crate) fn number<T: FromStr>(&mut self, unit: &str) -> Result<T, ParseError> {
-        let word = self.word(&format!("a number in {unit}"))?;
+    pub(crate) fn number<T: FromStr>(&mut self, unit: &str) -> Result<T, TextParseError> {
+        let word = self.next_word(&format!("a number in {unit}"))?;
         match word.strip_suffix(unit).and_then(|digits| digits.parse().ok()) {
             Some(number) => Ok(number),
             None => self.fail(format!("`{word}` is not a number in {unit} within its range, such as 50{unit}")),
@@ -79,7 +79,7 @@ impl<'a> Words<'a> {
     }
 
     /// Parses a percentage from 0 to 100.
-    pub(crate) fn percent(&mut self) -> Result<u8, ParseError> {
+    pub(crate) fn percent(&mut self) -> Result<u8, TextParseError> {
         match self.number("%")? {
             percent @ 0..=100 => Ok(percent),
             percent => self.fail(format!("{percent}% is more than 100%")),
@@ -87,8 +87,8 @@ impl<'a> Words<'a> {
     }
 
     /// Parses a duration in `ms` or `s`, and returns it in milliseconds.
-    pub(crate) fn duration_ms(&mut self) -> Result<u64, ParseError> {
-        let word = self.word("a length of time")?;
+    pub(crate) fn duration_ms(&mut self) -> Result<u64, TextParseError> {
+        let word = self.next_word("a length of time")?;
         let number = |digits: &str, factor: u64| digits.parse::<u64>().ok()?.checked_mul(factor);
         let ms = match word.strip_suffix("ms") {
             Some(digits) => number(digits, 1),
@@ -101,7 +101,7 @@ impl<'a> Words<'a> {
     }
 
     /// Fails if any word remains on the line.
-    pub(crate) fn end(mut self) -> Result<(), ParseError> {
+    pub(crate) fn expect_end(mut self) -> Result<(), TextParseError> {
         match self.words.next() {
             None => Ok(()),
             Some(word) => self.fail(format!("nothing was expected from `{word}` on")),
@@ -109,7 +109,7 @@ impl<'a> Words<'a> {
     }
 
     /// Returns the remainder of the line, verbatim.
-    pub(crate) fn rest(mut self) -> &'a str {
+    pub(crate) fn remainder(mut self) -> &'a str {
         match self.words.next() {
             // `word` is a slice of `line`, so its offset is the difference of their addresses.
             Some(word) => &self.line[word.as_ptr() as usize - self.line.as_ptr() as usize..],
@@ -160,14 +160,14 @@ macro_rules! named {
         }
 
         impl std::str::FromStr for $name {
-            type Err = $crate::text::ParseError;
-            fn from_str(text: &str) -> Result<$name, $crate::text::ParseError> {
+            type Err = $crate::text::TextParseError;
+            fn from_str(text: &str) -> Result<$name, $crate::text::TextParseError> {
                 match text {
                     $($text => Ok($name::$variant),)+
                     _ => {
                         let names: Vec<&str> = $name::ALL.iter().map(|one| one.name()).collect();
                         let why = format!("known are {}", names.join(", "));
-                        Err($crate::text::ParseError::new($what, text, why))
+                        Err($crate::text::TextParseError::new($what, text, why))
                     }
                 }
             }

@@ -1,6 +1,6 @@
 //! The client workload of a run: request rates, the mix of calls, and their generation from a seed.
 
-use crate::history::{Call, Consent};
+use crate::history::{ClientCall, RecordedConsent};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -41,10 +41,10 @@ pub struct Workload {
     /// The percentage of acknowledged events that are resent under the same id.
     pub repeat_percent: u8,
     /// Periods of increased open-loop load.
-    pub surges: Vec<Surge>,
+    pub surges: Vec<LoadSurge>,
     /// An optional account with an abnormally long history.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub crawler: Option<Crawler>,
+    pub crawler: Option<CrawlerSpec>,
     /// The number of new items that appear at the start of the chaos phase, with five events each.
     #[serde(skip_serializing_if = "is_none")]
     pub newcomers: u32,
@@ -68,12 +68,12 @@ fn is_zero(percent: &u8) -> bool {
 }
 
 /// The user id of the account that [`CrawlerSpec`] describes.
-pub const CRAWLER: &str = "crawler";
+pub const CRAWLER_USER_ID: &str = "crawler";
 
 /// One user who has seen nearly every item, such as a crawler, a monitor, or an id shared by all anonymous visitors.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Crawler {
+pub struct CrawlerSpec {
     /// The number of items that the user has seen, once each, before the baseline phase.
     pub items: u32,
     /// Queries per second for this user, from the start of the chaos phase.
@@ -83,7 +83,7 @@ pub struct Crawler {
 /// A period of increased load.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Surge {
+pub struct LoadSurge {
     /// The start time, relative to the start of the chaos phase.
     pub at_ms: u64,
     pub for_ms: u64,
@@ -119,16 +119,16 @@ impl Default for Workload {
 }
 
 /// An upper bound on rates, above what any test machine can send.
-const RATE_MAX: f64 = 1_000_000.0;
+const MAX_RATE_PER_S: f64 = 1_000_000.0;
 
 impl Workload {
     /// Checks that all rates, counts and percentages are in range.
     ///
     /// # Errors
     /// Returns the first invalid key and a description of the problem.
-    pub fn check(&self) -> Result<(), (&'static str, &'static str)> {
-        let is_rate = |rate: f64| rate.is_finite() && (0.0..=RATE_MAX).contains(&rate);
-        let sum: u32 = self.shares().into_iter().map(u32::from).sum();
+    pub fn validate(&self) -> Result<(), (&'static str, &'static str)> {
+        let is_rate = |rate: f64| rate.is_finite() && (0.0..=MAX_RATE_PER_S).contains(&rate);
+        let sum: u32 = self.write_percentages().into_iter().map(u32::from).sum();
         let rules = [
             (is_rate(self.writes_per_s), "writes_per_s", "must be 0 to 1000000"),
             (is_rate(self.reads_per_s), "reads_per_s", "must be 0 to 1000000"),
@@ -153,7 +153,7 @@ impl Workload {
     }
 
     /// Returns the percentages of the writes that are not events, in the order that `generate_write` matches on.
-    fn shares(&self) -> [u8; 7] {
+    fn write_percentages(&self) -> [u8; 7] {
         [
             self.consent_percent,
             self.blocks_percent,
@@ -175,72 +175,77 @@ impl Workload {
     /// Generates the write with the given sequence number, deterministically for a seed.
     ///
     /// Event ids are `{name}-{number}`, so each sequence in a run needs its own `name`, or ids would collide.
-    pub fn write(&self, seed: u64, name: &str, number: u64) -> Call {
-        let mut draw = Draw::of(seed, number, 1);
+    pub fn generate_write(&self, seed: u64, name: &str, number: u64) -> ClientCall {
+        let mut draw = CallRng::new(seed, number, 1);
         let user = format!("u{}", draw.below(self.users));
         let item = format!("i{}", draw.below(self.items));
-        match draw.share(&self.shares()) {
+        match draw.pick_bucket(&self.write_percentages()) {
             Some(0) => {
                 let recommend = draw.below(2) == 0;
-                Call::SetConsent { user, consent: Consent { collect: true, recommend, train: draw.below(4) != 0 } }
+                ClientCall::SetConsent {
+                    user,
+                    consent: RecordedConsent { collect: true, recommend, train: draw.below(4) != 0 },
+                }
             }
             Some(1) => {
                 let count = draw.below(4);
                 let items: BTreeSet<String> = (0..count).map(|_| format!("i{}", draw.below(self.items))).collect();
-                Call::SetBlocks { user, items }
+                ClientCall::SetBlocks { user, items }
             }
-            Some(2) if draw.below(2) == 0 => Call::TakeDown { item },
-            Some(2) => Call::Restore { item },
-            Some(3) => Call::PutUser { user, attributes: [("version".to_owned(), format!("{name}-{number}"))].into() },
-            Some(4) => Call::EraseUser { user },
-            Some(5) if draw.below(2) == 0 => Call::DeleteItem { item },
-            Some(5) => Call::PutItem { item, title: format!("{name}-{number}") },
-            Some(6) => Call::SetSchema { weight: 1 + draw.below(9) },
-            _ => Call::Event { event_id: format!("{name}-{number}"), user, item, event_type: "like".to_owned() },
+            Some(2) if draw.below(2) == 0 => ClientCall::TakeDown { item },
+            Some(2) => ClientCall::Restore { item },
+            Some(3) => {
+                ClientCall::PutUser { user, attributes: [("version".to_owned(), format!("{name}-{number}"))].into() }
+            }
+            Some(4) => ClientCall::EraseUser { user },
+            Some(5) if draw.below(2) == 0 => ClientCall::DeleteItem { item },
+            Some(5) => ClientCall::PutItem { item, title: format!("{name}-{number}") },
+            Some(6) => ClientCall::SetSchema { weight: 1 + draw.below(9) },
+            _ => ClientCall::Event { event_id: format!("{name}-{number}"), user, item, event_type: "like".to_owned() },
         }
     }
 
     /// Generates the read or query with the given sequence number, deterministically for a seed.
-    pub fn read(&self, seed: u64, number: u64) -> Call {
-        let mut draw = Draw::of(seed, number, 2);
+    pub fn generate_read(&self, seed: u64, number: u64) -> ClientCall {
+        let mut draw = CallRng::new(seed, number, 2);
         let user = format!("u{}", draw.below(self.users));
         let item = format!("i{}", draw.below(self.items));
-        if draw.share(&[self.state_percent]).is_some() {
+        if draw.pick_bucket(&[self.state_percent]).is_some() {
             return match draw.below(if self.schema_percent == 0 { 5 } else { 6 }) {
-                0 => Call::ReadConsent { user },
-                1 => Call::ReadBlocks { user },
-                2 => Call::ReadUser { user },
-                3 => Call::ReadItem { item },
-                4 => Call::ReadCatalog {},
-                _ => Call::ReadSchema {},
+                0 => ClientCall::ReadConsent { user },
+                1 => ClientCall::ReadBlocks { user },
+                2 => ClientCall::ReadUser { user },
+                3 => ClientCall::ReadItem { item },
+                4 => ClientCall::ReadCatalog {},
+                _ => ClientCall::ReadSchema {},
             };
         }
         match draw.below(10) {
-            0 => Call::Popular { n: self.n },
-            1 => Call::Similar { item, n: self.n },
-            _ => Call::Recommend { user, n: self.n, exclude: BTreeSet::new(), session: None },
+            0 => ClientCall::Popular { n: self.n },
+            1 => ClientCall::Similar { item, n: self.n },
+            _ => ClientCall::Recommend { user, n: self.n, exclude: BTreeSet::new(), session: None },
         }
     }
 
     /// Returns true if the event with this sequence number is to be resent after it is acknowledged.
-    pub fn repeats(&self, seed: u64, number: u64) -> bool {
-        Draw::of(seed, number, 3).share(&[self.repeat_percent]).is_some()
+    pub fn should_resend(&self, seed: u64, number: u64) -> bool {
+        CallRng::new(seed, number, 3).pick_bucket(&[self.repeat_percent]).is_some()
     }
 
     /// Returns true if the event with this sequence number is to be deleted after it is acknowledged.
-    pub fn takes_back(&self, seed: u64, number: u64) -> bool {
-        Draw::of(seed, number, 4).share(&[self.take_back_percent]).is_some()
+    pub fn should_delete_event(&self, seed: u64, number: u64) -> bool {
+        CallRng::new(seed, number, 4).pick_bucket(&[self.take_back_percent]).is_some()
     }
 }
 
 /// The random stream for one call, which is independent of the streams of all other calls.
-struct Draw(ChaCha8Rng);
+struct CallRng(ChaCha8Rng);
 
-impl Draw {
-    fn of(seed: u64, number: u64, purpose: u64) -> Draw {
+impl CallRng {
+    fn new(seed: u64, number: u64, purpose: u64) -> CallRng {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ purpose.rotate_left(56));
         rng.set_stream(number);
-        Draw(rng)
+        CallRng(rng)
     }
 
     fn below(&mut self, end: u32) -> u32 {
@@ -248,7 +253,7 @@ impl Draw {
     }
 
     /// Picks an index with the given probabilities in percent. Returns `None` with the remaining probability.
-    fn share(&mut self, shares: &[u8]) -> Option<usize> {
+    fn pick_bucket(&mut self, shares: &[u8]) -> Option<usize> {
         let mut drawn = self.below(100);
         for (place, share) in shares.iter().enumerate() {
             match drawn.checked_sub(u32::from(*share)) {
@@ -268,8 +273,10 @@ mod tests {
     #[test]
     fn a_seed_gives_the_same_calls_and_every_kind_of_them() {
         let workload = Workload { erase_percent: 1, delete_percent: 1, schema_percent: 1, ..Workload::default() };
-        let calls = |seed| -> Vec<Call> {
-            (0..3_000).flat_map(|number| [workload.write(seed, "w", number), workload.read(seed, number)]).collect()
+        let calls = |seed| -> Vec<ClientCall> {
+            (0..3_000)
+                .flat_map(|number| [workload.generate_write(seed, "w", number), workload.generate_read(seed, number)])
+                .collect()
         };
         assert_eq!(calls(5), calls(5));
         assert_ne!(calls(5), calls(6));
@@ -304,21 +311,21 @@ mod tests {
     fn event_ids_are_unique_and_some_events_are_repeated() {
         let workload = Workload::default();
         let ids: BTreeSet<String> = (0..1_000)
-            .filter_map(|number| match workload.write(1, "w", number) {
-                Call::Event { event_id, .. } => Some(event_id),
+            .filter_map(|number| match workload.generate_write(1, "w", number) {
+                ClientCall::Event { event_id, .. } => Some(event_id),
                 _ => None,
             })
             .collect();
         assert!(ids.len() > 700);
-        let repeats = (0..1_000).filter(|number| workload.repeats(1, *number)).count();
+        let repeats = (0..1_000).filter(|number| workload.should_resend(1, *number)).count();
         assert!((20..90).contains(&repeats), "5 of 100: {repeats}");
     }
 
     #[test]
     fn shares_that_are_more_than_all_are_refused() {
         let wrong = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
-        assert_eq!(wrong.check().unwrap_err().0, "consent_percent");
-        assert_eq!(Workload { reads_per_s: f64::NAN, ..Workload::default() }.check().unwrap_err().0, "reads_per_s");
-        assert!(Workload::default().check().is_ok());
+        assert_eq!(wrong.validate().unwrap_err().0, "consent_percent");
+        assert_eq!(Workload { reads_per_s: f64::NAN, ..Workload::default() }.validate().unwrap_err().0, "reads_per_s");
+        assert!(Workload::default().validate().is_ok());
     }
 }

@@ -18,25 +18,25 @@
 
 pub mod create;
 pub mod manifest;
-pub mod part;
 pub mod restore;
+pub mod shard_file;
 
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
 use std::path::Path;
 
 /// Makes the names in a directory durable.
 fn sync_dir(dir: &Path) -> Result<()> {
     let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|error| Failure::io("sync", dir, &error))
+    synced.map_err(|error| CliError::io("sync", dir, &error))
 }
 
 /// Bytes as hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
+pub fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The inverse of [`hex`].
-pub fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+pub fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     if text.len() != 2 * N || !text.is_ascii() {
         return None;

@@ -1,27 +1,27 @@
 //! Commands for experiments: splits, stored recommendations and their outcomes.
 
-use crate::cli::Shared;
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::commands::users::done;
-use crate::failure::Result;
+use crate::cli::GlobalFlags;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
+use crate::commands::users::print_confirmation;
+use crate::error::Result;
 use crate::json::write;
-use crate::show;
+use crate::output;
 use docent_proto::v1;
-use docent_types::Kind;
+use docent_types::ErrorKind;
 use serde_json::{Value, json};
 
 /// Arguments of `docent models split`.
 #[derive(Debug, clap::Args)]
 pub struct SplitArgs {
     /// A staged version, or the previous live one, and its share of the users: 2=10%
-    #[arg(value_name = "VERSION=PERCENT", value_parser = share, required_unless_present = "end")]
+    #[arg(value_name = "VERSION=PERCENT", value_parser = parse_split, required_unless_present = "end")]
     share: Option<v1::SetSplitRequest>,
     /// Return all users to the live version
     #[arg(long, conflicts_with = "share")]
     end: bool,
 }
 
-fn share(text: &str) -> Result<v1::SetSplitRequest, &'static str> {
+fn parse_split(text: &str) -> Result<v1::SetSplitRequest, &'static str> {
     let parsed = text.strip_suffix('%').unwrap_or(text).split_once('=').and_then(|(version, percent)| {
         Some(v1::SetSplitRequest { version: version.parse().ok()?, percent: percent.parse().ok()? })
     });
@@ -29,18 +29,20 @@ fn share(text: &str) -> Result<v1::SetSplitRequest, &'static str> {
 }
 
 /// Starts, changes or ends the split.
-pub async fn split(shared: &Shared, cluster: &Cluster, args: &SplitArgs) -> Result<()> {
+pub async fn run_split(shared: &GlobalFlags, cluster: &ClusterClient, args: &SplitArgs) -> Result<()> {
     let share = args.share;
-    let call = |mut client: Client| async move {
+    let call = |mut client: GrpcClient| async move {
         match share {
             Some(share) => client.set_split(share).await,
             None => client.end_split(v1::EndSplitRequest {}).await,
         }
     };
-    cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
     match share {
-        Some(share) => done(shared, &format!("{}% of users get version {}", share.percent, share.version)),
-        None => done(shared, "all users get the live version"),
+        Some(share) => {
+            print_confirmation(shared, &format!("{}% of users get version {}", share.percent, share.version))
+        }
+        None => print_confirmation(shared, "all users get the live version"),
     }
     Ok(())
 }
@@ -57,25 +59,27 @@ pub struct HistoryArgs {
 }
 
 /// Prints a user's stored answers, one row for each item.
-pub async fn history(shared: &Shared, cluster: &Cluster, args: &HistoryArgs) -> Result<()> {
-    let call = |mut client: Client| {
+pub async fn run_history(shared: &GlobalFlags, cluster: &ClusterClient, args: &HistoryArgs) -> Result<()> {
+    let call = |mut client: GrpcClient| {
         let request = v1::GetRecommendationHistoryRequest { user_id: args.user.clone(), n: args.n };
         async move { client.get_recommendation_history(request).await }
     };
-    let answers = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?.recommendations;
+    let answers = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?.recommendations;
     if shared.is_json() {
-        show::json(&json!({ "recommendations": answers.iter().map(answer_json).collect::<Value>() }));
+        output::print_json(
+            &json!({ "recommendations": answers.iter().map(stored_recommendation_json).collect::<Value>() }),
+        );
         return Ok(());
     }
     let rows = answers.iter().flat_map(|answer| answer.items.iter().map(move |item| impression_row(answer, item)));
     let header = ["time", "version", "scenario", "position", "item", "probability", "events"];
-    show::say(show::table(&header, &["version", "position", "probability"], rows).to_string());
+    output::print_line(output::build_table(&header, &["version", "position", "probability"], rows).to_string());
     Ok(())
 }
 
-fn impression_row(answer: &v1::StoredAnswer, item: &v1::Impression) -> Vec<String> {
+fn impression_row(answer: &v1::StoredRecommendation, item: &v1::Impression) -> Vec<String> {
     vec![
-        show::time(answer.timestamp_ms),
+        output::format_time(answer.timestamp_ms),
         answer.version.to_string(),
         answer.scenario().to_owned(),
         item.position.to_string(),
@@ -85,13 +89,14 @@ fn impression_row(answer: &v1::StoredAnswer, item: &v1::Impression) -> Vec<Strin
     ]
 }
 
-fn answer_json(answer: &v1::StoredAnswer) -> Value {
-    let event = |event: &v1::Reaction| {
-        let value = event.value.map(write::f32);
+fn stored_recommendation_json(answer: &v1::StoredRecommendation) -> Value {
+    let event = |event: &v1::AttributedEvent| {
+        let value = event.value.map(write::shortest_f32);
         json!({ "event_id": event.event_id, "type": event.r#type, "value": value, "timestamp_ms": event.timestamp_ms })
     };
     let item = |item: &v1::Impression| {
-        let (probability, events) = (item.probability.map(write::f32), Value::from_iter(item.events.iter().map(event)));
+        let (probability, events) =
+            (item.probability.map(write::shortest_f32), Value::from_iter(item.events.iter().map(event)));
         json!({ "item_id": item.item_id, "position": item.position, "probability": probability, "events": events })
     };
     json!({
@@ -101,32 +106,32 @@ fn answer_json(answer: &v1::StoredAnswer) -> Value {
 }
 
 /// Fetches the outcomes. A failure is only noted, because the list of versions is needed most during an outage.
-pub async fn outcomes(cluster: &Cluster, models: &[v1::Model]) -> Option<v1::Outcomes> {
-    let call = |mut client: Client| async move { client.get_outcomes(v1::GetOutcomesRequest {}).await };
-    let outcomes = cluster.call(Repeat::Never, call).await;
+pub async fn fetch_outcomes(cluster: &ClusterClient, models: &[v1::Model]) -> Option<v1::Outcomes> {
+    let call = |mut client: GrpcClient| async move { client.get_outcomes(v1::GetOutcomesRequest {}).await };
+    let outcomes = cluster.call(CallRetryPolicy::Never, call).await;
     // A store that is off is worth a note only during a split.
     if let Err(error) = &outcomes
-        && (error.kind != Kind::Conflict || models.iter().any(|model| model.split_percent.is_some()))
+        && (error.kind != ErrorKind::Conflict || models.iter().any(|model| model.split_percent.is_some()))
     {
-        show::note(format!("clicks and purchases are not shown: {}", error.message));
+        output::print_note(format!("clicks and purchases are not shown: {}", error.message));
     }
     outcomes.ok()
 }
 
 /// Prints the outcomes as a table.
-pub fn show_outcomes(outcomes: &v1::Outcomes) {
+pub fn print_outcomes(outcomes: &v1::Outcomes) {
     let rate = |rate: Option<v1::Rate>| {
         let v1::Rate { rate, low, high, .. } = rate.unwrap_or_default();
         format!("{:.3}% ({:.3} to {:.3})", 100.0 * rate, 100.0 * low, 100.0 * high)
     };
     let rows = outcomes.groups.iter().map(|group| {
         let (version, scenario) = (group.version.to_string(), group.scenario().to_owned());
-        let (users, shown) = (show::count(group.users), show::count(group.shown));
+        let (users, shown) = (output::format_count(group.users), output::format_count(group.impressions));
         vec![version, scenario, users, shown, rate(group.clicks), rate(group.purchases)]
     });
-    show::say(format!("per shown item since {}, with 95% intervals:", show::time(outcomes.since_ms)));
-    let header = ["version", "scenario", "users", "shown", "clicks", "purchases"];
-    show::say(show::table(&header, &["version", "users", "shown"], rows).to_string());
+    output::print_line(format!("per shown item since {}, with 95% intervals:", output::format_time(outcomes.since_ms)));
+    let header = ["version", "scenario", "users", "impressions", "clicks", "purchases"];
+    output::print_line(output::build_table(&header, &["version", "users", "impressions"], rows).to_string());
 }
 
 /// The outcomes, as over HTTP.
@@ -134,7 +139,7 @@ pub fn outcomes_json(outcomes: &v1::Outcomes) -> Value {
     let rate = |v1::Rate { count, rate, low, high }| json!({ "count": count, "rate": rate, "low": low, "high": high });
     let group = |group: &v1::OutcomeGroup| {
         json!({
-            "version": group.version, "scenario": group.scenario, "users": group.users, "shown": group.shown,
+            "version": group.version, "scenario": group.scenario, "users": group.users, "impressions": group.impressions,
             "clicks": group.clicks.map(rate), "purchases": group.purchases.map(rate),
         })
     };

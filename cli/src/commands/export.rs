@@ -1,13 +1,13 @@
 //! `docent export all|events|items|users|vectors|recommendations`.
 
-use crate::cli::Shared;
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::failure::{Failure, Result};
-use crate::generate::write::{EventLines, Format};
+use crate::cli::GlobalFlags;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
+use crate::error::{CliError, Result};
+use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::json;
-use crate::show::{self, Progress};
+use crate::output::{self, ProgressReporter};
+use crate::output_file::OutputFile;
 use crate::snapshot::with_snapshot;
-use crate::target::Target;
 use crate::{erasures, omissions, scenarios, schedules, schema};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
@@ -15,42 +15,42 @@ use std::time::Duration;
 use tonic::Streaming;
 
 /// A page takes longer than a call: all of a user shard may be scored for it.
-const PAGE_WITHIN: Duration = Duration::from_secs(300);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The files of `docent export all`.
-pub const USERS: &str = "users.jsonl";
-/// See [`USERS`].
-pub const ITEMS: &str = "items.jsonl";
-/// See [`USERS`].
-pub const EVENTS: &str = "events.jsonl";
+pub const USERS_FILE: &str = "users.jsonl";
+/// See [`USERS_FILE`].
+pub const ITEMS_FILE: &str = "items.jsonl";
+/// See [`USERS_FILE`].
+pub const EVENTS_FILE: &str = "events.jsonl";
 /// The marks of erased users in a full export.
-pub const ERASURES: &str = "erasures.jsonl";
+pub const ERASURES_FILE: &str = "erasures.jsonl";
 /// The schema's file name in an export directory.
-pub const SCHEMA: &str = "schema.toml";
+pub const SCHEMA_FILE: &str = "schema.toml";
 /// The scenarios in a full export.
-pub const SCENARIOS: &str = "scenarios.toml";
+pub const SCENARIOS_FILE: &str = "scenarios.toml";
 /// The training schedules in a full export.
-pub const SCHEDULES: &str = "schedules.json";
+pub const SCHEDULES_FILE: &str = "schedules.json";
 
 /// Flags of `docent export`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct ExportArgs {
     #[command(subcommand)]
-    what: What,
+    what: ExportCommand,
     /// Output file, written atomically [default: stdout]. For `all`, the directory to create
     #[arg(long, global = true, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum ExportCommand {
     /// Export users, items, events, erasures, the schema, scenarios and schedules, one file each, for `docent import all`
     All,
     /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {
         /// File format [default: from the file extension, otherwise jsonl]
         #[arg(long, value_enum)]
-        format: Option<Format>,
+        format: Option<EventFileFormat>,
     },
     /// Export all items, with take-downs marked, in the format that `docent import items` reads
     Items,
@@ -60,7 +60,7 @@ enum What {
     Vectors {
         /// Kind of vectors to export
         #[arg(long, value_enum, default_value_t)]
-        of: Keyspace,
+        keyspace: VectorKeyspace,
         /// The model version [default: the live one]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         version: u64,
@@ -74,7 +74,7 @@ enum What {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-enum Keyspace {
+enum VectorKeyspace {
     /// One vector per user
     Users,
     /// One vector per item
@@ -83,103 +83,107 @@ enum Keyspace {
 }
 
 /// Exports; the number of lines goes to stderr.
-pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
-    let cluster = shared.cluster()?;
-    if matches!(args.what, What::All) {
-        let dir = args.out.as_deref().ok_or_else(|| Failure::usage("--out is missing: the directory to create"))?;
-        return all(&cluster, dir).await;
+pub async fn run(shared: &GlobalFlags, args: &ExportArgs) -> Result<()> {
+    let cluster = shared.cluster_client()?;
+    if matches!(args.what, ExportCommand::All) {
+        let dir = args.out.as_deref().ok_or_else(|| CliError::usage("--out is missing: the directory to create"))?;
+        return export_all(&cluster, dir).await;
     }
-    let mut target = Target::open(args.out.as_deref())?;
+    let mut target = OutputFile::open(args.out.as_deref())?;
     let lines = match &args.what {
-        What::All => 0,
-        What::Events { format } => {
+        ExportCommand::All => 0,
+        ExportCommand::Events { format } => {
             let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
-            let format = format.unwrap_or(if is_csv { Format::Csv } else { Format::Jsonl });
-            events(&cluster, None, format, &mut target).await?
+            let format = format.unwrap_or(if is_csv { EventFileFormat::Csv } else { EventFileFormat::Jsonl });
+            export_events(&cluster, None, format, &mut target).await?
         }
-        What::Items => items(&cluster, &mut target).await?,
-        What::Users => users(&cluster, None, &mut target).await?,
-        What::Vectors { of, version } => vectors(&cluster, *of, *version, &mut target).await?,
-        What::Recommendations { n } => recommendations(&cluster, *n, &mut target).await?,
+        ExportCommand::Items => export_items(&cluster, &mut target).await?,
+        ExportCommand::Users => export_users(&cluster, None, &mut target).await?,
+        ExportCommand::Vectors { keyspace: of, version } => {
+            export_vectors(&cluster, *of, *version, &mut target).await?
+        }
+        ExportCommand::Recommendations { n } => export_recommendations(&cluster, *n, &mut target).await?,
     };
-    finish(target, lines)
+    finish_output(target, lines)
 }
 
-fn finish(target: Target, lines: u64) -> Result<()> {
+fn finish_output(target: OutputFile, lines: u64) -> Result<()> {
     let name = target.name();
     target.finish()?;
-    show::note(format!("wrote {} to {name}", show::plural(lines, "line")));
+    output::print_note(format!("wrote {} to {name}", output::pluralize(lines, "line")));
     Ok(())
 }
 
 /// Writes a full export into a new directory.
-async fn all(cluster: &Cluster, dir: &Path) -> Result<()> {
+async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
     std::fs::create_dir(dir).map_err(|error| {
-        Failure::io("make", dir, &error)
-            .advise("name a directory that does not exist yet: an export is never mixed with another")
+        CliError::io("make", dir, &error)
+            .with_hint("name a directory that does not exist yet: an export is never mixed with another")
     })?;
-    let schema = schema::fetch(cluster).await.map_err(client::failure)?;
-    omissions::describe(cluster, &schema).await?.iter().for_each(show::note);
-    let scenarios = scenarios::text(&scenarios::fetch(cluster).await?)?;
+    let schema = schema::fetch(cluster).await.map_err(client::to_cli_error)?;
+    omissions::describe(cluster, &schema).await?.iter().for_each(output::print_note);
+    let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
-    for (name, text) in [(SCHEMA, schema::text(&schema)), (SCENARIOS, scenarios), (SCHEDULES, schedules)] {
-        std::fs::write(dir.join(name), text).map_err(|error| Failure::io("write", &dir.join(name), &error))?;
+    for (name, text) in
+        [(SCHEMA_FILE, schema::to_toml(&schema)), (SCENARIOS_FILE, scenarios), (SCHEDULES_FILE, schedules)]
+    {
+        std::fs::write(dir.join(name), text).map_err(|error| CliError::io("write", &dir.join(name), &error))?;
     }
-    with_snapshot(cluster, async |snapshot| data_files(cluster, snapshot, dir).await).await
+    with_snapshot(cluster, async |snapshot| export_data_files(cluster, snapshot, dir).await).await
 }
 
 /// Writes the files of events, items, erasures and users.
 ///
 /// Items come after the events, so that every item that an event names is there. Users come last, because `import all`
 /// refuses a directory without them: an export that was interrupted cannot be taken for a whole one.
-async fn data_files(cluster: &Cluster, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
-    let open = |name: &str| Target::open(Some(&dir.join(name)));
-    let mut target = open(EVENTS)?;
-    let lines = events(cluster, Some(snapshot), Format::Jsonl, &mut target).await?;
-    finish(target, lines)?;
-    let mut target = open(ITEMS)?;
-    let lines = items(cluster, &mut target).await?;
-    finish(target, lines)?;
-    let mut target = open(ERASURES)?;
-    let lines = erasure_marks(cluster, snapshot, &mut target).await?;
-    finish(target, lines)?;
-    let mut target = open(USERS)?;
-    let lines = users(cluster, Some(snapshot), &mut target).await?;
-    finish(target, lines)
+async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
+    let open = |name: &str| OutputFile::open(Some(&dir.join(name)));
+    let mut target = open(EVENTS_FILE)?;
+    let lines = export_events(cluster, Some(snapshot), EventFileFormat::Jsonl, &mut target).await?;
+    finish_output(target, lines)?;
+    let mut target = open(ITEMS_FILE)?;
+    let lines = export_items(cluster, &mut target).await?;
+    finish_output(target, lines)?;
+    let mut target = open(ERASURES_FILE)?;
+    let lines = export_erasure_marks(cluster, snapshot, &mut target).await?;
+    finish_output(target, lines)?;
+    let mut target = open(USERS_FILE)?;
+    let lines = export_users(cluster, Some(snapshot), &mut target).await?;
+    finish_output(target, lines)
 }
 
 /// Calls `each` with every page and shows how far it is; `each` gives the lines it wrote.
-async fn pages<P>(mut stream: Streaming<P>, mut each: impl FnMut(P) -> Result<u64>) -> Result<u64> {
-    let mut progress = Progress::new("exporting", 0);
+async fn for_each_page<P>(mut stream: Streaming<P>, mut each: impl FnMut(P) -> Result<u64>) -> Result<u64> {
+    let mut progress = ProgressReporter::new("exporting", 0);
     let mut lines = 0;
-    let incomplete = |failure: Failure| failure.advise("nothing was written under the file's name; export again");
+    let incomplete = |failure: CliError| failure.with_hint("nothing was written under the file's name; export again");
     while let Some(page) = next_page(&mut stream).await.map_err(incomplete)? {
         lines += each(page)?;
-        progress.at(lines, show::plural(lines, "line"));
+        progress.update(lines, output::pluralize(lines, "line"));
     }
     Ok(lines)
 }
 
 /// The next page of a stream, `None` at its end.
 pub async fn next_page<P>(stream: &mut Streaming<P>) -> Result<Option<P>> {
-    let next = tokio::time::timeout(PAGE_WITHIN, stream.message()).await;
-    let next = next.map_err(|_| Failure::unreachable(format!("no page came within {} s", PAGE_WITHIN.as_secs())))?;
-    next.map_err(|status| client::failure(docent_proto::convert::error::from_status(&status)))
+    let next = tokio::time::timeout(PAGE_TIMEOUT, stream.message()).await;
+    let next = next.map_err(|_| CliError::unreachable(format!("no page came within {} s", PAGE_TIMEOUT.as_secs())))?;
+    next.map_err(|status| client::to_cli_error(docent_proto::convert::error::from_status(&status)))
 }
 
-async fn events(
-    cluster: &Cluster,
+async fn export_events(
+    cluster: &ClusterClient,
     snapshot: Option<&v1::Snapshot>,
-    format: Format,
-    target: &mut Target,
+    format: EventFileFormat,
+    target: &mut OutputFile,
 ) -> Result<u64> {
-    let call = |mut client: Client| {
+    let call = |mut client: GrpcClient| {
         let request = v1::ExportEventsRequest { import: 0, snapshot: snapshot.cloned() };
         async move { client.export_events(request).await }
     };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
-    let mut lines = EventLines::new(format);
-    let count = pages(stream, |page: v1::EventPage| {
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let mut lines = EventWriter::new(format);
+    let count = for_each_page(stream, |page: v1::EventPage| {
         target.write(|out| page.events.iter().try_for_each(|event| lines.write(out, event)))?;
         Ok(page.events.len() as u64)
     })
@@ -188,10 +192,10 @@ async fn events(
     Ok(count)
 }
 
-async fn items(cluster: &Cluster, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| async move { client.export_items(v1::ExportRequest::default()).await };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
-    pages(stream, |page: v1::ItemPage| {
+async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Result<u64> {
+    let call = |mut client: GrpcClient| async move { client.export_items(v1::ExportRequest::default()).await };
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    for_each_page(stream, |page: v1::ItemPage| {
         let line = |item| json::write::item(item, true);
         target.write(|out| page.items.iter().try_for_each(|item| writeln!(out, "{}", line(item))))?;
         Ok(page.items.len() as u64)
@@ -199,13 +203,17 @@ async fn items(cluster: &Cluster, target: &mut Target) -> Result<u64> {
     .await
 }
 
-async fn erasure_marks(cluster: &Cluster, snapshot: &v1::Snapshot, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| {
+async fn export_erasure_marks(
+    cluster: &ClusterClient,
+    snapshot: &v1::Snapshot,
+    target: &mut OutputFile,
+) -> Result<u64> {
+    let call = |mut client: GrpcClient| {
         let request = v1::ExportRequest { snapshot: Some(snapshot.clone()) };
         async move { client.export_erasures(request).await }
     };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
-    pages(stream, |page: v1::ErasurePage| {
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    for_each_page(stream, |page: v1::ErasurePage| {
         target
             .write(|out| page.erasures.iter().try_for_each(|mark| writeln!(out, "{}", erasures::format_line(mark))))?;
         Ok(page.erasures.len() as u64)
@@ -213,37 +221,48 @@ async fn erasure_marks(cluster: &Cluster, snapshot: &v1::Snapshot, target: &mut 
     .await
 }
 
-async fn users(cluster: &Cluster, snapshot: Option<&v1::Snapshot>, target: &mut Target) -> Result<u64> {
-    let call = |mut client: Client| {
+async fn export_users(
+    cluster: &ClusterClient,
+    snapshot: Option<&v1::Snapshot>,
+    target: &mut OutputFile,
+) -> Result<u64> {
+    let call = |mut client: GrpcClient| {
         let request = v1::ExportRequest { snapshot: snapshot.cloned() };
         async move { client.export_users(request).await }
     };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
-    pages(stream, |page: v1::UserPage| {
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    for_each_page(stream, |page: v1::UserPage| {
         target.write(|out| page.users.iter().try_for_each(|user| writeln!(out, "{}", json::write::user(user))))?;
         Ok(page.users.len() as u64)
     })
     .await
 }
 
-async fn vectors(cluster: &Cluster, of: Keyspace, version: u64, target: &mut Target) -> Result<u64> {
+async fn export_vectors(
+    cluster: &ClusterClient,
+    of: VectorKeyspace,
+    version: u64,
+    target: &mut OutputFile,
+) -> Result<u64> {
     let keyspace = match of {
-        Keyspace::Users => "users",
-        Keyspace::Items => "items",
+        VectorKeyspace::Users => "users",
+        VectorKeyspace::Items => "items",
     };
-    let call = |mut client: Client| {
+    let call = |mut client: GrpcClient| {
         let request = v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version };
         async move { client.export_vectors(request).await }
     };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
     let mut seen = None;
-    let lines = pages(stream, |page: v1::VectorPage| {
+    let lines = for_each_page(stream, |page: v1::VectorPage| {
         // A model that is activated meanwhile must not mix in: one version in one file.
         if *seen.get_or_insert(page.version) != page.version {
-            return Err(Failure::failed("the live version changed during the export").advise("name it with --version"));
+            return Err(
+                CliError::failed("the live version changed during the export").with_hint("name it with --version")
+            );
         }
         for vector in &page.vectors {
-            let values = floats(&vector.values, page.dim)?;
+            let values = decode_vector(&vector.values, page.dim)?;
             let line = serde_json::json!({ "id": vector.id, "values": values });
             target.write(|out| writeln!(out, "{line}"))?;
         }
@@ -251,27 +270,28 @@ async fn vectors(cluster: &Cluster, of: Keyspace, version: u64, target: &mut Tar
     })
     .await?;
     if let Some(version) = seen {
-        show::note(format!("{keyspace} of version {version}"));
+        output::print_note(format!("{keyspace} of version {version}"));
     }
     Ok(lines)
 }
 
 /// Little-endian f32 to numbers that read back as the same f32.
-fn floats(bytes: &[u8], dim: u32) -> Result<Vec<serde_json::Value>> {
+fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<serde_json::Value>> {
     let (values, rest) = bytes.as_chunks::<4>();
     if !rest.is_empty() || values.len() != dim as usize {
-        return Err(Failure::failed(format!("a vector of {} bytes where dimension {dim} was announced", bytes.len())));
+        return Err(CliError::failed(format!("a vector of {} bytes where dimension {dim} was announced", bytes.len())));
     }
-    Ok(values.iter().map(|value| json::write::f32(f32::from_le_bytes(*value))).collect())
+    Ok(values.iter().map(|value| json::write::shortest_f32(f32::from_le_bytes(*value))).collect())
 }
 
-async fn recommendations(cluster: &Cluster, n: u32, target: &mut Target) -> Result<u64> {
-    let call =
-        |mut client: Client| async move { client.export_recommendations(v1::ExportRecommendationsRequest { n }).await };
-    let stream = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
-    pages(stream, |page: v1::RecommendationPage| {
+async fn export_recommendations(cluster: &ClusterClient, n: u32, target: &mut OutputFile) -> Result<u64> {
+    let call = |mut client: GrpcClient| async move {
+        client.export_recommendations(v1::ExportRecommendationsRequest { n }).await
+    };
+    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    for_each_page(stream, |page: v1::RecommendationPage| {
         for user in &page.users {
-            let line = recommendation(user)?;
+            let line = format_recommendation_line(user)?;
             target.write(|out| writeln!(out, "{line}"))?;
         }
         Ok(page.users.len() as u64)
@@ -280,14 +300,14 @@ async fn recommendations(cluster: &Cluster, n: u32, target: &mut Target) -> Resu
 }
 
 /// `user<TAB>item item ...`: ids with white space cannot be told apart in this form, so they are refused.
-fn recommendation(user: &v1::UserRecommendations) -> Result<String> {
+fn format_recommendation_line(user: &v1::UserRecommendations) -> Result<String> {
     let is_plain = |id: &&String| !id.contains(|c: char| c.is_whitespace());
     let bad = std::iter::once(&user.user_id).chain(&user.item_ids).find(|id| !is_plain(id));
     match bad {
         None => Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" "))),
         Some(_) => {
-            Err(Failure::failed("an id contains white space, which lines of `user<TAB>item item ...` cannot hold")
-                .advise("ask for recommendations over gRPC or HTTP instead"))
+            Err(CliError::failed("an id contains white space, which lines of `user<TAB>item item ...` cannot hold")
+                .with_hint("ask for recommendations over gRPC or HTTP instead"))
         }
     }
 }
@@ -299,10 +319,10 @@ mod tests {
     #[test]
     fn vectors_and_lines_keep_their_values() {
         let bytes: Vec<u8> = [0.1f32, -3.5e-12].iter().flat_map(|value| value.to_le_bytes()).collect();
-        assert_eq!(serde_json::to_string(&floats(&bytes, 2).unwrap()).unwrap(), "[0.1,-3.5e-12]");
-        assert!(floats(&bytes, 3).is_err() && floats(&bytes[1..], 2).is_err());
+        assert_eq!(serde_json::to_string(&decode_vector(&bytes, 2).unwrap()).unwrap(), "[0.1,-3.5e-12]");
+        assert!(decode_vector(&bytes, 3).is_err() && decode_vector(&bytes[1..], 2).is_err());
         let line = |user: &str, item: &str| {
-            recommendation(&v1::UserRecommendations {
+            format_recommendation_line(&v1::UserRecommendations {
                 user_id: user.to_owned(),
                 item_ids: vec![item.to_owned(), "b".to_owned()],
             })

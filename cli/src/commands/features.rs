@@ -1,23 +1,23 @@
 //! `docent features`.
 
-use super::recommend::ask;
-use super::steering::PersonalArgs;
-use crate::cli::Shared;
-use crate::client::{self, Repeat};
-use crate::failure::{Failure, Result};
-use crate::{json, show};
+use super::query_flags::UserQueryFlags;
+use super::recommend::request_recommendations;
+use crate::cli::GlobalFlags;
+use crate::client::{self, CallRetryPolicy};
+use crate::error::{CliError, Result};
+use crate::{json, output};
 use docent_proto::v1;
 
 /// Subcommands of `docent features`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum FeaturesCommand {
     /// Show the features of a user and an item, and each one's part of the score
-    Show(ShowArgs),
+    Show(ShowFeaturesArgs),
 }
 
 /// Flags of `docent features show`.
 #[derive(Debug, clap::Args)]
-pub struct ShowArgs {
+pub struct ShowFeaturesArgs {
     /// The user's id
     #[arg(allow_negative_numbers = true)]
     user: String,
@@ -25,35 +25,35 @@ pub struct ShowArgs {
     #[arg(allow_negative_numbers = true)]
     item: Option<String>,
     #[command(flatten)]
-    list: PersonalArgs,
+    list: UserQueryFlags,
 }
 
-const NO_FEATURES: &str = "no features: the live version has no ranker, or knows nothing of this user or item; plain `docent train` makes one";
+const NO_FEATURES_MESSAGE: &str = "no features: the live version has no ranker, or knows nothing of this user or item; plain `docent train` makes one";
 
 /// Runs a subcommand.
-pub async fn run(shared: &Shared, Command::Show(args): &Command) -> Result<()> {
-    let (cluster, query) = (shared.cluster()?, args.list.request(args.user.clone()));
+pub async fn run(shared: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCommand) -> Result<()> {
+    let (cluster, query) = (shared.cluster_client()?, args.list.to_request(args.user.clone()));
     let item_id = match &args.item {
         Some(item) => item.clone(),
         None => {
-            let first = ask(&cluster, query.clone()).await?.items.into_iter().next();
-            first.ok_or_else(|| Failure::failed("the user's list is empty; name an item"))?.id
+            let first = request_recommendations(&cluster, query.clone()).await?.items.into_iter().next();
+            first.ok_or_else(|| CliError::failed("the user's list is empty; name an item"))?.id
         }
     };
     let request = &v1::ExplainRequest { query: Some(query), item_id };
-    let call = |mut client: client::Client| async move { client.explain(request.clone()).await };
-    let why = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    let call = |mut client: client::GrpcClient| async move { client.explain(request.clone()).await };
+    let why = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
     if why.features.is_empty() {
-        return Err(Failure::failed(NO_FEATURES));
+        return Err(CliError::failed(NO_FEATURES_MESSAGE));
     }
     if shared.is_json() {
-        show::json(&json::write::explanation(&why));
+        output::print_json(&json::write::explanation(&why));
         return Ok(());
     }
     let row =
         |one: &v1::Feature| vec![one.name.clone(), format!("{:.3}", one.value), format!("{:+.3}", one.contribution)];
     let header = ["feature", "value", "part of the score"];
-    show::say(format!("{}: {}", request.item_id, why.message));
-    show::say(show::table(&header, &header[1..], why.features.iter().map(row)).to_string());
+    output::print_line(format!("{}: {}", request.item_id, why.message));
+    output::print_line(output::build_table(&header, &header[1..], why.features.iter().map(row)).to_string());
     Ok(())
 }

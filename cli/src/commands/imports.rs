@@ -1,16 +1,16 @@
 //! `docent imports list|undo`.
 
-use crate::cli::Shared;
+use crate::cli::GlobalFlags;
 use crate::client;
-use crate::failure::{Failure, Result};
-use crate::import::{register, undo};
-use crate::show;
+use crate::error::{CliError, Result};
+use crate::import::{registry, undo};
+use crate::output;
 use docent_proto::v1;
 use serde_json::{Value, json};
 
 /// Imports that came in: list them, or take one back.
 #[derive(Debug, clap::Subcommand)]
-pub enum Imports {
+pub enum ImportsCommand {
     /// List the 100 most recent imports
     List,
     /// Remove the events that an import added and revert its changes to items; its file is not needed. Users are kept
@@ -24,23 +24,23 @@ pub enum Imports {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &Shared, command: &Imports) -> Result<()> {
-    let cluster = shared.cluster()?;
-    let imports = register::list(&cluster).await.map_err(client::failure)?;
+pub async fn run(shared: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
+    let cluster = shared.cluster_client()?;
+    let imports = registry::list_imports(&cluster).await.map_err(client::to_cli_error)?;
     match command {
-        Imports::List if shared.is_json() => {
-            show::json(&json!({ "imports": imports.iter().map(written).collect::<Vec<_>>() }));
+        ImportsCommand::List if shared.is_json() => {
+            output::print_json(&json!({ "imports": imports.iter().map(import_json).collect::<Vec<_>>() }));
         }
-        Imports::List => {
+        ImportsCommand::List => {
             let header = ["import", "source", "started", "accepted", "duplicate", "rejected", "state"];
             let right = ["import", "accepted", "duplicate", "rejected"];
-            show::say(show::table(&header, &right, imports.iter().map(row)).to_string());
+            output::print_line(output::build_table(&header, &right, imports.iter().map(import_row)).to_string());
         }
-        Imports::Undo { number, dry_run } => {
+        ImportsCommand::Undo { number, dry_run } => {
             let known = imports.iter().find(|import| import.number == *number);
             // Older ones are no longer listed, but their events still have the number.
             if *number == 0 || known.is_none() && imports.first().is_none_or(|oldest| *number > oldest.number) {
-                return Err(Failure::usage(format!("there is no import {number}")).advise("`docent imports list`"));
+                return Err(CliError::usage(format!("there is no import {number}")).with_hint("`docent imports list`"));
             }
             undo::run(&cluster, *number, known, *dry_run, shared.output).await?;
         }
@@ -48,7 +48,7 @@ pub async fn run(shared: &Shared, command: &Imports) -> Result<()> {
     Ok(())
 }
 
-fn written(import: &v1::Import) -> Value {
+fn import_json(import: &v1::Import) -> Value {
     json!({
         "number": import.number, "source": import.source, "started_ms": import.started_ms,
         "finished_ms": import.finished_ms, "accepted": import.accepted, "duplicate": import.duplicate,
@@ -56,19 +56,19 @@ fn written(import: &v1::Import) -> Value {
     })
 }
 
-fn row(import: &v1::Import) -> Vec<String> {
+fn import_row(import: &v1::Import) -> Vec<String> {
     let state = match (import.undone_ms, import.finished_ms) {
-        (Some(ms), _) => format!("taken back {}", show::time(ms)),
+        (Some(ms), _) => format!("taken back {}", output::format_time(ms)),
         (None, Some(_)) => "complete".to_owned(),
         (None, None) => "not ended".to_owned(),
     };
     vec![
         import.number.to_string(),
         import.source.clone(),
-        show::time(import.started_ms),
-        show::count(import.accepted),
-        show::count(import.duplicate),
-        show::count(import.rejected),
+        output::format_time(import.started_ms),
+        output::format_count(import.accepted),
+        output::format_count(import.duplicate),
+        output::format_count(import.rejected),
         state,
     ]
 }

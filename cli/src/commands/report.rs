@@ -1,12 +1,12 @@
 //! `docent report`: writes an HTML report on a training job.
 
-use crate::cli::Shared;
+use crate::cli::GlobalFlags;
 use crate::client;
 use crate::commands::train;
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
+use crate::output;
+use crate::output_file::OutputFile;
 use crate::report;
-use crate::show;
-use crate::target::Target;
 use std::path::PathBuf;
 
 /// Flags of `docent report`.
@@ -20,20 +20,20 @@ pub struct ReportArgs {
 }
 
 /// Writes the page of a job.
-pub async fn run(shared: &Shared, args: &ReportArgs) -> Result<()> {
-    let cluster = shared.cluster()?;
-    let jobs = train::all_jobs(&cluster).await.map_err(client::failure)?;
+pub async fn run(shared: &GlobalFlags, args: &ReportArgs) -> Result<()> {
+    let cluster = shared.cluster_client()?;
+    let jobs = train::fetch_jobs(&cluster).await.map_err(client::to_cli_error)?;
     let job = jobs.into_iter().find(|job| job.id == args.job);
-    let job = job.ok_or_else(|| Failure::failed(format!("the cluster does not know job {}", args.job)))?;
-    let models = train::all_models(&cluster).await.map_err(client::failure)?;
+    let job = job.ok_or_else(|| CliError::failed(format!("the cluster does not know job {}", args.job)))?;
+    let models = train::fetch_models(&cluster).await.map_err(client::to_cli_error)?;
     // 0 is no version's number.
     let model = models.into_iter().find(|model| model.version == job.version);
-    let page = report::page(&job, model.as_ref()).map_err(Failure::failed)?;
-    let mut target = Target::open(args.out.as_deref())?;
+    let page = report::render_page(&job, model.as_ref()).map_err(CliError::failed)?;
+    let mut target = OutputFile::open(args.out.as_deref())?;
     target.write(|out| out.write_all(page.as_bytes()))?;
     target.finish()?;
     if let Some(path) = &args.out {
-        show::note(format!("job {}: {}", job.id, path.display()));
+        output::print_note(format!("job {}: {}", job.id, path.display()));
     }
     Ok(())
 }

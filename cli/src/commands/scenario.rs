@@ -1,15 +1,15 @@
 //! `docent scenario show|apply|remove`.
 
-use crate::cli::Shared;
-use crate::failure::{Failure, Result};
-use crate::{scenarios, show};
+use crate::cli::GlobalFlags;
+use crate::error::{CliError, Result};
+use crate::{output, scenarios};
 use docent_proto::v1;
 use serde_json::json;
 use std::path::PathBuf;
 
 /// Subcommands of `docent scenario`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Scenario {
+pub enum ScenarioCommand {
     /// Print all scenarios, in the form that `apply` takes
     #[command(alias = "list")]
     Show,
@@ -27,33 +27,33 @@ pub enum Scenario {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &Shared, command: &Scenario) -> Result<()> {
-    let cluster = shared.cluster()?;
+pub async fn run(shared: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
+    let cluster = shared.cluster_client()?;
     let (all, text) = match command {
-        Scenario::Show => {
+        ScenarioCommand::Show => {
             let all = scenarios::fetch(&cluster).await?;
-            let text = if all.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::text(&all)? };
+            let text = if all.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::to_toml(&all)? };
             (all, text)
         }
-        Scenario::Apply { file } => {
+        ScenarioCommand::Apply { file } => {
             let text = crate::settings_file::read(file)?;
             let request = scenarios::parse(file, &text)?;
             if request.set.is_empty() {
-                return Err(Failure::usage(format!("{} has no scenario", file.display())));
+                return Err(CliError::usage(format!("{} has no scenario", file.display())));
             }
             let all = scenarios::change(&cluster, &request).await?;
             let line = |name| Some(format!("scenario {name} is at revision {}\n", all.get(name)?.revision?));
             let text = request.set.keys().filter_map(line).collect();
             (all, text)
         }
-        Scenario::Remove { name } => {
+        ScenarioCommand::Remove { name } => {
             let request = v1::ChangeScenariosRequest { remove: vec![name.clone()], ..Default::default() };
             (scenarios::change(&cluster, &request).await?, format!("scenario {name} is removed"))
         }
     };
     match shared.is_json() {
-        true => show::json(&json!({ "scenarios": all })),
-        false => show::say(text.trim_end()),
+        true => output::print_json(&json!({ "scenarios": all })),
+        false => output::print_line(text.trim_end()),
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! `docent secret create`, `docent token create`.
 
-use crate::cli::Shared;
-use crate::failure::Result;
-use crate::show;
+use crate::cli::GlobalFlags;
+use crate::error::Result;
+use crate::output;
 use std::path::PathBuf;
 
 /// The cluster's secret.
 #[derive(Debug, clap::Subcommand)]
-pub enum Secret {
+pub enum SecretCommand {
     /// Generate a secret for a new cluster and write it to a file with mode 0600; every coordinator needs a copy
     Create {
         /// File to create; must not exist
@@ -17,7 +17,7 @@ pub enum Secret {
 
 /// Subcommands of `docent token`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Token {
+pub enum TokenCommand {
     /// Print a token that admits one node; keep it in a file of mode 0600 (`umask 077; docent token create ... > token`)
     Create {
         /// File that holds the cluster secret
@@ -27,20 +27,20 @@ pub enum Token {
 }
 
 /// Runs `docent secret`.
-pub fn secret(command: &Secret) -> Result<()> {
-    let Secret::Create { file } = command;
-    docent_coordinator::secret::Secret::create(file)?;
-    show::note(format!("wrote {}; copy it to every coordinator and nowhere else", file.display()));
+pub fn run_secret(command: &SecretCommand) -> Result<()> {
+    let SecretCommand::Create { file } = command;
+    docent_coordinator::secret::ClusterSecret::create(file)?;
+    output::print_note(format!("wrote {}; copy it to every coordinator and nowhere else", file.display()));
     Ok(())
 }
 
 /// Runs `docent token`.
-pub fn token(shared: &Shared, command: &Token) -> Result<()> {
-    let Token::Create { secret_file } = command;
-    let token = docent_coordinator::secret::Secret::read(secret_file)?.token()?.to_string();
+pub fn run_token(shared: &GlobalFlags, command: &TokenCommand) -> Result<()> {
+    let TokenCommand::Create { secret_file } = command;
+    let token = docent_coordinator::secret::ClusterSecret::read(secret_file)?.create_token()?.to_string();
     match shared.is_json() {
-        true => show::json(&serde_json::json!({ "token": token })),
-        false => show::say(token),
+        true => output::print_json(&serde_json::json!({ "token": token })),
+        false => output::print_line(token),
     }
     Ok(())
 }

@@ -1,18 +1,18 @@
 //! `docent status`: members, shards, live model, readiness, and what a person should look after.
 
-use crate::cli::Shared;
-use crate::client::{self, Cluster};
-use crate::failure::{Failure, Result};
+use crate::cli::GlobalFlags;
+use crate::client::{self, ClusterClient};
+use crate::error::{CliError, Result};
 use crate::json;
-use crate::local::ready;
-use crate::show::{self, Progress};
+use crate::local::readiness;
+use crate::output::{self, ProgressReporter};
 use docent_proto::v1;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Flags of `docent status`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct StatusArgs {
     /// Wait until the cluster is ready
     #[arg(long)]
     wait: bool,
@@ -22,54 +22,55 @@ pub struct Args {
 }
 
 /// Shows the state; exit code 3 where the cluster is not ready.
-pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
-    let cluster = shared.cluster()?;
+pub async fn run(shared: &GlobalFlags, args: &StatusArgs) -> Result<()> {
+    let cluster = shared.cluster_client()?;
     let state = match args.wait {
-        true => wait(&cluster, Duration::from_secs(args.wait_timeout)).await?,
-        false => ready::look(&cluster).await.map_err(client::failure)?,
+        true => wait_until_ready(&cluster, Duration::from_secs(args.wait_timeout)).await?,
+        false => readiness::fetch_cluster_status(&cluster).await.map_err(client::to_cli_error)?,
     };
     match shared.is_json() {
-        true => show::json(&json::write::cluster(&state)),
-        false => print(&state),
+        true => output::print_json(&json::write::cluster(&state)),
+        false => print_status(&state),
     }
     match state.is_ready {
         true => Ok(()),
-        false => Err(not_ready(&state)),
+        false => Err(not_ready_error(&state)),
     }
 }
 
-fn not_ready(state: &v1::Cluster) -> Failure {
-    Failure::unreachable(format!("the cluster is not ready: {}", ready::missing(state)))
-        .advise("wait for it with `docent status --wait`; the members' logs say what they are waiting for")
+fn not_ready_error(state: &v1::Cluster) -> CliError {
+    CliError::unreachable(format!("the cluster is not ready: {}", readiness::not_ready_reason(state)))
+        .with_hint("wait for it with `docent status --wait`; the members' logs say what they are waiting for")
 }
 
-async fn wait(cluster: &Cluster, within: Duration) -> Result<v1::Cluster> {
+async fn wait_until_ready(cluster: &ClusterClient, within: Duration) -> Result<v1::Cluster> {
     let deadline = Instant::now() + within;
-    let mut progress = Progress::new("waiting", 0);
+    let mut progress = ProgressReporter::new("waiting", 0);
     loop {
-        let look = ready::look(cluster).await;
+        let look = readiness::fetch_cluster_status(cluster).await;
         let is_over = Instant::now() >= deadline;
         match look {
             Ok(state) if state.is_ready => return Ok(state),
-            Ok(state) if is_over => return Err(not_ready(&state)),
-            Ok(state) => progress.at(0, ready::missing(&state)),
-            Err(error) if is_over => return Err(client::failure(error)),
-            Err(error) => progress.at(0, error.message),
+            Ok(state) if is_over => return Err(not_ready_error(&state)),
+            Ok(state) => progress.update(0, readiness::not_ready_reason(&state)),
+            Err(error) if is_over => return Err(client::to_cli_error(error)),
+            Err(error) => progress.update(0, error.message),
         }
         tokio::time::sleep(Duration::from_millis(300)).await; // between polls of another process
     }
 }
 
-fn print(state: &v1::Cluster) {
+fn print_status(state: &v1::Cluster) {
     let live = match state.live_version {
         0 => "none yet; train one with `docent train --wait`".to_owned(),
         version => format!("version {version}"),
     };
-    let is_ready = if state.is_ready { "ready".to_owned() } else { format!("not ready: {}", ready::missing(state)) };
-    show::say(format!("cluster  {}  ({is_ready})", state.cluster_id));
-    show::say(format!("model    {live}"));
-    show::say(format!("format   {}", state.format));
-    show::say(format!("answered by node {}, catalog index {}\n", state.node, state.catalog_index));
+    let is_ready =
+        if state.is_ready { "ready".to_owned() } else { format!("not ready: {}", readiness::not_ready_reason(state)) };
+    output::print_line(format!("cluster  {}  ({is_ready})", state.cluster_id));
+    output::print_line(format!("model    {live}"));
+    output::print_line(format!("format   {}", state.format));
+    output::print_line(format!("answered by node {}, catalog index {}\n", state.node, state.metadata_index));
     print_members(state);
     print_shards(state);
     print_problems(state);
@@ -78,10 +79,10 @@ fn print(state: &v1::Cluster) {
 /// Prints the cluster's problems, most severe first.
 fn print_problems(state: &v1::Cluster) {
     if state.problems.is_empty() {
-        return show::say("nothing to look after");
+        return output::print_line("nothing to look after");
     }
-    let rows = state.problems.iter().map(|problem| vec![problem.trouble.replace('_', " "), problem.message.clone()]);
-    show::say(show::table(&["problem", "what it is"], &[], rows).to_string());
+    let rows = state.problems.iter().map(|problem| vec![problem.kind.replace('_', " "), problem.message.clone()]);
+    output::print_line(output::build_table(&["problem", "what it is"], &[], rows).to_string());
 }
 
 /// The members, with what each node holds.
@@ -93,7 +94,7 @@ pub fn print_members(state: &v1::Cluster) {
                 m.query_addr.clone(),
                 m.internal_addr.clone(),
                 m.zone.clone(),
-                condition(m),
+                format_member_state(m),
                 state.shards.iter().filter(|s| s.nodes.contains(&m.id) && kind == "node").count().to_string(),
                 state.shards.iter().filter(|s| s.leader == m.id && kind == "node").count().to_string(),
             ]
@@ -103,7 +104,7 @@ pub fn print_members(state: &v1::Cluster) {
     let mut members = rows("coordinator", &state.coordinators);
     members.extend(rows("node", &state.nodes));
     let header = ["member", "query", "internal", "zone", "state", "replicas", "leads"];
-    show::say(show::table(&header, &["replicas", "leads"], members).to_string());
+    output::print_line(output::build_table(&header, &["replicas", "leads"], members).to_string());
 }
 
 /// The shards, with where they live and what is on its way.
@@ -124,10 +125,12 @@ pub fn print_shards(state: &v1::Cluster) {
             moving.unwrap_or_default(),
         ]
     });
-    show::say(show::table(&["shard", "slots", "nodes", "leader", "moving"], &["slots"], shards).to_string());
+    output::print_line(
+        output::build_table(&["shard", "slots", "nodes", "leader", "moving"], &["slots"], shards).to_string(),
+    );
 }
 
-fn condition(member: &v1::Member) -> String {
+fn format_member_state(member: &v1::Member) -> String {
     let alive = if member.is_alive { "alive" } else { "silent" };
     match member.state.as_str() {
         "" | "active" => alive.to_owned(),

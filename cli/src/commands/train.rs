@@ -1,22 +1,22 @@
 //! `docent train`, `jobs`, `cancel`.
 
-use crate::cli::Shared;
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::commands::flags::JobArgs;
+use crate::cli::GlobalFlags;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::models;
-use crate::failure::{Failure, Result};
+use crate::commands::training_flags::JobArgs;
+use crate::error::{CliError, Result};
 use crate::json;
-use crate::show::{self, Progress};
+use crate::output::{self, ProgressReporter};
 use docent_proto::v1;
-use docent_types::{Error, Kind};
+use docent_types::{Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The polling interval while waiting for a job.
-const POLL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit for retrying an unresponsive cluster; long enough to outlast elections and restarts.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags of `docent train`.
 #[derive(Debug, Default, clap::Args)]
@@ -39,80 +39,82 @@ pub struct CancelArgs {
 }
 
 /// Starts a job; waits for its version where asked to.
-pub async fn train(shared: &Shared, args: &TrainArgs) -> Result<()> {
-    let cluster = shared.cluster()?;
-    let no_activate = !args.job.activates();
-    let job = start(&cluster, args.job.settings()).await?;
+pub async fn run_train(shared: &GlobalFlags, args: &TrainArgs) -> Result<()> {
+    let cluster = shared.cluster_client()?;
+    let no_activate = !args.job.should_activate();
+    let job = start_job(&cluster, args.job.settings()).await?;
     if !args.wait {
         match shared.is_json() {
-            true => show::json(&json::write::job(&job)),
-            false => show::say(format!("job {} is {}; follow it with `docent jobs`", job.id, job.state)),
+            true => output::print_json(&json::write::job(&job)),
+            false => output::print_line(format!("job {} is {}; follow it with `docent jobs`", job.id, job.state)),
         }
         return Ok(());
     }
-    let (job, mut model) = wait(&cluster, job.id, !no_activate).await?;
+    let (job, mut model) = wait_for_model(&cluster, job.id, !no_activate).await?;
     if !no_activate && !model.held_back.is_empty() {
         let version = model.version;
         if !args.force {
-            return Err(Failure::failed(format!(
+            return Err(CliError::failed(format!(
                 "version {version} is {} and not live: {}; `docent models activate {version} --force` makes it live anyway",
                 model.state, model.held_back
             )));
         }
-        models::activate(&cluster, version, true).await.map_err(client::failure)?;
+        models::activate_model(&cluster, version, true).await.map_err(client::to_cli_error)?;
         model = v1::Model { state: "live".to_owned(), held_back: String::new(), ..model };
     }
     match shared.is_json() {
-        true => show::json(&serde_json::json!({ "job": json::write::job(&job), "model": json::write::model(&model) })),
-        false => show::say(summary(&job, &model)),
+        true => output::print_json(
+            &serde_json::json!({ "job": json::write::job(&job), "model": json::write::model(&model) }),
+        ),
+        false => output::print_line(format_summary(&job, &model)),
     }
     Ok(())
 }
 
 /// Starts a training job.
-pub async fn start(cluster: &Cluster, settings: v1::TrainSettings) -> Result<v1::Job> {
+pub async fn start_job(cluster: &ClusterClient, settings: v1::TrainSettings) -> Result<v1::Job> {
     let request = v1::StartTrainingRequest { settings: Some(settings) };
-    let call = |mut client: Client| {
+    let call = |mut client: GrpcClient| {
         let request = request.clone();
         async move { client.start_training(request).await }
     };
-    cluster.call(Repeat::Never, call).await.map_err(client::failure)
+    cluster.call(CallRetryPolicy::Never, call).await.map_err(client::to_cli_error)
 }
 
 /// The message shown for a version without metrics.
-pub const UNMEASURED: &str =
+pub const NOT_EVALUATED_MESSAGE: &str =
     "not measured: nothing was held out (--holdout 0, or no user has enough positives: a share of 0.1 needs five)";
 
 /// Summarizes a finished job and its model in a few lines.
-pub fn summary(job: &v1::Job, model: &v1::Model) -> String {
+pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
     let progress = job.progress.clone().unwrap_or_default();
-    let metrics = quality(model);
-    let trained = format!("trained in {:.1} s, {} exchanged", progress.seconds, show::bytes(progress.bytes));
-    let metrics = if metrics.is_empty() { UNMEASURED.to_owned() } else { metrics.join("  ") };
-    let compared = if model.compared.is_empty() { String::new() } else { format!("\n{}", model.compared) };
+    let metrics = format_main_metrics(model);
+    let trained = format!("trained in {:.1} s, {} exchanged", progress.seconds, output::format_bytes(progress.bytes));
+    let metrics = if metrics.is_empty() { NOT_EVALUATED_MESSAGE.to_owned() } else { metrics.join("  ") };
+    let compared = if model.comparison.is_empty() { String::new() } else { format!("\n{}", model.comparison) };
     format!("version {} is {}: {trained}\n{metrics}{compared}", model.version, model.state)
 }
 
 /// Recall and NDCG at each cut-off with their 95 % intervals, for people; `docent evaluate` shows the rest.
-pub fn quality(model: &v1::Model) -> Vec<String> {
+pub fn format_main_metrics(model: &v1::Model) -> Vec<String> {
     let is_shown = |name: &str| ["recall@", "ndcg@"].iter().any(|start| name.starts_with(start)) && !name.contains('.');
     let shown = model.metrics.iter().filter(|(name, _)| is_shown(name));
-    shown.map(|(name, value)| format!("{name} {value:.4}{}", interval(model, name))).collect()
+    shown.map(|(name, value)| format!("{name} {value:.4}{}", format_confidence_interval(model, name))).collect()
 }
 
 /// The 95 % interval of a figure in brackets, where it has one.
-pub fn interval(model: &v1::Model, name: &str) -> String {
+pub fn format_confidence_interval(model: &v1::Model, name: &str) -> String {
     let end = |suffix: &str| model.metrics.get(&format!("{name}.{suffix}"));
     end("low").zip(end("high")).map(|(low, high)| format!(" ({low:.4} to {high:.4})")).unwrap_or_default()
 }
 
 /// Follows a job until its version is live (`to_live`) or staged. One that is held back stays staged.
-pub async fn wait(cluster: &Cluster, id: u64, to_live: bool) -> Result<(v1::Job, v1::Model)> {
-    let job = follow(cluster, id).await?;
-    let mut progress = Progress::new("staging", 0);
+pub async fn wait_for_model(cluster: &ClusterClient, id: u64, to_live: bool) -> Result<(v1::Job, v1::Model)> {
+    let job = wait_for_job(cluster, id).await?;
+    let mut progress = ProgressReporter::new("staging", 0);
     let mut heard = Instant::now();
     loop {
-        match all_models(cluster).await {
+        match fetch_models(cluster).await {
             Ok(models) => {
                 heard = Instant::now();
                 let model = models.into_iter().find(|model| model.version == job.version);
@@ -123,98 +125,101 @@ pub async fn wait(cluster: &Cluster, id: u64, to_live: bool) -> Result<(v1::Job,
                     // Superseded between two looks: it was live.
                     ("retired", Some(model)) => return Ok((job, model)),
                     ("failed", Some(model)) => {
-                        return Err(Failure::failed(format!("version {} failed: {}", model.version, model.error)));
+                        return Err(CliError::failed(format!("version {} failed: {}", model.version, model.error)));
                     }
-                    _ => progress.at(0, format!("version {} is {state}", job.version)),
+                    _ => progress.update(0, format!("version {} is {state}", job.version)),
                 }
             }
-            Err(error) => bear(error, heard)?,
+            Err(error) => tolerate_transient_error(error, heard)?,
         }
-        tokio::time::sleep(POLL).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await; // between polls of another process
     }
 }
 
 /// Shows a job's progress until it has succeeded.
-async fn follow(cluster: &Cluster, id: u64) -> Result<v1::Job> {
-    let mut lines =
-        Lines { progress: Progress::new("training", 0), said: String::new(), waiting_reasons: BTreeSet::new() };
+async fn wait_for_job(cluster: &ClusterClient, id: u64) -> Result<v1::Job> {
+    let mut lines = JobProgressPrinter {
+        progress: ProgressReporter::new("training", 0),
+        last_printed_step: String::new(),
+        waiting_reasons: BTreeSet::new(),
+    };
     let mut heard = Instant::now();
     loop {
-        match all_jobs(cluster).await {
+        match fetch_jobs(cluster).await {
             Ok(jobs) => {
                 heard = Instant::now();
                 let job = jobs.into_iter().find(|job| job.id == id);
-                let job = job.ok_or_else(|| Failure::failed(format!("the cluster does not know job {id}")))?;
-                lines.show(&job);
+                let job = job.ok_or_else(|| CliError::failed(format!("the cluster does not know job {id}")))?;
+                lines.update(&job);
                 match job.state.as_str() {
                     "succeeded" => return Ok(job),
-                    "failed" => return Err(Failure::failed(format!("job {id} failed: {}", job.error))),
-                    "cancelled" => return Err(Failure::failed(format!("job {id} was cancelled"))),
+                    "failed" => return Err(CliError::failed(format!("job {id} failed: {}", job.error))),
+                    "cancelled" => return Err(CliError::failed(format!("job {id} was cancelled"))),
                     _ => {}
                 }
             }
-            Err(error) => bear(error, heard)?,
+            Err(error) => tolerate_transient_error(error, heard)?,
         }
-        tokio::time::sleep(POLL).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await; // between polls of another process
     }
 }
 
 /// A job goes on while nobody answers, so a waiting command bears with that for a while.
-pub fn bear(error: Error, heard: Instant) -> Result<()> {
-    let passes = error.kind.is_retryable() || matches!(error.kind, Kind::DeadlineExceeded | Kind::Unknown);
-    match passes && heard.elapsed() < PATIENCE {
+pub fn tolerate_transient_error(error: Error, heard: Instant) -> Result<()> {
+    let passes = error.kind.is_retryable() || matches!(error.kind, ErrorKind::DeadlineExceeded | ErrorKind::Unknown);
+    match passes && heard.elapsed() < RETRY_TIMEOUT {
         true => Ok(()),
-        false => Err(client::failure(error)),
+        false => Err(client::to_cli_error(error)),
     }
 }
 
 /// A line whenever an epoch or a phase ends; between them the bar moves.
-struct Lines {
-    progress: Progress,
-    said: String,
+struct JobProgressPrinter {
+    progress: ProgressReporter,
+    last_printed_step: String,
     /// The reasons for waiting that were printed, without their numbers, so that a changing figure adds no line.
     waiting_reasons: BTreeSet<String>,
 }
 
-impl Lines {
-    fn show(&mut self, job: &v1::Job) {
-        let reason = job.waiting.replace(|character: char| character.is_ascii_digit(), "");
+impl JobProgressPrinter {
+    fn update(&mut self, job: &v1::Job) {
+        let reason = job.waiting_reason.replace(|character: char| character.is_ascii_digit(), "");
         if !reason.is_empty() && self.waiting_reasons.insert(reason) {
-            self.progress.note(format!("  job {} is waiting: {}", job.id, job.waiting));
+            self.progress.print_note(format!("  job {} is waiting: {}", job.id, job.waiting_reason));
         }
         let Some(p) = &job.progress else {
-            self.progress.at(0, format!("job {} is {}", job.id, job.state));
+            self.progress.update(0, format!("job {} is {}", job.id, job.state));
             return;
         };
         let loss = p.loss.map(|loss| format!("  loss {loss:.5}")).unwrap_or_default();
         let epoch = if p.epochs > 0 { format!(" {}/{}", p.epoch, p.epochs) } else { String::new() };
         let attempt = if job.attempt > 1 { format!("  attempt {}", job.attempt) } else { String::new() };
         let step = format!("{}{epoch}{loss}{attempt}", p.phase);
-        let line = format!("{step}  {:.1} s  {}", p.seconds, show::bytes(p.bytes));
-        if self.said != step {
-            self.progress.note(format!("  {line}"));
-            self.said = step;
+        let line = format!("{step}  {:.1} s  {}", p.seconds, output::format_bytes(p.bytes));
+        if self.last_printed_step != step {
+            self.progress.print_note(format!("  {line}"));
+            self.last_printed_step = step;
         }
-        self.progress.at(0, line);
+        self.progress.update(0, line);
     }
 }
 
-pub async fn all_jobs(cluster: &Cluster) -> Result<Vec<v1::Job>, Error> {
-    let call = |mut client: Client| async move { client.list_jobs(v1::ListJobsRequest {}).await };
-    Ok(cluster.call(Repeat::Safe, call).await?.jobs)
+pub async fn fetch_jobs(cluster: &ClusterClient) -> Result<Vec<v1::Job>, Error> {
+    let call = |mut client: GrpcClient| async move { client.list_jobs(v1::ListJobsRequest {}).await };
+    Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.jobs)
 }
 
 /// Every model version.
-pub async fn all_models(cluster: &Cluster) -> Result<Vec<v1::Model>, Error> {
-    let call = |mut client: Client| async move { client.list_models(v1::ListModelsRequest {}).await };
-    Ok(cluster.call(Repeat::Safe, call).await?.models)
+pub async fn fetch_models(cluster: &ClusterClient) -> Result<Vec<v1::Model>, Error> {
+    let call = |mut client: GrpcClient| async move { client.list_models(v1::ListModelsRequest {}).await };
+    Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.models)
 }
 
 /// Lists the jobs.
-pub async fn jobs(shared: &Shared) -> Result<()> {
-    let jobs = all_jobs(&shared.cluster()?).await.map_err(client::failure)?;
+pub async fn run_jobs(shared: &GlobalFlags) -> Result<()> {
+    let jobs = fetch_jobs(&shared.cluster_client()?).await.map_err(client::to_cli_error)?;
     if shared.is_json() {
-        show::json(&serde_json::json!({ "jobs": jobs.iter().map(json::write::job).collect::<Vec<_>>() }));
+        output::print_json(&serde_json::json!({ "jobs": jobs.iter().map(json::write::job).collect::<Vec<_>>() }));
         return Ok(());
     }
     let rows = jobs.iter().map(|job| {
@@ -226,28 +231,28 @@ pub async fn jobs(shared: &Shared) -> Result<()> {
             at,
             p.loss.map(|loss| format!("{loss:.5}")).unwrap_or_default(),
             format!("{:.1}", p.seconds),
-            show::bytes(p.bytes),
+            output::format_bytes(p.bytes),
             if job.version == 0 { String::new() } else { job.version.to_string() },
-            show::time(job.created_ms),
+            output::format_time(job.created_ms),
             job.error.clone(),
         ]
     });
     let header = ["job", "state", "phase", "loss", "seconds", "bytes", "version", "created", "error"];
-    show::say(show::table(&header, &["job", "loss", "seconds", "version"], rows).to_string());
-    for job in jobs.iter().filter(|job| !job.waiting.is_empty()) {
-        show::say(format!("job {} is waiting: {}", job.id, job.waiting));
+    output::print_line(output::build_table(&header, &["job", "loss", "seconds", "version"], rows).to_string());
+    for job in jobs.iter().filter(|job| !job.waiting_reason.is_empty()) {
+        output::print_line(format!("job {} is waiting: {}", job.id, job.waiting_reason));
     }
     Ok(())
 }
 
 /// Cancels a job.
-pub async fn cancel(shared: &Shared, args: &CancelArgs) -> Result<()> {
+pub async fn run_cancel(shared: &GlobalFlags, args: &CancelArgs) -> Result<()> {
     let job = args.job;
-    let call = |mut client: Client| async move { client.cancel_job(v1::CancelJobRequest { job }).await };
-    let job = shared.cluster()?.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    let call = |mut client: GrpcClient| async move { client.cancel_job(v1::CancelJobRequest { job }).await };
+    let job = shared.cluster_client()?.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
     match shared.is_json() {
-        true => show::json(&json::write::job(&job)),
-        false => show::say(format!("job {} is {}", job.id, job.state)),
+        true => output::print_json(&json::write::job(&job)),
+        false => output::print_line(format!("job {} is {}", job.id, job.state)),
     }
     Ok(())
 }

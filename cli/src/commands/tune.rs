@@ -1,26 +1,26 @@
 //! `docent tune start|list|show|remove`.
 
-use crate::cli::Shared;
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::commands::flags::{self, JobArgs};
+use crate::cli::GlobalFlags;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::train;
-use crate::commands::users::done;
-use crate::failure::{Failure, Result};
+use crate::commands::training_flags::{self, JobArgs};
+use crate::commands::users::print_confirmation;
+use crate::error::{CliError, Result};
 use crate::json;
-use crate::show::{self, Progress};
+use crate::output::{self, ProgressReporter};
 use docent_proto::v1;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The polling interval while waiting for a study.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A search for settings, tried on held-out training data.
 #[derive(Debug, clap::Subcommand)]
-pub enum Tune {
+pub enum TuneCommand {
     /// Start a search. It ends by training with the best settings, unless both --no-activate and --no-refit are given
-    Start(Box<StartArgs>),
+    Start(Box<StartStudyArgs>),
     /// List the searches
     List,
     /// Show a search's trials, best first
@@ -37,11 +37,11 @@ pub enum Tune {
 
 /// Flags of `docent tune start`.
 #[derive(Debug, clap::Args)]
-pub struct StartArgs {
+pub struct StartStudyArgs {
     /// Name of the search: 1 to 64 characters from a-z, 0-9, - and _
     name: String,
     /// Setting and its range or values: regularization=0.001..0.1:log, power=0.5..2, dim=32,64,128; may be repeated
-    #[arg(long = "search", required = true, value_name = "SETTING=VALUES", value_parser = dimension)]
+    #[arg(long = "search", required = true, value_name = "SETTING=VALUES", value_parser = parse_dimension)]
     space: Vec<v1::Dimension>,
     /// Number of trials, 1 to 100; the first uses the settings as given
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -57,7 +57,7 @@ pub struct StartArgs {
 }
 
 /// `setting=low..high`, `setting=low..high:log` or `setting=a,b,c`.
-fn dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
+fn parse_dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
     let number = |text: &str| text.trim().parse::<f64>().map_err(|_| format!("{text:?} is no number"));
     let (setting, values) = text.split_once('=').ok_or("write it as setting=low..high or setting=a,b,c")?;
     let setting = setting.replace('-', "_");
@@ -75,31 +75,33 @@ fn dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &Shared, command: &Tune) -> Result<()> {
-    let cluster = shared.cluster()?;
+pub async fn run(shared: &GlobalFlags, command: &TuneCommand) -> Result<()> {
+    let cluster = shared.cluster_client()?;
     match command {
-        Tune::Start(args) => start(shared, &cluster, args).await?,
-        Tune::List => {
-            let studies = all(&cluster).await?;
+        TuneCommand::Start(args) => start_study(shared, &cluster, args).await?,
+        TuneCommand::List => {
+            let studies = fetch_studies(&cluster).await?;
             match shared.is_json() {
-                true => show::json(&json!({ "studies": studies.iter().map(json::write::study).collect::<Vec<_>>() })),
-                false => list(&studies),
+                true => output::print_json(
+                    &json!({ "studies": studies.iter().map(json::write::study).collect::<Vec<_>>() }),
+                ),
+                false => print_studies(&studies),
             }
         }
-        Tune::Show { name } => tell(shared, &find(&cluster, name).await?),
-        Tune::Remove { name } => {
-            let call = |mut client: Client| {
+        TuneCommand::Show { name } => print_study(shared, &find_study(&cluster, name).await?),
+        TuneCommand::Remove { name } => {
+            let call = |mut client: GrpcClient| {
                 let request = v1::RemoveStudyRequest { name: name.clone() };
                 async move { client.remove_study(request).await }
             };
-            cluster.call(Repeat::Never, call).await.map_err(client::failure)?;
-            done(shared, &format!("study {name} is removed"));
+            cluster.call(CallRetryPolicy::Never, call).await.map_err(client::to_cli_error)?;
+            print_confirmation(shared, &format!("study {name} is removed"));
         }
     }
     Ok(())
 }
 
-async fn start(shared: &Shared, cluster: &Cluster, args: &StartArgs) -> Result<()> {
+async fn start_study(shared: &GlobalFlags, cluster: &ClusterClient, args: &StartStudyArgs) -> Result<()> {
     let study = v1::Study {
         name: args.name.clone(),
         settings: Some(args.job.settings()),
@@ -109,114 +111,123 @@ async fn start(shared: &Shared, cluster: &Cluster, args: &StartArgs) -> Result<(
         ..v1::Study::default()
     };
     let request = v1::StartStudyRequest { study: Some(study) };
-    let call = |mut client: Client| {
+    let call = |mut client: GrpcClient| {
         let request = request.clone();
         async move { client.start_study(request).await }
     };
-    let begun = cluster.call(Repeat::Safe, call).await.map_err(client::failure)?;
+    let begun = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
     if !args.wait {
         match shared.is_json() {
-            true => show::json(&json::write::study(&begun)),
-            false => show::say(format!(
+            true => output::print_json(&json::write::study(&begun)),
+            false => output::print_line(format!(
                 "study {0} tries {1} settings; follow it with `docent tune show {0}`",
                 begun.name, begun.trials
             )),
         }
         return Ok(());
     }
-    let ended = follow(cluster, &args.name).await?;
-    tell(shared, &ended);
+    let ended = wait_for_study(cluster, &args.name).await?;
+    print_study(shared, &ended);
     if ended.best_job != 0 {
-        let (job, model) = train::wait(cluster, ended.best_job, args.job.activates()).await?;
+        let (job, model) = train::wait_for_model(cluster, ended.best_job, args.job.should_activate()).await?;
         if !shared.is_json() {
-            show::say(train::summary(&job, &model));
+            output::print_line(train::format_summary(&job, &model));
         }
     }
     Ok(())
 }
 
 /// Shows the progress until everything is tried.
-async fn follow(cluster: &Cluster, name: &str) -> Result<v1::Study> {
-    let mut progress = Progress::new("trials", 0);
+async fn wait_for_study(cluster: &ClusterClient, name: &str) -> Result<v1::Study> {
+    let mut progress = ProgressReporter::new("trials", 0);
     let mut heard = Instant::now();
     let mut said = 0;
     loop {
-        match list_all(cluster).await {
+        match request_studies(cluster).await {
             Ok(studies) => {
                 heard = Instant::now();
                 let study = studies.into_iter().find(|study| study.name == name);
-                let study = study.ok_or_else(|| Failure::failed(format!("study {name} was removed")))?;
-                for trial in study.tried.iter().filter(|trial| trial.is_over).skip(said) {
-                    progress.note(format!("  {} {}  {}", study.metric, score(trial), values(trial)));
+                let study = study.ok_or_else(|| CliError::failed(format!("study {name} was removed")))?;
+                for trial in study.trial_results.iter().filter(|trial| trial.is_finished).skip(said) {
+                    progress.print_note(format!(
+                        "  {} {}  {}",
+                        study.metric,
+                        format_score(trial),
+                        format_trial_settings(trial)
+                    ));
                     said += 1;
                 }
-                if study.is_over {
+                if study.is_finished {
                     return Ok(study);
                 }
-                progress.at(0, format!("{said} of {} tried", study.trials));
+                progress.update(0, format!("{said} of {} tried", study.trials));
             }
-            Err(error) => train::bear(error, heard)?,
+            Err(error) => train::tolerate_transient_error(error, heard)?,
         }
-        tokio::time::sleep(POLL).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await; // between polls of another process
     }
 }
 
-async fn list_all(cluster: &Cluster) -> docent_types::Result<Vec<v1::Study>> {
-    let call = |mut client: Client| async move { client.list_studies(v1::ListStudiesRequest {}).await };
-    Ok(cluster.call(Repeat::Safe, call).await?.studies)
+async fn request_studies(cluster: &ClusterClient) -> docent_types::Result<Vec<v1::Study>> {
+    let call = |mut client: GrpcClient| async move { client.list_studies(v1::ListStudiesRequest {}).await };
+    Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.studies)
 }
 
-async fn all(cluster: &Cluster) -> Result<Vec<v1::Study>> {
-    list_all(cluster).await.map_err(client::failure)
+async fn fetch_studies(cluster: &ClusterClient) -> Result<Vec<v1::Study>> {
+    request_studies(cluster).await.map_err(client::to_cli_error)
 }
 
-async fn find(cluster: &Cluster, name: &str) -> Result<v1::Study> {
-    let found = all(cluster).await?.into_iter().find(|study| study.name == name);
-    found.ok_or_else(|| Failure::failed(format!("there is no study {name:?}; see `docent tune list`")))
+async fn find_study(cluster: &ClusterClient, name: &str) -> Result<v1::Study> {
+    let found = fetch_studies(cluster).await?.into_iter().find(|study| study.name == name);
+    found.ok_or_else(|| CliError::failed(format!("there is no study {name:?}; see `docent tune list`")))
 }
 
-fn score(trial: &v1::Trial) -> String {
-    match (trial.score, trial.is_over) {
+fn format_score(trial: &v1::Trial) -> String {
+    match (trial.score, trial.is_finished) {
         (Some(score), _) => format!("{score:.5}"),
         (None, true) => "failed".to_owned(),
         (None, false) => "under way".to_owned(),
     }
 }
 
-fn values(trial: &v1::Trial) -> String {
+fn format_trial_settings(trial: &v1::Trial) -> String {
     if trial.values.is_empty() {
         return "as given".to_owned();
     }
     trial.values.iter().map(|(name, value)| format!("{name} {value:.6}")).collect::<Vec<_>>().join(", ")
 }
 
-fn list(studies: &[v1::Study]) {
+fn print_studies(studies: &[v1::Study]) {
     let rows = studies.iter().map(|study| {
-        let best = study.tried.iter().filter_map(|trial| trial.score).reduce(f64::max);
+        let best = study.trial_results.iter().filter_map(|trial| trial.score).reduce(f64::max);
         vec![
             study.name.clone(),
-            flags::shown(study.settings.as_ref(), "algorithm"),
-            format!("{} of {}", study.tried.iter().filter(|trial| trial.is_over).count(), study.trials),
+            training_flags::format_setting(study.settings.as_ref(), "algorithm"),
+            format!("{} of {}", study.trial_results.iter().filter(|trial| trial.is_finished).count(), study.trials),
             best.map(|best| format!("{} {best:.5}", study.metric)).unwrap_or_default(),
             if study.best_job == 0 { String::new() } else { study.best_job.to_string() },
-            show::time(study.created_ms),
+            output::format_time(study.created_ms),
         ]
     });
-    show::say(show::table(&["study", "algorithm", "tried", "best", "its job", "created"], &[], rows).to_string());
+    output::print_line(
+        output::build_table(&["study", "algorithm", "tried", "best", "its job", "created"], &[], rows).to_string(),
+    );
 }
 
-fn tell(shared: &Shared, study: &v1::Study) {
+fn print_study(shared: &GlobalFlags, study: &v1::Study) {
     if shared.is_json() {
-        show::json(&json::write::study(study));
+        output::print_json(&json::write::study(study));
         return;
     }
-    let mut trials: Vec<(usize, &v1::Trial)> = study.tried.iter().enumerate().collect();
+    let mut trials: Vec<(usize, &v1::Trial)> = study.trial_results.iter().enumerate().collect();
     let order = |trial: &v1::Trial| trial.score.unwrap_or(f64::NEG_INFINITY);
     trials.sort_by(|(_, a), (_, b)| order(b).total_cmp(&order(a)));
-    let rows = trials
-        .into_iter()
-        .map(|(number, trial)| vec![(number + 1).to_string(), score(trial), values(trial), trial.job.to_string()]);
-    show::say(show::table(&["trial", &study.metric, "settings", "job"], &["trial", "job"], rows).to_string());
+    let rows = trials.into_iter().map(|(number, trial)| {
+        vec![(number + 1).to_string(), format_score(trial), format_trial_settings(trial), trial.job.to_string()]
+    });
+    output::print_line(
+        output::build_table(&["trial", &study.metric, "settings", "job"], &["trial", "job"], rows).to_string(),
+    );
 }
 
 #[cfg(test)]
@@ -225,12 +236,12 @@ mod tests {
 
     #[test]
     fn spaces_are_read_as_people_write_them() {
-        let range = dimension("regularization=0.001..0.1:log").unwrap();
+        let range = parse_dimension("regularization=0.001..0.1:log").unwrap();
         assert_eq!((range.setting.as_str(), range.low, range.high, range.log), ("regularization", 0.001, 0.1, true));
-        assert_eq!(dimension("popularity-bias=0..1").unwrap().setting, "popularity_bias");
-        assert_eq!(dimension("dim=32,64").unwrap().one_of, [32.0, 64.0]);
+        assert_eq!(parse_dimension("popularity-bias=0..1").unwrap().setting, "popularity_bias");
+        assert_eq!(parse_dimension("dim=32,64").unwrap().one_of, [32.0, 64.0]);
         for wrong in ["dim", "dim=", "dim=a..b", "dim=1,x", "dim=1,2:log"] {
-            assert!(dimension(wrong).is_err(), "{wrong}");
+            assert!(parse_dimension(wrong).is_err(), "{wrong}");
         }
     }
 }

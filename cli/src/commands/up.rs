@@ -1,24 +1,24 @@
 //! `docent up`: a local cluster of separate processes in the foreground.
 
 use crate::backup::manifest;
-use crate::cli::Shared;
-use crate::commands::member::Signals;
-use crate::failure::{Failure, Result};
-use crate::local::children::{Children, log_tail};
-use crate::local::layout::{Layout, Wanted};
-use crate::local::ready;
-use crate::show;
+use crate::cli::GlobalFlags;
+use crate::commands::member::ShutdownSignals;
+use crate::error::{CliError, Result};
+use crate::local::children::{MemberProcesses, log_tail};
+use crate::local::layout::{LocalClusterLayout, RequestedTopology};
+use crate::local::readiness;
+use crate::output;
 use docent_proto::v1;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Time allowed for members to shut down gracefully; a node needs at most 10 s.
-pub const STOP_WITHIN: Duration = Duration::from_secs(15);
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Flags of `docent up`.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct UpArgs {
     /// Number of nodes, 1 to 99 [default: 3, or that of the existing cluster]
     #[arg(long = "nodes", id = "node_count")]
     nodes: Option<u16>,
@@ -47,53 +47,57 @@ pub struct Args {
 }
 
 /// Runs a cluster until a signal; fails at the end if a member died.
-pub async fn run(shared: &Shared, args: &Args) -> Result<()> {
-    let mut wanted = Wanted {
+pub async fn run(shared: &GlobalFlags, args: &UpArgs) -> Result<()> {
+    let mut wanted = RequestedTopology {
         nodes: args.nodes,
         coordinators: args.coordinators,
         base_port: args.base_port,
         replication: args.replication,
         placement_key: args.placement_key.clone(),
-        ..Wanted::default()
+        ..RequestedTopology::default()
     };
     if let Some(dir) = &args.from_backup {
-        let (manifest, _) = manifest::read(&manifest::locate(dir)?)?;
+        let (manifest, _) = manifest::read(&manifest::locate_backup(dir)?)?;
         let (users, items) = manifest.shard_counts();
         // At most 64 each, by the coordinator's settings.
         (wanted.user_shards, wanted.item_shards) = (u16::try_from(users).ok(), u16::try_from(items).ok());
         wanted.placement_key = Some(manifest.placement_key);
     }
-    let mut signals = Signals::listen()?;
-    let layout = Layout::prepare(&args.data_dir, &wanted)?;
+    let mut signals = ShutdownSignals::listen()?;
+    let layout = LocalClusterLayout::prepare(&args.data_dir, &wanted)?;
     let how = if layout.is_new { "a new cluster" } else { "the cluster" };
-    show::note(format!("starting {how} in {}", layout.dir.display()));
-    let mut children = Children::start(&layout)?;
+    output::print_note(format!("starting {how} in {}", layout.dir.display()));
+    let mut children = MemberProcesses::start(&layout)?;
     let outcome = tokio::select! {
-        state = ready::wait(&layout, &mut children, Duration::from_secs(args.wait_timeout)) => Some(state),
+        state = readiness::wait_until_ready(&layout, &mut children, Duration::from_secs(args.wait_timeout)) => Some(state),
         _ = signals.next() => None,
     };
     let outcome = match outcome {
         None => Ok(()),
         Some(Err(failure)) => Err(failure),
         Some(Ok(state)) => {
-            announce(shared, &layout, &children, &state);
-            watch(&layout, &mut children, &mut signals).await
+            print_cluster_info(shared, &layout, &children, &state);
+            supervise_members(&layout, &mut children, &mut signals).await
         }
     };
-    show::note("stopping");
-    children.stop(STOP_WITHIN).await;
+    output::print_note("stopping");
+    children.stop(STOP_TIMEOUT).await;
     outcome
 }
 
 /// Reports members that die until a signal comes or none is left.
-pub async fn watch(layout: &Layout, children: &mut Children, signals: &mut Signals) -> Result<()> {
+pub async fn supervise_members(
+    layout: &LocalClusterLayout,
+    children: &mut MemberProcesses,
+    signals: &mut ShutdownSignals,
+) -> Result<()> {
     let mut died = Vec::new();
     loop {
         tokio::select! {
             // A Ctrl-C reaches the members too: their end is then no death.
             biased;
             _ = signals.next() => break,
-            ended = children.next_ended() => match ended {
+            ended = children.next_exit() => match ended {
                 None => break,
                 Some(ended) => {
                     // The same Ctrl-C may be seen here a moment later than by the member.
@@ -101,9 +105,9 @@ pub async fn watch(layout: &Layout, children: &mut Children, signals: &mut Signa
                     if is_signal {
                         break;
                     }
-                    show::note(format!("{}\n{}", ended.describe(), log_tail(layout, ended.member).trim_end()));
+                    output::print_note(format!("{}\n{}", ended.describe(), log_tail(layout, ended.member).trim_end()));
                     let left = children.alive().len();
-                    show::note(format!("  {} still running; stop everything with Ctrl-C and start again to get it back", left));
+                    output::print_note(format!("  {} still running; stop everything with Ctrl-C and start again to get it back", left));
                     died.push(ended.member.name());
                 }
             }
@@ -111,34 +115,41 @@ pub async fn watch(layout: &Layout, children: &mut Children, signals: &mut Signa
     }
     match died.as_slice() {
         [] => Ok(()),
-        names => Err(Failure::failed(format!("{} died while the cluster ran", names.join(", ")))),
+        names => Err(CliError::failed(format!("{} died while the cluster ran", names.join(", ")))),
     }
 }
 
-fn announce(shared: &Shared, layout: &Layout, children: &Children, state: &v1::Cluster) {
+fn print_cluster_info(
+    shared: &GlobalFlags,
+    layout: &LocalClusterLayout,
+    children: &MemberProcesses,
+    state: &v1::Cluster,
+) {
     let members: Vec<_> = layout
         .members()
         .into_iter()
         .map(|member| {
             let (internal, query) = layout.addrs(member);
             let pid = children.alive().get(&member).map_or(0, |pid| pid.as_raw());
-            (member.name(), query, internal, pid, layout.log(member).display().to_string())
+            (member.name(), query, internal, pid, layout.log_path(member).display().to_string())
         })
         .collect();
     if shared.is_json() {
         let member = |(name, query, internal, pid, log): &(String, String, String, i32, String)| json!({ "name": name, "query": query, "internal": internal, "pid": pid, "log": log });
         let members: Vec<_> = members.iter().map(member).collect();
-        show::json(
+        output::print_json(
             &json!({ "cluster_id": state.cluster_id, "dir": layout.dir.display().to_string(), "members": members }),
         );
         return;
     }
     let rows =
         members.into_iter().map(|(name, query, internal, pid, log)| vec![name, query, internal, pid.to_string(), log]);
-    show::say(show::table(&["member", "query", "internal", "pid", "log"], &["pid"], rows).to_string());
+    output::print_line(output::build_table(&["member", "query", "internal", "pid", "log"], &["pid"], rows).to_string());
     let node = layout.query_addr(1);
-    show::say("ready: gRPC and HTTP at every query address; Ctrl-C stops everything, `docent up` starts it again\n");
-    show::say(format!(
+    output::print_line(
+        "ready: gRPC and HTTP at every query address; Ctrl-C stops everything, `docent up` starts it again\n",
+    );
+    output::print_line(format!(
         "try    docent import generated --node {node}\n       docent train --wait --node {node}\n       \
          docent recommend u1 --explain --node {node}\n       curl -s http://{node}/v1/popular"
     ));

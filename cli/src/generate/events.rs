@@ -1,97 +1,116 @@
 //! The stream of events: user by user, session by session, in the order of time within a user.
 
-use crate::generate::draw::{Draw, Purpose};
+use crate::generate::dataset::{FIRST_EVENT_MS, GENERATOR_VERSION, SPAN_MS, SyntheticDataset, UserPreferences};
+use crate::generate::rng::{RandomStream, StreamPurpose};
 use crate::generate::words;
-use crate::generate::world::{FIRST_MS, GENERATOR_VERSION, SPAN_MS, Tastes, World};
 use docent_proto::v1::Event;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The longest session.
-const SESSION_EVENTS_MAX: u64 = 12;
+const MAX_SESSION_EVENTS: u64 = 12;
 /// A user seldom returns to one of this many last items.
-const RECENT_MAX: usize = 64;
+const MAX_RECENT_ITEMS: usize = 64;
 
 /// All events of a world. Holds one session.
-pub struct Events {
-    world: Arc<World>,
+pub struct EventGenerator {
+    dataset: Arc<SyntheticDataset>,
     /// The start of every event id: the settings' digest.
-    prefix: String,
-    next: u64,
+    event_id_prefix: String,
+    generated_count: u64,
     next_user: u64,
-    activity: u128,
-    user: Option<User>,
+    cumulative_activity: u128,
+    current_user: Option<SimulatedUser>,
     session: VecDeque<Event>,
 }
 
-struct User {
+struct SimulatedUser {
     number: u64,
-    draw: Draw,
-    tastes: Tastes,
-    events: u64,
-    done: u64,
+    rng: RandomStream,
+    preferences: UserPreferences,
+    total_events: u64,
+    generated_events: u64,
     joined_ms: i64,
     last_ms: i64,
-    sessions: u64,
-    recent: VecDeque<u32>,
+    session_count: u64,
+    recent_ranks: VecDeque<u32>,
 }
 
-impl Events {
+impl EventGenerator {
     /// The stream from its start.
-    pub fn new(world: Arc<World>) -> Events {
+    pub fn new(world: Arc<SyntheticDataset>) -> EventGenerator {
         let s = world.settings();
         let name = format!("docent generator {GENERATOR_VERSION}: {} {} {} {}", s.users, s.items, s.events, s.seed);
         let prefix = format!("g{}", &blake3::hash(name.as_bytes()).to_hex()[..15]);
-        Events { world, prefix, next: 0, next_user: 0, activity: 0, user: None, session: VecDeque::new() }
+        EventGenerator {
+            dataset: world,
+            event_id_prefix: prefix,
+            generated_count: 0,
+            next_user: 0,
+            cumulative_activity: 0,
+            current_user: None,
+            session: VecDeque::new(),
+        }
     }
 
     /// Events made so far.
     pub fn position(&self) -> u64 {
-        self.next
+        self.generated_count
     }
 
-    fn next_user(&mut self) -> Option<User> {
-        while self.next_user < self.world.settings().users {
+    fn next_user(&mut self) -> Option<SimulatedUser> {
+        while self.next_user < self.dataset.settings().users {
             let number = self.next_user;
             self.next_user += 1;
-            let (events, activity) = self.world.events_of(number, self.activity);
-            self.activity = activity;
+            let (events, activity) = self.dataset.event_count_for_user(number, self.cumulative_activity);
+            self.cumulative_activity = activity;
             if events == 0 {
                 continue;
             }
-            let mut draw = Draw::new(self.world.settings().seed, Purpose::Events, number);
+            let mut draw = RandomStream::new(self.dataset.settings().seed, StreamPurpose::Events, number);
             // Everybody joins within the first 80 % of the time and stays.
-            let joined_ms = FIRST_MS + ms(draw.below(SPAN_MS.unsigned_abs() / 5 * 4));
-            let tastes = self.world.tastes(number);
+            let joined_ms = FIRST_EVENT_MS + to_signed_ms(draw.next_below(SPAN_MS.unsigned_abs() / 5 * 4));
+            let tastes = self.dataset.preferences(number);
             let recent = VecDeque::new();
-            return Some(User { number, draw, tastes, events, done: 0, joined_ms, last_ms: 0, sessions: 0, recent });
+            return Some(SimulatedUser {
+                number,
+                rng: draw,
+                preferences: tastes,
+                total_events: events,
+                generated_events: 0,
+                joined_ms,
+                last_ms: 0,
+                session_count: 0,
+                recent_ranks: recent,
+            });
         }
         None
     }
 
     fn next_session(&mut self) -> bool {
-        if self.user.as_ref().is_none_or(|user| user.done == user.events) {
-            self.user = self.next_user();
+        if self.current_user.as_ref().is_none_or(|user| user.generated_events == user.total_events) {
+            self.current_user = self.next_user();
         }
-        let Some(user) = &mut self.user else { return false };
-        let events = (1 + user.draw.below(SESSION_EVENTS_MAX)).min(user.events - user.done);
-        let favourite = match user.draw.below(100) {
-            0..60 => user.tastes[0],
-            60..85 => user.tastes[1],
-            _ => user.tastes[2],
+        let Some(user) = &mut self.current_user else { return false };
+        let events = (1 + user.rng.next_below(MAX_SESSION_EVENTS)).min(user.total_events - user.generated_events);
+        let favourite = match user.rng.next_below(100) {
+            0..60 => user.preferences[0],
+            60..85 => user.preferences[1],
+            _ => user.preferences[2],
         };
-        let remaining = u128::from((FIRST_MS + SPAN_MS - user.joined_ms).unsigned_abs());
-        let offset = remaining * u128::from(user.done) / u128::from(user.events);
-        let start = user.joined_ms + i64::try_from(offset).unwrap_or(SPAN_MS) + ms(user.draw.below(3_600_000));
+        let remaining = u128::from((FIRST_EVENT_MS + SPAN_MS - user.joined_ms).unsigned_abs());
+        let offset = remaining * u128::from(user.generated_events) / u128::from(user.total_events);
+        let start =
+            user.joined_ms + i64::try_from(offset).unwrap_or(SPAN_MS) + to_signed_ms(user.rng.next_below(3_600_000));
         user.last_ms = start.max(user.last_ms + 1_000);
-        user.sessions += 1;
-        let session_id = format!("{}-{}", user.number + 1, user.sessions);
-        let device = *user.draw.one_of(&words::DEVICES);
+        user.session_count += 1;
+        let session_id = format!("{}-{}", user.number + 1, user.session_count);
+        let device = *user.rng.choose(&words::DEVICES);
         for _ in 0..events {
-            let event_id = format!("{}.{}", self.prefix, self.next);
-            self.next += 1;
-            user.done += 1;
-            let mut event = user.event(&self.world, favourite);
+            let event_id = format!("{}.{}", self.event_id_prefix, self.generated_count);
+            self.generated_count += 1;
+            user.generated_events += 1;
+            let mut event = user.next_event(&self.dataset, favourite);
             event.event_id = event_id;
             event.session_id.clone_from(&session_id);
             event.context = BTreeMap::from([("device".to_owned(), device.to_owned())]);
@@ -101,38 +120,38 @@ impl Events {
     }
 }
 
-impl User {
-    fn event(&mut self, world: &World, favourite: usize) -> Event {
+impl SimulatedUser {
+    fn next_event(&mut self, world: &SyntheticDataset, favourite: usize) -> Event {
         let mut rank = 0;
         // A few tries for an item that is not among the last ones; tiny catalogues repeat.
         for _ in 0..8 {
-            let cluster = self.draw.chance(75).then_some(favourite);
-            rank = world.draw_rank(&mut self.draw, cluster);
-            if !self.recent.contains(&rank) || self.draw.chance(3) {
+            let cluster = self.rng.next_bool_percent(75).then_some(favourite);
+            rank = world.sample_rank(&mut self.rng, cluster);
+            if !self.recent_ranks.contains(&rank) || self.rng.next_bool_percent(3) {
                 break;
             }
         }
-        if self.recent.len() == RECENT_MAX {
-            self.recent.pop_front();
+        if self.recent_ranks.len() == MAX_RECENT_ITEMS {
+            self.recent_ranks.pop_front();
         }
-        self.recent.push_back(rank);
-        let (event_type, value) = match self.draw.below(100) {
+        self.recent_ranks.push_back(rank);
+        let (event_type, value) = match self.rng.next_below(100) {
             0..60 => ("view", None),
             60..82 => ("click", None),
             82..90 => ("purchase", None),
             _ => {
-                let likes = self.tastes.contains(&world.cluster_of(rank));
+                let likes = self.preferences.contains(&world.cluster_for_rank(rank));
                 // Half stars: 3 to 5 for a favourite, 1 to 4 otherwise.
-                let halves = if likes { 6 + self.draw.below(5) } else { 2 + self.draw.below(7) };
+                let halves = if likes { 6 + self.rng.next_below(5) } else { 2 + self.rng.next_below(7) };
                 #[allow(clippy::cast_precision_loss, reason = "at most 10")]
                 let stars = halves as f32 / 2.0;
                 ("rating", Some(stars))
             }
         };
         let timestamp_ms = Some(self.last_ms);
-        self.last_ms += 5_000 + ms(self.draw.below(120_000));
+        self.last_ms += 5_000 + to_signed_ms(self.rng.next_below(120_000));
         Event {
-            user_id: World::user_id(self.number),
+            user_id: SyntheticDataset::user_id(self.number),
             item_id: world.item_id(rank),
             r#type: event_type.to_owned(),
             value,
@@ -142,11 +161,11 @@ impl User {
     }
 }
 
-fn ms(n: u64) -> i64 {
+fn to_signed_ms(n: u64) -> i64 {
     i64::try_from(n).expect("milliseconds of a few years")
 }
 
-impl Iterator for Events {
+impl Iterator for EventGenerator {
     type Item = Event;
 
     fn next(&mut self) -> Option<Event> {
@@ -160,11 +179,12 @@ impl Iterator for Events {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::world::Settings;
+    use crate::generate::dataset::GeneratorSettings;
     use crate::import::row::check_event;
 
     fn events(users: u64, items: u64, events: u64, seed: u64) -> Vec<Event> {
-        Events::new(Arc::new(World::new(Settings { users, items, events, seed }).unwrap())).collect()
+        EventGenerator::new(Arc::new(SyntheticDataset::new(GeneratorSettings { users, items, events, seed }).unwrap()))
+            .collect()
     }
 
     #[test]
@@ -172,7 +192,7 @@ mod tests {
         let all = events(50, 300, 5_000, 3);
         assert_eq!(all.len(), 5_000);
         for event in &all {
-            check_event(event, FIRST_MS + 2 * SPAN_MS).unwrap();
+            check_event(event, FIRST_EVENT_MS + 2 * SPAN_MS).unwrap();
         }
         for pair in all.windows(2) {
             assert!(pair[0].user_id != pair[1].user_id || pair[0].timestamp_ms < pair[1].timestamp_ms);
@@ -209,12 +229,15 @@ mod tests {
 
     #[test]
     fn users_prefer_their_clusters() {
-        let world = Arc::new(World::new(Settings { users: 100, items: 1_200, events: 10_000, seed: 5 }).unwrap());
+        let world = Arc::new(
+            SyntheticDataset::new(GeneratorSettings { users: 100, items: 1_200, events: 10_000, seed: 5 }).unwrap(),
+        );
         let cluster: BTreeMap<String, usize> =
-            (0..1_200).map(|rank| (world.item_id(rank), world.cluster_of(rank))).collect();
-        let users: BTreeMap<String, Tastes> = (0..100).map(|user| (World::user_id(user), world.tastes(user))).collect();
+            (0..1_200).map(|rank| (world.item_id(rank), world.cluster_for_rank(rank))).collect();
+        let users: BTreeMap<String, UserPreferences> =
+            (0..100).map(|user| (SyntheticDataset::user_id(user), world.preferences(user))).collect();
         let mut inside = 0;
-        for event in Events::new(Arc::clone(&world)) {
+        for event in EventGenerator::new(Arc::clone(&world)) {
             inside += u32::from(users[&event.user_id].contains(&cluster[&event.item_id]));
         }
         assert!(inside > 6_500, "{inside} of 10,000 in one of three of 10 clusters");

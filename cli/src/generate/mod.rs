@@ -13,8 +13,8 @@
 //! | [`events`] | the stream of events |
 //! | [`write`] | files |
 
-pub mod draw;
+pub mod dataset;
+pub mod event_writer;
 pub mod events;
+pub mod rng;
 pub mod words;
-pub mod world;
-pub mod write;

@@ -1,73 +1,76 @@
 //! Item and user attributes in an import: converts their values, reports their types before sending, and validates each
 //! line against the schema.
 
-use crate::client::{self, Cluster};
-use crate::failure::Result;
+use crate::client::{self, ClusterClient};
+use crate::error::Result;
 use crate::import::convert::AttributeConverter;
-use crate::import::headed::Headed;
-use crate::import::row::{Attributed, Source, Update};
-use crate::import::time::Times;
+use crate::import::preview::PreviewedSource;
+use crate::import::row::{EntityUpdate, ImportEntity, ImportSource};
+use crate::import::time::TimestampParser;
 use crate::schema;
 use docent_types::schema::attribute::AttributeType;
-use docent_types::schema::form::Form;
-use docent_types::schema::{Declared, check_attributes};
+use docent_types::schema::spec::SchemaSpec;
+use docent_types::schema::{AttributeTypes, check_attributes};
 use std::collections::BTreeMap;
 
 /// Records whose attributes are looked at.
-const HEAD: usize = 1_000;
+const PREVIEW_RECORDS: usize = 1_000;
 
 /// Tells the types of a source's attributes, and refuses values that are not of the types that the schema declares.
 ///
 /// # Errors
 /// The source cannot be read; the cluster's, but in a dry run, which tells the rest without one.
-pub async fn typed<T: Attributed, S: Source<Record = Update<T>>>(
+pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = EntityUpdate<T>>>(
     source: S,
-    times: &Times,
-    cluster: &Cluster,
+    times: &TimestampParser,
+    cluster: &ClusterClient,
     is_dry_run: bool,
-) -> Result<Headed<S>> {
-    let mut source = Headed::read(source, HEAD)?;
-    let schema = schema::fetch(cluster).await.and_then(Form::schema);
+) -> Result<PreviewedSource<S>> {
+    let mut source = PreviewedSource::read(source, PREVIEW_RECORDS)?;
+    let schema = schema::fetch(cluster).await.and_then(SchemaSpec::into_schema);
     let declared = match schema {
-        Ok(schema) => T::declared(schema.attributes),
+        Ok(schema) => T::attribute_types(schema.attributes),
         Err(error) if is_dry_run => {
-            source.tell(&format!("attributes were not compared with the schema: {}", error.message));
-            Declared::new()
+            source.add_plan_note(&format!("attributes were not compared with the schema: {}", error.message));
+            AttributeTypes::new()
         }
-        Err(error) => return Err(client::failure(error)),
+        Err(error) => return Err(client::to_cli_error(error)),
     };
-    let samples = values_by_name(source.head().map(|update| &update.record));
-    let mut converter = AttributeConverter::new(declared.clone(), &samples, times.clone(), source.remarks());
+    let samples = values_by_name(source.preview_records().map(|update| &update.record));
+    let mut converter = AttributeConverter::new(declared.clone(), &samples, times.clone(), source.warnings());
     let checked = declared.clone();
-    source.adjust(Box::new(move |mut update| {
+    source.set_transform(Box::new(move |mut update| {
         converter.convert(&mut update);
         check_attributes(&checked, update.record.attributes())?;
         Ok(update)
     }));
 
-    let first = source.head().next().map(|update| format!("the first {}: {}", T::NOUN, update.record.id()));
-    first.iter().for_each(|text| source.tell(text));
-    let held = held(source.head().map(|update| &update.record), &declared);
+    let first = source.preview_records().next().map(|update| format!("the first {}: {}", T::NOUN, update.record.id()));
+    first.iter().for_each(|text| source.add_plan_note(text));
+    let held = describe_attribute_types(source.preview_records().map(|update| &update.record), &declared);
     if !held.is_empty() {
-        source.tell(&format!("attributes: {}", held.join(", ")));
+        source.add_plan_note(&format!("attributes: {}", held.join(", ")));
     }
     Ok(source)
 }
 
-fn values_by_name<'a, T: Attributed>(records: impl Iterator<Item = &'a T>) -> BTreeMap<&'a str, Vec<&'a str>> {
+fn values_by_name<'a, T: ImportEntity>(records: impl Iterator<Item = &'a T>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, value) in records.flat_map(Attributed::attributes) {
+    for (name, value) in records.flat_map(ImportEntity::attributes) {
         values.entry(name).or_default().push(value);
     }
     values
 }
 
 /// Each attribute with its type: what the schema declares, or what the values look like.
-fn held<'a, T: Attributed>(head: impl Iterator<Item = &'a T>, declared: &Declared) -> Vec<String> {
+fn describe_attribute_types<'a, T: ImportEntity>(
+    head: impl Iterator<Item = &'a T>,
+    declared: &AttributeTypes,
+) -> Vec<String> {
     let values = values_by_name(head);
     let told = |(name, values): (&str, Vec<&str>)| match declared.get(name) {
         Some(declared) => Some(format!("{name} ({declared}, as declared)")),
-        None => Some(format!("{name} ({})", AttributeType::of_values(values.into_iter())?)),
+        None => Some(format!("{name} ({})", AttributeType::infer_from_values(values.into_iter())?)),
     };
     values.into_iter().filter_map(told).collect()
 }
@@ -84,8 +87,8 @@ mod tests {
             ..Item::default()
         };
         let items = [item("9.5", "red"), item("3", "7")];
-        let declared = Declared::from([("price".to_owned(), AttributeType::Text)]);
-        assert_eq!(held(items.iter(), &Declared::new()), ["colour (text)", "price (number)"]);
-        assert_eq!(held(items.iter(), &declared), ["colour (text)", "price (text, as declared)"]);
+        let declared = AttributeTypes::from([("price".to_owned(), AttributeType::Text)]);
+        assert_eq!(describe_attribute_types(items.iter(), &AttributeTypes::new()), ["colour (text)", "price (number)"]);
+        assert_eq!(describe_attribute_types(items.iter(), &declared), ["colour (text)", "price (text, as declared)"]);
     }
 }

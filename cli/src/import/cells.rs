@@ -1,12 +1,12 @@
 //! Reads flags, lists and prices in the forms in which spreadsheets, databases, data frames and product feeds write
 //! them.
 
-use docent_types::limits::VECTOR_BYTES_MAX;
+use docent_types::limits::MAX_VECTOR_BYTES;
 use serde_json::Value;
 
 /// A longer text is not parsed as a list: no field could hold its elements.
-const LIST_BYTES_MAX: usize = 4 * VECTOR_BYTES_MAX;
-const LIST_NESTING_MAX: usize = 8;
+const MAX_LIST_BYTES: usize = 4 * MAX_VECTOR_BYTES;
+const MAX_LIST_NESTING: usize = 8;
 /// The keys that hold the name of an object in a list, as in `[{'id': 16, 'name': 'Animation'}]`.
 const NAME_KEYS: [&str; 3] = ["name", "title", "label"];
 
@@ -43,7 +43,7 @@ const DECIMAL_POINT_CURRENCIES: [&str; 10] = ["$", "¥", "USD", "GBP", "JPY", "C
 const THREE_DECIMAL_CURRENCIES: [&str; 5] = ["BHD", "JOD", "KWD", "OMR", "TND"];
 
 /// Reads `true`, `yes`, `t`, `y`, `on` and `1` and their opposites, in any case.
-pub fn flag(text: &str) -> Option<bool> {
+pub fn parse_flag(text: &str) -> Option<bool> {
     match text.trim().to_lowercase().as_str() {
         "true" | "yes" | "t" | "y" | "on" | "1" | "1.0" => Some(true),
         "false" | "no" | "f" | "n" | "off" | "0" | "0.0" => Some(false),
@@ -53,7 +53,7 @@ pub fn flag(text: &str) -> Option<bool> {
 
 /// An amount of money.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Price {
+pub struct ParsedPrice {
     /// A plain decimal number, with the digits as they were written.
     pub amount: String,
     /// A code of ISO 4217, or a symbol that several currencies share.
@@ -61,7 +61,7 @@ pub struct Price {
 }
 
 /// Reads `2.50 EUR`, `$1,299.00` or `1.299,00 €`.
-pub fn price(text: &str) -> Option<Price> {
+pub fn parse_price(text: &str) -> Option<ParsedPrice> {
     let text = text.trim();
     let is_numeric = |c: char| c.is_ascii_digit() || c == '-';
     let start = text.find(is_numeric)?;
@@ -69,20 +69,20 @@ pub fn price(text: &str) -> Option<Price> {
     let unit = match (text[..start].trim(), text[end..].trim()) {
         (unit, "") | ("", unit) => unit,
         // As in `$5.00 USD`.
-        (symbol, code) => currency(symbol).map(|_| code)?,
+        (symbol, code) => parse_currency(symbol).map(|_| code)?,
     };
-    let currency = currency(unit)?;
-    Some(Price { amount: amount(&text[start..end], currency)?, currency })
+    let currency = parse_currency(unit)?;
+    Some(ParsedPrice { amount: parse_amount(&text[start..end], currency)?, currency })
 }
 
-fn currency(unit: &str) -> Option<&'static str> {
+fn parse_currency(unit: &str) -> Option<&'static str> {
     let by_symbol = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit).map(|(_, currency)| *currency);
     by_symbol.or_else(|| if unit.len() == 3 { CURRENCY_CODES.split(' ').find(|code| *code == unit) } else { None })
 }
 
 /// Reads a number with a decimal comma or with grouped thousands. Returns `None` for `1,299`, which has two readings,
 /// unless the `currency` decides.
-pub fn amount(text: &str, currency: &str) -> Option<String> {
+pub fn parse_amount(text: &str, currency: &str) -> Option<String> {
     let (sign, text) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
     let is_separator = |c: char| matches!(c, '.' | ',' | ' ' | '\'' | '\u{a0}' | '\u{202f}');
     let separators: Vec<char> = text.chars().filter(|c| is_separator(*c)).collect();
@@ -112,14 +112,14 @@ pub fn amount(text: &str, currency: &str) -> Option<String> {
 }
 
 /// Reads a list as JSON, Python, NumPy, Spark or PostgreSQL write it: `["a", "b"]`, `['a' 'b']`, `[a, b]` or `{a,b}`.
-pub fn list(text: &str) -> Option<Vec<Value>> {
+pub fn parse_list(text: &str) -> Option<Vec<Value>> {
     let text = text.trim();
-    if text.len() > LIST_BYTES_MAX || !text.starts_with(['[', '{']) {
+    if text.len() > MAX_LIST_BYTES || !text.starts_with(['[', '{']) {
         return None;
     }
     let value = serde_json::from_str(text).ok().filter(Value::is_array).or_else(|| {
         let mut parser = LiteralParser { rest: text };
-        parser.value(0).filter(|_| parser.rest.is_empty())
+        parser.parse_value(0).filter(|_| parser.rest.is_empty())
     });
     match value? {
         Value::Array(elements) => Some(elements),
@@ -129,14 +129,14 @@ pub fn list(text: &str) -> Option<Vec<Value>> {
 
 /// Returns the texts, numbers and objects' names in a list, with inner lists flattened and nulls left out. Returns
 /// `None` if an object has no name.
-pub fn names(elements: &[Value]) -> Option<Vec<String>> {
+pub fn element_names(elements: &[Value]) -> Option<Vec<String>> {
     let mut found = Vec::new();
     for element in elements {
         match element {
             Value::Null => {}
             Value::String(text) => found.push(text.clone()),
             Value::Number(_) | Value::Bool(_) => found.push(element.to_string()),
-            Value::Array(inner) => found.extend(names(inner)?),
+            Value::Array(inner) => found.extend(element_names(inner)?),
             Value::Object(object) => {
                 found.push(NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?.to_owned())
             }
@@ -159,32 +159,32 @@ impl LiteralParser<'_> {
         true
     }
 
-    fn value(&mut self, depth: usize) -> Option<Value> {
-        if depth > LIST_NESTING_MAX {
+    fn parse_value(&mut self, depth: usize) -> Option<Value> {
+        if depth > MAX_LIST_NESTING {
             return None;
         }
         if self.eat('[') {
-            return self.collection(']', depth);
+            return self.parse_collection(']', depth);
         }
         if self.eat('{') {
-            return self.collection('}', depth);
+            return self.parse_collection('}', depth);
         }
         for quote in ['\'', '"'] {
             if self.eat(quote) {
-                return self.quoted(quote).map(Value::String);
+                return self.parse_quoted(quote).map(Value::String);
             }
         }
-        self.bare_word()
+        self.parse_bare_word()
     }
 
     /// Reads up to `close`. The result is an object if the elements are `key: value` pairs.
-    fn collection(&mut self, close: char, depth: usize) -> Option<Value> {
+    fn parse_collection(&mut self, close: char, depth: usize) -> Option<Value> {
         let mut elements = Vec::new();
         let mut entries = serde_json::Map::new();
         while !self.eat(close) {
-            let element = self.value(depth + 1)?;
+            let element = self.parse_value(depth + 1)?;
             if self.eat(':') {
-                entries.insert(element.as_str()?.to_owned(), self.value(depth + 1)?);
+                entries.insert(element.as_str()?.to_owned(), self.parse_value(depth + 1)?);
             } else {
                 elements.push(element);
             }
@@ -197,7 +197,7 @@ impl LiteralParser<'_> {
         elements.is_empty().then_some(Value::Object(entries))
     }
 
-    fn quoted(&mut self, quote: char) -> Option<String> {
+    fn parse_quoted(&mut self, quote: char) -> Option<String> {
         let mut text = String::new();
         let mut chars = self.rest.chars();
         loop {
@@ -219,14 +219,14 @@ impl LiteralParser<'_> {
     }
 
     /// Reads an element without quotes. Several numbers with only spaces between them are a row of NumPy.
-    fn bare_word(&mut self) -> Option<Value> {
+    fn parse_bare_word(&mut self) -> Option<Value> {
         let (word, rest) = self.rest.split_at(self.rest.find([',', ']', '}'])?);
         self.rest = rest;
         let word = word.trim();
         if matches!(word, "None" | "NULL" | "null" | "nan") {
             return Some(Value::Null);
         }
-        let numbers: Option<Vec<Value>> = word.split_whitespace().map(number).collect();
+        let numbers: Option<Vec<Value>> = word.split_whitespace().map(parse_number).collect();
         match numbers {
             Some(numbers) if numbers.is_empty() => None,
             Some(mut numbers) if numbers.len() == 1 => numbers.pop(),
@@ -237,7 +237,7 @@ impl LiteralParser<'_> {
 }
 
 /// Reads a JSON number, or NumPy's `1.` and `1.e-05`. An id such as `007` is not a number.
-fn number(word: &str) -> Option<Value> {
+fn parse_number(word: &str) -> Option<Value> {
     let word = word.strip_suffix('.').unwrap_or(word).replace(".e", "e");
     word.parse().ok().map(Value::Number)
 }
@@ -270,16 +270,19 @@ mod tests {
             ("-3.00 GBP", "-3.00 GBP"),
         ];
         for (text, expected) in cases {
-            assert_eq!(price(text).map(|price| format!("{} {}", price.amount, price.currency)).unwrap(), expected);
+            assert_eq!(
+                parse_price(text).map(|price| format!("{} {}", price.amount, price.currency)).unwrap(),
+                expected
+            );
         }
         for text in ["1.299 EUR", "250 RPM", "15", "$5 - $10", "5-10 EUR", "from 5 EUR", "1,2,3 EUR", "EUR", "$.99"] {
-            assert_eq!(price(text), None, "{text}");
+            assert_eq!(parse_price(text), None, "{text}");
         }
     }
 
     #[test]
     fn lists_are_read_as_tools_print_them() {
-        let read = |text: &str| Some(names(&list(text)?)?.join("|"));
+        let read = |text: &str| Some(element_names(&parse_list(text)?)?.join("|"));
         let cases = [
             (r#"["a", "b\u00e9"]"#, "a|b\u{e9}"),
             (r#"['a, b', "it's", 'x\'y', None]"#, "a, b|it's|x'y"),
@@ -303,7 +306,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_text_panics_or_hangs_a_reader(text in r#"[\[\]{}'",:\\ a01.\-€$ux]{0,24}"#) {
-            let _ = (list(&text), list(&format!("[{text}]")), price(&text), amount(&text, ""));
+            let _ = (parse_list(&text), parse_list(&format!("[{text}]")), parse_price(&text), parse_amount(&text, ""));
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
 use std::collections::BTreeMap;
 
 /// A field of ours and the names that mean it, in lower case without `_`, `-`, `.` and spaces; the first that is there counts.
-pub type Known = (&'static str, &'static [&'static [&'static str]]);
+pub type FieldSynonyms = (&'static str, &'static [&'static [&'static str]]);
 
 /// Common column names for the user id.
-const USERS: &[&str] = &[
+const USER_ID_SYNONYMS: &[&str] = &[
     "userid",
     "user",
     "uid",
@@ -21,8 +21,8 @@ const USERS: &[&str] = &[
     "customer",
     "visitor",
 ];
-/// As [`USERS`], for items.
-const ITEMS: &[&str] = &[
+/// As [`USER_ID_SYNONYMS`], for items.
+const ITEM_ID_SYNONYMS: &[&str] = &[
     "itemid",
     "item",
     "iid",
@@ -46,8 +46,8 @@ const ITEMS: &[&str] = &[
     "product",
     "itemkey",
 ];
-/// As [`USERS`], for the moment of an event.
-const TIMES: &[&str] = &[
+/// As [`USER_ID_SYNONYMS`], for the moment of an event.
+const TIMESTAMP_SYNONYMS: &[&str] = &[
     "timestamp",
     "timestampms",
     "eventtime",
@@ -63,7 +63,7 @@ const TIMES: &[&str] = &[
     "occurredat",
     "tdat",
 ];
-/// As [`USERS`], for what kind of event it is.
+/// As [`USER_ID_SYNONYMS`], for what kind of event it is.
 const TYPES: &[&str] = &[
     "type",
     "eventtype",
@@ -77,13 +77,13 @@ const TYPES: &[&str] = &[
 ];
 
 /// Fields of events.
-pub const EVENT: [Known; 10] = [
+pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
     ("event_id", &[&["eventid"]]),
-    ("user_id", &[USERS]),
-    ("item_id", &[ITEMS]),
+    ("user_id", &[USER_ID_SYNONYMS]),
+    ("item_id", &[ITEM_ID_SYNONYMS]),
     ("type", &[TYPES]),
     ("value", &[&["value", "rating", "score", "stars", "overall", "bookrating", "eventvalue"]]),
-    ("timestamp", &[TIMES]),
+    ("timestamp", &[TIMESTAMP_SYNONYMS]),
     ("session_id", &[&["sessionid", "session", "usersession"]]),
     ("recommendation_id", &[&["recommendationid"]]),
     ("position", &[&["position"]]),
@@ -91,8 +91,8 @@ pub const EVENT: [Known; 10] = [
 ];
 
 /// Fields of items; other columns become attributes.
-pub const ITEM: [Known; 8] = [
-    ("item_id", &[&["itemid", "id"], ITEMS]),
+pub const ITEM_FIELDS: [FieldSynonyms; 8] = [
+    ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
     ("title", &[&["title", "name", "itemname", "productname", "prodname", "booktitle", "movietitle"]]),
     ("categories", &[&["categories", "category", "genres", "genre", "tags", "labels", "producttype"]]),
     ("description", &[&["description", "text", "abstract"]]),
@@ -103,20 +103,20 @@ pub const ITEM: [Known; 8] = [
 ];
 
 /// Columns of a table with a line a property of an item.
-pub const PROPERTY: [Known; 4] = [
-    ("item_id", &[&["itemid", "id"], ITEMS]),
+pub const PROPERTY_FIELDS: [FieldSynonyms; 4] = [
+    ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
     ("property", &[&["property", "attribute", "propertyname", "attributename"]]),
     ("value", &[&["value", "propertyvalue", "attributevalue"]]),
-    ("timestamp", &[TIMES]),
+    ("timestamp", &[TIMESTAMP_SYNONYMS]),
 ];
-/// Those of [`PROPERTY`] without which it is none.
-pub const PROPERTY_REQUIRED: [&str; 3] = ["item_id", "property", "value"];
+/// Those of [`PROPERTY_FIELDS`] without which it is none.
+pub const REQUIRED_PROPERTY_FIELDS: [&str; 3] = ["item_id", "property", "value"];
 
 /// Fields of users; other columns become attributes.
-pub const USER: [Known; 1] = [("user_id", &[&["userid", "id"], USERS])];
+pub const USER_FIELDS: [FieldSynonyms; 1] = [("user_id", &[&["userid", "id"], USER_ID_SYNONYMS])];
 
 /// Formats the field-to-column mapping for display.
-pub(crate) fn tell(fields: &[(&'static str, String)]) -> String {
+pub(crate) fn describe_mapping(fields: &[(&'static str, String)]) -> String {
     fields.iter().map(|(field, column)| format!("{field} is {column}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -124,16 +124,16 @@ pub(crate) fn tell(fields: &[(&'static str, String)]) -> String {
 ///
 /// # Errors
 /// A field that there is not.
-pub(crate) fn check_map(map: &[(String, String)], known: &[Known]) -> Result<()> {
+pub(crate) fn check_map(map: &[(String, String)], known: &[FieldSynonyms]) -> Result<()> {
     map.iter().try_for_each(|(field, column)| known_field(known, field, column).map(drop))
 }
 
-fn known_field(known: &[Known], field: &str, column: &str) -> Result<&'static str> {
+fn known_field(known: &[FieldSynonyms], field: &str, column: &str) -> Result<&'static str> {
     let found = known.iter().find(|(name, _)| *name == field).map(|(name, _)| *name);
     found.ok_or_else(|| {
         let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-        Failure::usage(format!("--map {field}={column}: no field {field:?}"))
-            .advise(format!("fields are {}", names.join(", ")))
+        CliError::usage(format!("--map {field}={column}: no field {field:?}"))
+            .with_hint(format!("fields are {}", names.join(", ")))
     })
 }
 
@@ -149,112 +149,124 @@ pub fn parse_map(text: &str) -> Result<(String, String), String> {
 
 /// The column index of each field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Columns {
-    at: BTreeMap<&'static str, usize>,
-    names: Vec<String>,
+pub struct ColumnMapping {
+    index_by_field: BTreeMap<&'static str, usize>,
+    header: Vec<String>,
 }
 
-impl Columns {
+impl ColumnMapping {
     /// By the header and `map`, which wins over synonyms. A field of `required` that is nowhere is a failure that shows the header.
-    pub fn of_header(
+    pub fn from_header(
         file: &str,
         header: &[String],
-        known: &[Known],
+        known: &[FieldSynonyms],
         required: &[&str],
         map: &[(String, String)],
-    ) -> Result<Columns> {
-        let mut at = mapped(file, header, known, map)?;
+    ) -> Result<ColumnMapping> {
+        let mut at = resolve_explicit_mapping(file, header, known, map)?;
         for &(field, synonyms) in known {
             if !at.contains_key(field)
-                && let Some(i) = synonyms.iter().copied().flatten().find_map(|synonym| position(header, synonym))
+                && let Some(i) = synonyms.iter().copied().flatten().find_map(|synonym| find_column(header, synonym))
                 && !at.values().any(|&taken| taken == i)
             {
                 at.insert(field, i);
             }
         }
-        require(file, &at, required, &format!("its first line is: {}", crate::import::time::clip(&header.join(","))))?;
-        Ok(Columns { at, names: header.to_vec() })
+        check_required_fields(
+            file,
+            &at,
+            required,
+            &format!("its first line is: {}", crate::import::time::truncate_for_message(&header.join(","))),
+        )?;
+        Ok(ColumnMapping { index_by_field: at, header: header.to_vec() })
     }
 
     /// Of a file without a header: `map` gives column numbers.
-    pub fn of_numbers(file: &str, known: &[Known], required: &[&str], map: &[(String, String)]) -> Result<Columns> {
-        let at = mapped(file, &[], known, map)?;
-        require(file, &at, required, "without a header every column needs its number")?;
-        Ok(Columns { at, names: Vec::new() })
+    pub fn from_column_numbers(
+        file: &str,
+        known: &[FieldSynonyms],
+        required: &[&str],
+        map: &[(String, String)],
+    ) -> Result<ColumnMapping> {
+        let at = resolve_explicit_mapping(file, &[], known, map)?;
+        check_required_fields(file, &at, required, "without a header every column needs its number")?;
+        Ok(ColumnMapping { index_by_field: at, header: Vec::new() })
     }
 
     /// The field's text in a record; none where the column is absent or the text is empty.
-    pub fn get<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
-        let text = fields.get(*self.at.get(field)?)?.trim();
+    pub fn cell<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
+        let text = fields.get(*self.index_by_field.get(field)?)?.trim();
         (!text.is_empty()).then_some(text)
     }
 
     /// Returns true if a record has a cell for the field, even an empty one.
-    pub fn has(&self, fields: &[String], field: &str) -> bool {
-        self.at.get(field).is_some_and(|at| *at < fields.len())
+    pub fn has_cell(&self, fields: &[String], field: &str) -> bool {
+        self.index_by_field.get(field).is_some_and(|at| *at < fields.len())
     }
 
     /// The header name of a field's column, as the file has it.
-    pub fn name_of(&self, field: &str) -> Option<&str> {
-        self.names.get(*self.at.get(field)?).map(String::as_str)
+    pub fn column_name(&self, field: &str) -> Option<&str> {
+        self.header.get(*self.index_by_field.get(field)?).map(String::as_str)
     }
 
     /// Every field that has a column, in the order of the columns.
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
-        let mut fields: Vec<(usize, &'static str)> = self.at.iter().map(|(field, at)| (*at, *field)).collect();
+    pub fn mapped_fields(&self) -> Vec<(&'static str, String)> {
+        let mut fields: Vec<(usize, &'static str)> =
+            self.index_by_field.iter().map(|(field, at)| (*at, *field)).collect();
         fields.sort_unstable();
-        let name = |at: usize| self.names.get(at).cloned().unwrap_or_else(|| format!("column {}", at + 1));
+        let name = |at: usize| self.header.get(at).cloned().unwrap_or_else(|| format!("column {}", at + 1));
         fields.into_iter().map(|(at, field)| (field, name(at))).collect()
     }
 
     /// Columns that mean no field: their names and places.
-    pub fn others(&self) -> Vec<(String, usize)> {
-        let is_free = |i: &usize| !self.at.values().any(|taken| taken == i);
-        self.names
+    pub fn unmapped_columns(&self) -> Vec<(String, usize)> {
+        let is_free = |i: &usize| !self.index_by_field.values().any(|taken| taken == i);
+        self.header
             .iter()
             .enumerate()
             .filter(|(i, name)| is_free(i) && !name.is_empty())
-            .map(|(i, n)| (untyped(n).to_owned(), i))
+            .map(|(i, n)| (strip_type_suffix(n).to_owned(), i))
             .collect()
     }
 
     /// The required number of fields per record; `None` without a header.
     pub fn width(&self) -> Option<usize> {
-        (!self.names.is_empty()).then_some(self.names.len())
+        (!self.header.is_empty()).then_some(self.header.len())
     }
 }
 
 /// A name without the type that RecBole writes behind a colon: `release_year:token`.
-pub(crate) fn untyped(name: &str) -> &str {
+pub(crate) fn strip_type_suffix(name: &str) -> &str {
     const TYPES: [&str; 4] = ["token", "token_seq", "float", "float_seq"];
     name.split_once(':').filter(|(_, of_type)| TYPES.contains(of_type)).map_or(name, |(name, _)| name)
 }
 
 /// A name as synonyms have it.
-pub(crate) fn normal(name: &str) -> String {
+pub(crate) fn normalize_name(name: &str) -> String {
     let name = name.split_once(':').map_or(name, |(name, _)| name);
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')).flat_map(char::to_lowercase).collect()
 }
 
-fn position(header: &[String], synonym: &str) -> Option<usize> {
-    header.iter().position(|name| normal(name) == synonym)
+fn find_column(header: &[String], synonym: &str) -> Option<usize> {
+    header.iter().position(|name| normalize_name(name) == synonym)
 }
 
 /// Whether what a value column holds is an opinion, by its name. One that was chosen with `--map` is, unless it is named as an amount.
-pub(crate) fn is_rating(column: &str, is_mapped: bool) -> bool {
-    const OPINIONS: [&str; 5] = ["rating", "star", "score", "overall", "grade"];
-    const AMOUNTS: [&str; 16] = [
+pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
+    const RATING_WORDS: [&str; 5] = ["rating", "star", "score", "overall", "grade"];
+    const AMOUNT_WORDS: [&str; 16] = [
         "price", "amount", "revenue", "cost", "total", "quantity", "qty", "count", "plays", "duration", "second",
         "minute", "hour", "weight", "time", "percent",
     ];
-    let (name, has) = (normal(column), |name: &str, words: &[&str]| words.iter().any(|word| name.contains(word)));
-    has(&name, &OPINIONS) || is_mapped && !has(&name, &AMOUNTS)
+    let (name, has) =
+        (normalize_name(column), |name: &str, words: &[&str]| words.iter().any(|word| name.contains(word)));
+    has(&name, &RATING_WORDS) || is_mapped && !has(&name, &AMOUNT_WORDS)
 }
 
-fn mapped(
+fn resolve_explicit_mapping(
     file: &str,
     header: &[String],
-    known: &[Known],
+    known: &[FieldSynonyms],
     map: &[(String, String)],
 ) -> Result<BTreeMap<&'static str, usize>> {
     let mut at = BTreeMap::new();
@@ -265,18 +277,18 @@ fn mapped(
         match by_name.or(by_number) {
             Some(i) if header.is_empty() || i < header.len() => at.insert(field, i),
             _ => {
-                return Err(Failure::usage(format!("--map {field}={column}: {file} has no column {column:?}"))
-                    .advise(format!("its columns are {}", header.join(", "))));
+                return Err(CliError::usage(format!("--map {field}={column}: {file} has no column {column:?}"))
+                    .with_hint(format!("its columns are {}", header.join(", "))));
             }
         };
     }
     Ok(at)
 }
 
-fn require(file: &str, at: &BTreeMap<&'static str, usize>, required: &[&str], seen: &str) -> Result<()> {
+fn check_required_fields(file: &str, at: &BTreeMap<&'static str, usize>, required: &[&str], seen: &str) -> Result<()> {
     match required.iter().find(|field| !at.contains_key(**field)) {
         None => Ok(()),
-        Some(field) => Err(Failure::usage(format!("{file} has no column for {field}: {seen}")).advise(format!(
+        Some(field) => Err(CliError::usage(format!("{file} has no column for {field}: {seen}")).with_hint(format!(
             "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column numbers from 1"
         ))),
     }
@@ -298,44 +310,52 @@ mod tests {
     fn common_headers_need_no_map() {
         let required = ["user_id", "item_id"];
         for text in ["userId,movieId,rating,timestamp", "user,item", "User ID,Item-ID,ts", "uid,x,iid"] {
-            let columns = Columns::of_header("f", &header(text), &EVENT, &required, &[]).expect(text);
-            assert!(columns.name_of("user_id").is_some() && columns.name_of("item_id").is_some(), "{text}");
+            let columns = ColumnMapping::from_header("f", &header(text), &EVENT_FIELDS, &required, &[]).expect(text);
+            assert!(columns.column_name("user_id").is_some() && columns.column_name("item_id").is_some(), "{text}");
         }
     }
 
     #[test]
     fn an_opinion_is_told_from_an_amount() {
         for column in ["rating", "Book-Rating", "stars", "review/score", "rating:float"] {
-            assert!(is_rating(column, false), "{column}");
+            assert!(is_rating_column(column, false), "{column}");
         }
         for (column, is_mapped, is) in
             [("value", false, false), ("value", true, true), ("price", true, false), ("Q7", true, true)]
         {
-            assert_eq!(is_rating(column, is_mapped), is, "{column} {is_mapped}");
+            assert_eq!(is_rating_column(column, is_mapped), is, "{column} {is_mapped}");
         }
     }
 
     #[test]
     fn a_map_wins_and_its_mistakes_are_told() {
         let names = header("user,who,item");
-        let columns = Columns::of_header("f", &names, &EVENT, &["user_id"], &map("user_id=who")).unwrap();
-        assert_eq!(columns.name_of("user_id"), Some("who"));
-        assert_eq!(columns.others(), [("user".to_owned(), 0)]);
+        let columns =
+            ColumnMapping::from_header("f", &names, &EVENT_FIELDS, &["user_id"], &map("user_id=who")).unwrap();
+        assert_eq!(columns.column_name("user_id"), Some("who"));
+        assert_eq!(columns.unmapped_columns(), [("user".to_owned(), 0)]);
         let fields = header("a,b, c ");
-        assert_eq!((columns.get(&fields, "item_id"), columns.get(&fields, "value")), (Some("c"), None));
+        assert_eq!((columns.cell(&fields, "item_id"), columns.cell(&fields, "value")), (Some("c"), None));
         for (pair, message) in [("nobody=who", "no field"), ("user_id=nobody", "no column"), ("user_id=9", "no column")]
         {
-            let failure = Columns::of_header("f", &names, &EVENT, &[], &map(pair)).unwrap_err();
+            let failure = ColumnMapping::from_header("f", &names, &EVENT_FIELDS, &[], &map(pair)).unwrap_err();
             assert!(failure.to_string().contains(message), "{failure}");
         }
     }
 
     #[test]
     fn a_missing_header_is_told_with_the_first_line() {
-        let failure = Columns::of_header("f.csv", &header("17,4711"), &EVENT, &["user_id"], &[]).unwrap_err();
+        let failure =
+            ColumnMapping::from_header("f.csv", &header("17,4711"), &EVENT_FIELDS, &["user_id"], &[]).unwrap_err();
         assert!(failure.to_string().contains("17,4711") && failure.to_string().contains("--no-header"), "{failure}");
-        let columns = Columns::of_numbers("f", &EVENT, &["user_id", "item_id"], &map("user_id=2,item_id=1")).unwrap();
-        assert_eq!(columns.get(&header("i,u"), "user_id"), Some("u"));
-        assert!(Columns::of_numbers("f", &EVENT, &["user_id"], &[]).is_err());
+        let columns = ColumnMapping::from_column_numbers(
+            "f",
+            &EVENT_FIELDS,
+            &["user_id", "item_id"],
+            &map("user_id=2,item_id=1"),
+        )
+        .unwrap();
+        assert_eq!(columns.cell(&header("i,u"), "user_id"), Some("u"));
+        assert!(ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id"], &[]).is_err());
     }
 }

@@ -5,17 +5,17 @@
 //! that one album called `Yes` or one country `NO` is not taken for a flag.
 
 use crate::import::cells;
-use crate::import::remarks::Remarks;
-use crate::import::row::{Attributed, Update};
-use crate::import::time::Times;
-use docent_types::limits::{ATTRIBUTES_MAX, NAME_BYTES_MAX};
-use docent_types::schema::Declared;
-use docent_types::schema::attribute::{self, AttributeType, BETWEEN_TAGS};
+use crate::import::row::{EntityUpdate, ImportEntity};
+use crate::import::time::TimestampParser;
+use crate::import::warnings::ImportWarnings;
+use docent_types::limits::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The most columns whose format is remembered. JSON lines may have new keys on every line.
-const COLUMNS_MAX: usize = 1_000;
+const MAX_COLUMNS: usize = 1_000;
 /// Beginnings of names that mark a column as a flag.
 const FLAG_PREFIXES: [&str; 10] =
     ["is_", "has_", "can_", "in_", "on_", "instock", "available", "active", "enabled", "visible"];
@@ -35,7 +35,7 @@ enum ColumnFormat {
 }
 
 impl ColumnFormat {
-    fn of_declared(declared: AttributeType) -> ColumnFormat {
+    fn from_attribute_type(declared: AttributeType) -> ColumnFormat {
         match declared {
             AttributeType::Text => ColumnFormat::Text,
             AttributeType::Flag => ColumnFormat::Flag,
@@ -62,11 +62,13 @@ impl ColumnFormat {
             return ColumnFormat::Flag;
         }
         // A few prices may be missing or "on request".
-        let amounts = values.iter().filter(|value| attribute::number(value).is_some() || cells::price(value).is_some());
+        let amounts = values
+            .iter()
+            .filter(|value| attribute::parse_number(value).is_some() || cells::parse_price(value).is_some());
         if amounts.count() * 2 >= values.len() {
             return ColumnFormat::Amount;
         }
-        let Some(lists) = values.iter().map(|value| cells::list(value)).collect::<Option<Vec<_>>>() else {
+        let Some(lists) = values.iter().map(|value| cells::parse_list(value)).collect::<Option<Vec<_>>>() else {
             return ColumnFormat::Text;
         };
         let elements = || lists.iter().flatten();
@@ -84,12 +86,12 @@ impl ColumnFormat {
 }
 
 fn is_flag_column(name: &str, values: &[&str]) -> bool {
-    let is_word = |value: &&str| attribute::number(value).is_none() && cells::flag(value).is_some();
+    let is_word = |value: &&str| attribute::parse_number(value).is_none() && cells::parse_flag(value).is_some();
     if !values.iter().all(is_word) {
         return false;
     }
     let is_spelled_out = values.iter().all(|value| ["true", "false"].contains(&value.to_lowercase().as_str()));
-    let has_both = [true, false].iter().all(|flag| values.iter().any(|value| cells::flag(value) == Some(*flag)));
+    let has_both = [true, false].iter().all(|flag| values.iter().any(|value| cells::parse_flag(value) == Some(*flag)));
     let name = name.to_lowercase().replace([' ', '-'], "_");
     is_spelled_out || has_both || FLAG_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
@@ -103,80 +105,93 @@ fn is_numeric(value: &Value) -> bool {
 }
 
 /// Joins a printed list of numbers with commas.
-pub(super) fn joined_numbers(text: &str) -> Option<String> {
-    let elements = cells::list(text).filter(|elements| elements.iter().all(is_numeric))?;
-    Some(cells::names(&elements)?.join(","))
+pub(super) fn join_numbers(text: &str) -> Option<String> {
+    let elements = cells::parse_list(text).filter(|elements| elements.iter().all(is_numeric))?;
+    Some(cells::element_names(&elements)?.join(","))
 }
 
 /// Converts the attributes of one source.
 pub struct AttributeConverter {
-    declared: Declared,
+    attribute_types: AttributeTypes,
     formats: BTreeMap<String, ColumnFormat>,
     /// The first currency seen in each column of prices.
     currencies: BTreeMap<String, &'static str>,
-    times: Times,
-    remarks: Remarks,
+    timestamp_parser: TimestampParser,
+    warnings: ImportWarnings,
 }
 
 impl AttributeConverter {
     /// `samples` holds the first values of each attribute.
-    pub fn new(declared: Declared, samples: &BTreeMap<&str, Vec<&str>>, times: Times, remarks: Remarks) -> Self {
+    pub fn new(
+        declared: AttributeTypes,
+        samples: &BTreeMap<&str, Vec<&str>>,
+        times: TimestampParser,
+        remarks: ImportWarnings,
+    ) -> Self {
         let mut formats = BTreeMap::new();
         let mut currencies = BTreeMap::new();
-        for (name, values) in samples.iter().take(COLUMNS_MAX) {
+        for (name, values) in samples.iter().take(MAX_COLUMNS) {
             formats.insert((*name).to_owned(), ColumnFormat::infer(name, values));
-            if let Some(price) = values.iter().find_map(|value| cells::price(value)) {
+            if let Some(price) = values.iter().find_map(|value| cells::parse_price(value)) {
                 currencies.insert((*name).to_owned(), price.currency);
             }
         }
-        formats.extend(declared.iter().map(|(name, declared)| (name.clone(), ColumnFormat::of_declared(*declared))));
+        formats.extend(
+            declared.iter().map(|(name, declared)| (name.clone(), ColumnFormat::from_attribute_type(*declared))),
+        );
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
-        AttributeConverter { declared, formats, currencies, times, remarks }
+        AttributeConverter {
+            attribute_types: declared,
+            formats,
+            currencies,
+            timestamp_parser: times,
+            warnings: remarks,
+        }
     }
 
     /// Converts the values that it can read, and leaves the others as they are.
-    pub fn convert<T: Attributed>(&mut self, update: &mut Update<T>) {
+    pub fn convert<T: ImportEntity>(&mut self, update: &mut EntityUpdate<T>) {
         let attributes = update.record.attributes_mut();
         let mut currencies = Vec::new();
         for (name, value) in attributes.iter_mut() {
-            let declared = self.declared.get(name).copied();
+            let declared = self.attribute_types.get(name).copied();
             // What is in the API's own form is converted only where the schema would refuse it.
             if update.is_verbatim && declared.is_none_or(|declared| declared.check(value).is_ok()) {
                 continue;
             }
-            let format = self.format_of(name, value);
+            let format = self.column_format(name, value);
             let converted = match format {
                 ColumnFormat::Text => None,
-                ColumnFormat::Flag => cells::flag(value).map(|flag| flag.to_string()),
-                ColumnFormat::Tags => joined_tags(value),
-                ColumnFormat::Numbers => joined_numbers(value),
-                ColumnFormat::Time => self.time(value),
-                ColumnFormat::Amount if attribute::number(value).is_some() => None,
-                ColumnFormat::Amount => match cells::price(value) {
+                ColumnFormat::Flag => cells::parse_flag(value).map(|flag| flag.to_string()),
+                ColumnFormat::Tags => join_tags(value),
+                ColumnFormat::Numbers => join_numbers(value),
+                ColumnFormat::Time => self.convert_time(value),
+                ColumnFormat::Amount if attribute::parse_number(value).is_some() => None,
+                ColumnFormat::Amount => match cells::parse_price(value) {
                     Some(price) => {
-                        self.note_price(name, price.currency);
+                        self.record_price(name, price.currency);
                         currencies.push((format!("{name}_currency"), price.currency));
                         *value = price.amount;
                         None
                     }
-                    None if declared.is_some() => cells::amount(value, ""),
+                    None if declared.is_some() => cells::parse_amount(value, ""),
                     None => {
-                        self.note_unreadable_price(name);
+                        self.warn_unreadable_price(name);
                         None
                     }
                 },
             };
             if let Some(converted) = converted.filter(|converted| converted != value) {
-                self.remarks.note(format!("{name} is read as {}", format.description()));
+                self.warnings.record(format!("{name} is read as {}", format.description()));
                 *value = converted;
             }
         }
 
         for (name, currency) in currencies {
-            if name.len() <= NAME_BYTES_MAX && attributes.len() < ATTRIBUTES_MAX {
+            if name.len() <= MAX_NAME_BYTES && attributes.len() < MAX_ATTRIBUTES {
                 attributes.entry(name).or_insert_with(|| currency.to_owned());
             } else {
-                self.remarks.note(format!("there is no room for the attribute {name}: the currency is left out"));
+                self.warnings.record(format!("there is no room for the attribute {name}: the currency is left out"));
             }
         }
         // A price takes its currency along.
@@ -185,47 +200,48 @@ impl AttributeConverter {
         removed_currencies.into_iter().for_each(|name| update.remove_attribute(name));
     }
 
-    fn format_of(&mut self, name: &str, value: &str) -> ColumnFormat {
+    fn column_format(&mut self, name: &str, value: &str) -> ColumnFormat {
         if let Some(format) = self.formats.get(name) {
             return *format;
         }
         let format = ColumnFormat::infer(name, &[value]);
-        if self.formats.len() < COLUMNS_MAX {
+        if self.formats.len() < MAX_COLUMNS {
             self.formats.insert(name.to_owned(), format);
         }
         format
     }
 
     /// Returns `None` if the text is no time, or if the cluster already reads it as the same time.
-    fn time(&self, text: &str) -> Option<String> {
-        let ms = self.times.parse(text).ok().filter(|ms| attribute::time_ms(text) != Some(*ms))?;
+    fn convert_time(&self, text: &str) -> Option<String> {
+        let ms = self.timestamp_parser.parse(text).ok().filter(|ms| attribute::parse_time_ms(text) != Some(*ms))?;
         Some(jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string()))
     }
 
-    fn note_price(&mut self, name: &str, currency: &'static str) {
-        self.remarks.note(format!("{name} is read as a number, and its currency is kept in {name}_currency"));
+    fn record_price(&mut self, name: &str, currency: &'static str) {
+        self.warnings.record(format!("{name} is read as a number, and its currency is kept in {name}_currency"));
         match self.currencies.get(name) {
             Some(first) if *first != currency => {
-                self.remarks.note(format!("{name} is not in {first}; filters compare amounts without converting them"));
+                self.warnings
+                    .record(format!("{name} is not in {first}; filters compare amounts without converting them"));
             }
-            None if self.currencies.len() < COLUMNS_MAX => drop(self.currencies.insert(name.to_owned(), currency)),
+            None if self.currencies.len() < MAX_COLUMNS => drop(self.currencies.insert(name.to_owned(), currency)),
             _ => {}
         }
     }
 
-    fn note_unreadable_price(&self, name: &str) {
+    fn warn_unreadable_price(&self, name: &str) {
         if self.currencies.contains_key(name) {
-            self.remarks
-                .note(format!("{name} is not a price with one reading, and is kept as text; write 1299.00 EUR"));
+            self.warnings
+                .record(format!("{name} is not a price with one reading, and is kept as text; write 1299.00 EUR"));
         }
     }
 }
 
-fn joined_tags(text: &str) -> Option<String> {
-    let mut tags = cells::names(&cells::list(text)?)?;
+fn join_tags(text: &str) -> Option<String> {
+    let mut tags = cells::element_names(&cells::parse_list(text)?)?;
     tags.retain(|tag| !tag.trim().is_empty());
-    let has_separator = tags.iter().any(|tag| tag.contains(BETWEEN_TAGS));
-    (!has_separator).then(|| tags.join(&BETWEEN_TAGS.to_string()))
+    let has_separator = tags.iter().any(|tag| tag.contains(TAG_SEPARATOR));
+    (!has_separator).then(|| tags.join(&TAG_SEPARATOR.to_string()))
 }
 
 #[cfg(test)]
@@ -237,11 +253,12 @@ mod tests {
     fn convert(name: &str, declared: Option<AttributeType>, values: &[&str], is_verbatim: bool) -> Vec<String> {
         let declared = declared.map(|declared| (name.to_owned(), declared)).into_iter().collect();
         let samples = BTreeMap::from([(name, values.to_vec())]);
-        let mut converter = AttributeConverter::new(declared, &samples, Times::default(), Remarks::default());
+        let mut converter =
+            AttributeConverter::new(declared, &samples, TimestampParser::default(), ImportWarnings::default());
         let mut converted = Vec::new();
         for value in values {
             let item = Item { attributes: [(name.to_owned(), (*value).to_owned())].into(), ..Item::default() };
-            let mut update = Update { is_verbatim, ..Update::new(item) };
+            let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(item) };
             converter.convert(&mut update);
             converted.push(update.record.attributes.into_values().collect::<Vec<_>>().join(" "));
         }

@@ -1,34 +1,34 @@
 //! Import recipes for known data sets: a table of names and flags, which users can extend with a file.
 
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
 use crate::import::folders;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Those that everybody has.
-const OURS: &str = include_str!("datasets.toml");
+const BUILT_IN_DEFINITIONS: &str = include_str!("datasets.toml");
 /// Files that are named of those that are not read.
-const OTHERS_MAX: usize = 10;
+const MAX_LISTED_UNREAD_FILES: usize = 10;
 /// Endings of packed files.
-const PACKED: [&str; 3] = ["", ".gz", ".zst"];
+const COMPRESSION_SUFFIXES: [&str; 3] = ["", ".gz", ".zst"];
 
 /// One data set.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct DataSet {
+pub struct DatasetDefinition {
     /// A one-line description.
     pub about: String,
     /// A reference to the publisher's description.
     #[serde(default)]
     pub source: String,
-    files: Vec<Known>,
+    files: Vec<DatasetFileSpec>,
 }
 
 /// Files of a data set.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Known {
+struct DatasetFileSpec {
     /// With at most one `*`.
     name: String,
     read: Vec<String>,
@@ -36,18 +36,18 @@ struct Known {
 
 /// Files of a data set that are read alike, and what stands behind `docent import` to read them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct DatasetFileGroup {
     pub paths: Vec<PathBuf>,
     /// Without the files.
-    pub read: Vec<String>,
+    pub import_args: Vec<String>,
 }
 
 /// Every data set by name; those of `forms` come first where both have one.
 ///
 /// # Errors
 /// `forms` cannot be read, or is no such table.
-pub fn all(forms: Option<&Path>) -> Result<BTreeMap<String, DataSet>> {
-    let mut all = parse(Path::new("datasets.toml"), OURS)?;
+pub fn load_definitions(forms: Option<&Path>) -> Result<BTreeMap<String, DatasetDefinition>> {
+    let mut all = parse(Path::new("datasets.toml"), BUILT_IN_DEFINITIONS)?;
     if let Some(path) = forms {
         let text = crate::settings_file::read(path)?;
         all.extend(parse(path, &text)?);
@@ -55,43 +55,45 @@ pub fn all(forms: Option<&Path>) -> Result<BTreeMap<String, DataSet>> {
     Ok(all)
 }
 
-fn parse(path: &Path, text: &str) -> Result<BTreeMap<String, DataSet>> {
+fn parse(path: &Path, text: &str) -> Result<BTreeMap<String, DatasetDefinition>> {
     toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start.min(text.len())].matches('\n').count());
-        Failure::usage(format!("{}:{line}: {}", path.display(), error.message().trim().replace('\n', ", ")))
+        CliError::usage(format!("{}:{line}: {}", path.display(), error.message().trim().replace('\n', ", ")))
     })
 }
 
-impl DataSet {
+impl DatasetDefinition {
     /// Its files that are in `dir`, in the order in which they are read, and what to say of the rest.
     ///
     /// # Errors
     /// The directory cannot be read, or has none of them.
-    pub fn find(&self, dir: &Path) -> Result<(Vec<Found>, Vec<String>)> {
-        let entries = folders::entries(dir)?;
+    pub fn find_files(&self, dir: &Path) -> Result<(Vec<DatasetFileGroup>, Vec<String>)> {
+        let entries = folders::list_entries(dir)?;
         // Names that are no text are nobody's.
         let names: BTreeSet<String> =
             entries.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         let mut taken = BTreeSet::new();
-        for Known { name, read } in &self.files {
-            let files = names.iter().filter(|file| fits(name, file) && taken.insert(*file));
+        for DatasetFileSpec { name, read } in &self.files {
+            let files = names.iter().filter(|file| matches_pattern(name, file) && taken.insert(*file));
             let paths: Vec<PathBuf> = files.map(|file| dir.join(file)).collect();
             match paths.is_empty() {
                 true => missing.push(name.as_str()),
-                false => found.push(Found { paths, read: read.clone() }),
+                false => found.push(DatasetFileGroup { paths, import_args: read.clone() }),
             }
         }
         if found.is_empty() {
-            return Err(Failure::usage(format!("{} has none of the files {}", dir.display(), missing.join(", ")))
-                .advise("unpack the archive first; other names are read with `docent import csv|jsonl|items|users`"));
+            return Err(CliError::usage(format!("{} has none of the files {}", dir.display(), missing.join(", ")))
+                .with_hint(
+                    "unpack the archive first; other names are read with `docent import csv|jsonl|items|users`",
+                ));
         }
         let others: Vec<&str> = names.iter().filter(|name| !taken.contains(name)).map(String::as_str).collect();
-        let more = others.len().saturating_sub(OTHERS_MAX);
+        let more = others.len().saturating_sub(MAX_LISTED_UNREAD_FILES);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let told = [
             ("has no", missing.join(", ")),
-            ("has more, which is not read:", others[..others.len().min(OTHERS_MAX)].join(", ") + &more),
+            ("has more, which is not read:", others[..others.len().min(MAX_LISTED_UNREAD_FILES)].join(", ") + &more),
         ];
         let told = told.into_iter().filter(|(_, names)| !names.is_empty());
         Ok((found, told.map(|(what, names)| format!("{} {what} {names}", dir.display())).collect()))
@@ -99,8 +101,8 @@ impl DataSet {
 }
 
 /// Whether a file is meant by a name with at most one `*`, packed or not.
-fn fits(name: &str, file: &str) -> bool {
-    PACKED.iter().filter_map(|packed| file.strip_suffix(packed)).any(|file| match name.split_once('*') {
+fn matches_pattern(name: &str, file: &str) -> bool {
+    COMPRESSION_SUFFIXES.iter().filter_map(|packed| file.strip_suffix(packed)).any(|file| match name.split_once('*') {
         None => file == name,
         Some((start, end)) => file.len() >= start.len() + end.len() && file.starts_with(start) && file.ends_with(end),
     })
@@ -116,12 +118,13 @@ mod tests {
         for name in ["meta_Toys.jsonl.gz", "Toys.jsonl", "Toys.csv"] {
             std::fs::write(dir.path().join(name), "x").unwrap();
         }
-        let all = all(None).unwrap();
-        let (found, rest) = all["amazon-reviews"].find(dir.path()).unwrap();
-        let names: Vec<_> = found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.read[0])).collect();
+        let all = load_definitions(None).unwrap();
+        let (found, rest) = all["amazon-reviews"].find_files(dir.path()).unwrap();
+        let names: Vec<_> =
+            found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.import_args[0])).collect();
         assert_eq!(names, [("meta_Toys.jsonl.gz".as_ref(), "items"), ("Toys.jsonl".as_ref(), "jsonl")]);
         assert!(rest.len() == 1 && rest[0].ends_with("has more, which is not read: Toys.csv"), "{rest:?}");
-        let refused = all["mind"].find(dir.path()).unwrap_err().to_string();
+        let refused = all["mind"].find_files(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("none of the files news.tsv, behaviors.tsv"), "{refused}");
     }
 
@@ -131,9 +134,9 @@ mod tests {
         let path = dir.path().join("mine.toml");
         let text = "[shop]\nabout = \"Ours\"\nfiles = [{ name = \"log.csv\", read = [\"csv\"] }]\n";
         std::fs::write(&path, text).unwrap();
-        assert_eq!(all(Some(&path)).unwrap()["shop"].about, "Ours");
+        assert_eq!(load_definitions(Some(&path)).unwrap()["shop"].about, "Ours");
         std::fs::write(&path, text.replace("about", "abuot")).unwrap();
-        let refused = all(Some(&path)).unwrap_err().to_string();
+        let refused = load_definitions(Some(&path)).unwrap_err().to_string();
         assert!(refused.contains("mine.toml:2:") && refused.contains("abuot"), "{refused}");
     }
 }

@@ -3,9 +3,9 @@
 //! This follows `PROTOCOL.md` of Delta Lake. A table that needs more than a list of files to be read correctly, such as
 //! deletion vectors or column mapping, is refused.
 
-use crate::failure::{Failure, Result};
-use crate::import::file::{Input, PartitionColumn};
-use crate::import::folders::{self, FILES_MAX};
+use crate::error::{CliError, Result};
+use crate::import::file::{InputFile, PartitionColumn};
+use crate::import::folders::{self, MAX_FILES};
 use crate::import::object_reader::ObjectReader;
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 pub(super) const LOG_FOLDER: &str = "_delta_log";
-pub(super) const EXPORT_ADVICE: &str = "export the table's current rows as plain Parquet, and import that. In Spark: \
+pub(super) const EXPORT_HINT: &str = "export the table's current rows as plain Parquet, and import that. In Spark: \
                                         spark.table(NAME).write.parquet(FOLDER)";
 
-const READER_VERSION_MAX: u32 = 3;
+const MAX_READER_VERSION: u32 = 3;
 /// Reader features that either do not change how a file is read, or whose use is detected and refused below.
 const KNOWN_FEATURES: [&str; 9] = [
     "columnMapping",
@@ -86,9 +86,10 @@ impl DeltaSnapshot {
     /// Reads the log of the table at the canonical path `table`.
     pub(super) fn read(table: &Path) -> Result<DeltaSnapshot> {
         let refuse = |why: String| {
-            Failure::failed(format!("the Delta table {} cannot be read: {why}", table.display())).advise(EXPORT_ADVICE)
+            CliError::failed(format!("the Delta table {} cannot be read: {why}", table.display()))
+                .with_hint(EXPORT_HINT)
         };
-        let segment = LogSegment::of_files(folders::entries(&table.join(LOG_FOLDER))?).map_err(refuse)?;
+        let segment = LogSegment::from_files(folders::list_entries(&table.join(LOG_FOLDER))?).map_err(refuse)?;
         let mut replay = LogReplay::default();
         for file in &segment.files {
             replay.apply_file(table, file, false)?;
@@ -99,9 +100,10 @@ impl DeltaSnapshot {
         for (file, partition) in replay.files {
             if file.deletion_vector.is_some() {
                 let failure = refuse("it has deletion vectors, so its files still hold deleted rows".to_owned());
-                return Err(failure.advise(format!("run REORG TABLE NAME APPLY (PURGE), or {EXPORT_ADVICE}")));
+                return Err(failure.with_hint(format!("run REORG TABLE NAME APPLY (PURGE), or {EXPORT_HINT}")));
             }
-            let path = resolve(table, &file.path).ok_or_else(|| refuse(format!("{} lies outside it", file.path)))?;
+            let path =
+                resolve_uri(table, &file.path).ok_or_else(|| refuse(format!("{} lies outside it", file.path)))?;
             files.insert(path, partition);
         }
         Ok(DeltaSnapshot { version: segment.version, files })
@@ -117,13 +119,13 @@ impl DeltaSnapshot {
     }
 
     /// Returns `None` if the file is not part of this version.
-    pub(super) fn partition_of(&self, path: &Path) -> Option<&[PartitionColumn]> {
+    pub(super) fn partition_for_file(&self, path: &Path) -> Option<&[PartitionColumn]> {
         self.files.get(path).map(Vec::as_slice)
     }
 }
 
 /// Resolves a relative URI. Returns `None` if it leads out of `folder`, as those of a shallow clone do.
-fn resolve(folder: &Path, uri: &str) -> Option<PathBuf> {
+fn resolve_uri(folder: &Path, uri: &str) -> Option<PathBuf> {
     let path = PathBuf::from(percent_encoding::percent_decode_str(uri).decode_utf8().ok()?.as_ref());
     let is_inside = !uri.contains(":/") && path.components().all(|part| matches!(part, Component::Normal(_)));
     is_inside.then(|| folder.join(path))
@@ -136,7 +138,7 @@ struct LogSegment {
 }
 
 impl LogSegment {
-    fn of_files(paths: Vec<PathBuf>) -> Result<LogSegment, String> {
+    fn from_files(paths: Vec<PathBuf>) -> Result<LogSegment, String> {
         let mut commits: BTreeMap<u64, PathBuf> = BTreeMap::new();
         // By version and number of parts.
         let mut checkpoints: BTreeMap<(u64, usize), Vec<PathBuf>> = BTreeMap::new();
@@ -181,11 +183,11 @@ struct LogReplay {
 
 impl LogReplay {
     fn apply_file(&mut self, table: &Path, path: &Path, is_sidecar: bool) -> Result<()> {
-        let mut reader = ObjectReader::open(&Input::open(path)?)?;
+        let mut reader = ObjectReader::open(&InputFile::open(path)?)?;
         while let Some(row) = reader.next_object()? {
             let damaged = |why: String| {
                 let message = format!("{}:{}: the Delta log cannot be read: {why}", path.display(), row.line);
-                Failure::failed(message).advise(EXPORT_ADVICE)
+                CliError::failed(message).with_hint(EXPORT_HINT)
             };
             let object = row.record.map_err(|reason| damaged(reason.message))?;
             let action: LogAction =
@@ -199,11 +201,12 @@ impl LogReplay {
                 let partition = values.into_iter().map(|(name, value)| PartitionColumn { name, value }).collect();
                 self.files.insert(LogicalFile { path, deletion_vector }, partition);
             }
-            if self.files.len() > FILES_MAX {
+            if self.files.len() > MAX_FILES {
                 return Err(folders::too_many_files());
             }
             if let Some(sidecar) = action.sidecar {
-                let path = resolve(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path).filter(|_| !is_sidecar);
+                let path =
+                    resolve_uri(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path).filter(|_| !is_sidecar);
                 self.apply_file(table, &path.ok_or_else(|| damaged("a sidecar is misplaced".to_owned()))?, true)?;
             }
             self.metadata = action.meta_data.or(self.metadata.take());
@@ -216,7 +219,7 @@ impl LogReplay {
         let (Some(protocol), Some(metadata)) = (&self.protocol, &self.metadata) else {
             return Err("its log has no protocol or no metadata".to_owned());
         };
-        if protocol.min_reader_version > READER_VERSION_MAX {
+        if protocol.min_reader_version > MAX_READER_VERSION {
             return Err(format!("it needs reader version {}", protocol.min_reader_version));
         }
         let mut features = protocol.reader_features.iter().flatten();
@@ -264,7 +267,7 @@ mod tests {
         /// Returns the names of the files that are imported when the given paths are named.
         fn imported(&self, names: &[&str]) -> Result<Vec<String>> {
             let paths: Vec<PathBuf> = names.iter().map(|name| self.0.path().join(name)).collect();
-            Ok(folders::find(&paths)?.inputs.iter().map(|input| folders::file_name(input.path())).collect())
+            Ok(folders::find_files(&paths)?.inputs.iter().map(|input| folders::file_name(input.path())).collect())
         }
     }
 
@@ -278,7 +281,7 @@ mod tests {
         table.commit(1, &[action("remove", "a")]);
         assert_eq!(table.imported(&[""]).unwrap(), ["b c"]);
         assert_eq!(table.imported(&["_delta_log", "a", "b c", "d"]).unwrap(), ["b c"]);
-        let found = folders::find(&[table.0.path().to_owned()]).unwrap();
+        let found = folders::find_files(&[table.0.path().to_owned()]).unwrap();
         let column = PartitionColumn { name: "type".to_owned(), value: Some("view".to_owned()) };
         assert_eq!(found.inputs[0].partition(), [column]);
     }

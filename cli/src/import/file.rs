@@ -1,7 +1,7 @@
 //! Opening a source: what it is packed and written in, and formats that are refused by name rather than line by line.
 
-use crate::failure::{Failure, Result};
-use crate::import::lines::Lines;
+use crate::error::{CliError, Result};
+use crate::import::lines::LineReader;
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::fs::File;
@@ -23,21 +23,21 @@ pub struct PartitionColumn {
 
 /// A regular file of text, which may be packed, or a Parquet file.
 #[derive(Clone, Debug)]
-pub struct Input {
+pub struct InputFile {
     path: PathBuf,
     name: String,
-    bytes: u64,
+    size_bytes: u64,
     modified_ms: i64,
-    packing: Packing,
+    compression: FileCompression,
     encoding: Option<&'static Encoding>,
     partition: Vec<PartitionColumn>,
     /// Bytes of the file that were read so far.
-    read: Arc<AtomicU64>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 /// The compression or container format, detected from the first bytes and not from the file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Packing {
+enum FileCompression {
     Plain,
     Gzip,
     Zstd,
@@ -46,74 +46,74 @@ enum Packing {
 }
 
 /// First bytes of files that people import by mistake.
-const REFUSED: [(&[u8], &str, &str); 4] = [
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
     (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
     (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst are read as they are"),
     (&[0xfd, b'7', b'z', b'X'], "compressed with xz", "unpack it first: unxz; .gz and .zst are read as they are"),
     (b"SQLi", "an SQLite database", "export a table as CSV first"),
 ];
 
-impl Input {
+impl InputFile {
     /// Looks at the beginning of a file.
     ///
     /// # Errors
     /// A file that cannot be read, is empty, or is no text.
-    pub fn open(path: &Path) -> Result<Input> {
-        let input = Input::open_or_empty(path)?;
-        if input.bytes == 0 {
-            return Err(Failure::failed(format!("{} is empty", path.display())));
+    pub fn open(path: &Path) -> Result<InputFile> {
+        let input = InputFile::open_or_empty(path)?;
+        if input.size_bytes == 0 {
+            return Err(CliError::failed(format!("{} is empty", path.display())));
         }
         Ok(input)
     }
 
-    /// As [`Input::open`], but an empty file is a file without records.
+    /// As [`InputFile::open`], but an empty file is a file without records.
     ///
     /// # Errors
     /// A file that cannot be read, or is no text.
-    pub fn open_or_empty(path: &Path) -> Result<Input> {
-        let io = |error: std::io::Error| Failure::io("read", path, &error);
+    pub fn open_or_empty(path: &Path) -> Result<InputFile> {
+        let io = |error: std::io::Error| CliError::io("read", path, &error);
         let metadata = std::fs::metadata(path).map_err(io)?;
         if metadata.is_dir() {
-            return Err(Failure::usage(format!("{} is a directory, not a file", path.display())));
+            return Err(CliError::usage(format!("{} is a directory, not a file", path.display())));
         }
         if !metadata.is_file() {
-            return Err(Failure::usage(format!("{} is not a regular file", path.display()))
-                .advise("write the data to a file first; .gz and .zst are read as they are"));
+            return Err(CliError::usage(format!("{} is not a regular file", path.display()))
+                .with_hint("write the data to a file first; .gz and .zst are read as they are"));
         }
         let mut start = Vec::new();
         File::open(path).map_err(io)?.take(4).read_to_end(&mut start).map_err(io)?;
-        if let Some((_, what, advice)) = REFUSED.iter().find(|(bytes, ..)| start.starts_with(bytes)) {
-            return Err(Failure::failed(format!("{} is {what}", path.display())).advise(*advice));
+        if let Some((_, what, advice)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| start.starts_with(bytes)) {
+            return Err(CliError::failed(format!("{} is {what}", path.display())).with_hint(*advice));
         }
         let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Ok(Input {
+        Ok(InputFile {
             path: path.to_owned(),
             name: path.display().to_string(),
-            bytes: metadata.len(),
+            size_bytes: metadata.len(),
             modified_ms: modified.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)),
-            packing: match start.as_slice() {
-                [0x1f, 0x8b, ..] => Packing::Gzip,
+            compression: match start.as_slice() {
+                [0x1f, 0x8b, ..] => FileCompression::Gzip,
                 // pzstd begins with a skippable frame.
-                [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Packing::Zstd,
-                b"PAR1" => Packing::Parquet,
-                _ => Packing::Plain,
+                [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileCompression::Zstd,
+                b"PAR1" => FileCompression::Parquet,
+                _ => FileCompression::Plain,
             },
             encoding: None,
             partition: Vec::new(),
-            read: Arc::default(),
+            bytes_read: Arc::default(),
         })
     }
 
     /// The same file, written in `encoding`; UTF-8 and UTF-16 with a byte order mark are known without it.
     #[must_use]
-    pub fn written_in(self, encoding: Option<&'static Encoding>) -> Input {
-        Input { encoding: encoding.or(self.encoding), ..self }
+    pub fn with_encoding(self, encoding: Option<&'static Encoding>) -> InputFile {
+        InputFile { encoding: encoding.or(self.encoding), ..self }
     }
 
     /// The same file, with columns that its records get unless they have them.
     #[must_use]
-    pub fn with_partition(self, partition: Vec<PartitionColumn>) -> Input {
-        Input { partition, ..self }
+    pub fn with_partition(self, partition: Vec<PartitionColumn>) -> InputFile {
+        InputFile { partition, ..self }
     }
 
     pub fn partition(&self) -> &[PartitionColumn] {
@@ -124,38 +124,38 @@ impl Input {
         &self.path
     }
 
-    /// Records the progress of a reader that does not use [`Input::lines`].
+    /// Records the progress of a reader that does not use [`InputFile::lines`].
     pub(super) fn set_position(&self, bytes: u64) {
-        self.read.store(bytes, Relaxed);
+        self.bytes_read.store(bytes, Relaxed);
     }
 
     /// Its lines from the start, unpacked and as UTF-8.
     ///
     /// # Errors
     /// The file cannot be opened, or its first packed block is damaged.
-    pub fn lines(&self) -> Result<Lines> {
-        let io = |error: std::io::Error| Failure::io("read", &self.path, &error);
-        self.read.store(0, Relaxed);
-        if self.packing == Packing::Parquet {
-            return Err(Failure::usage(format!("{} is a parquet file", self.name))
-                .advise("import it with `docent import jsonl`: its columns are read as keys"));
+    pub fn lines(&self) -> Result<LineReader> {
+        let io = |error: std::io::Error| CliError::io("read", &self.path, &error);
+        self.bytes_read.store(0, Relaxed);
+        if self.compression == FileCompression::Parquet {
+            return Err(CliError::usage(format!("{} is a parquet file", self.name))
+                .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
         }
-        let file = Counted { file: File::open(&self.path).map_err(io)?, read: self.read.clone() };
+        let file = CountingReader { file: File::open(&self.path).map_err(io)?, bytes_read: self.bytes_read.clone() };
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let unpacked: Box<dyn Read + Send> = match self.packing {
-            Packing::Plain | Packing::Parquet => Box::new(file),
-            Packing::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-            Packing::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(io)?),
+        let unpacked: Box<dyn Read + Send> = match self.compression {
+            FileCompression::Plain | FileCompression::Parquet => Box::new(file),
+            FileCompression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+            FileCompression::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(io)?),
         };
         // What claims to be UTF-8 is passed on as it is: a bad byte is its line's fault, and not replaced.
         let encoding = self.encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
         let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(unpacked);
-        Ok(Lines::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
+        Ok(LineReader::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
     }
 
     /// Returns true for a Parquet file, which has rows and no lines.
     pub fn is_parquet(&self) -> bool {
-        self.packing == Packing::Parquet
+        self.compression == FileCompression::Parquet
     }
 
     /// The path as the user wrote it.
@@ -164,13 +164,13 @@ impl Input {
     }
 
     /// Its length on the disk.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     /// Bytes that were read of those on the disk.
     pub fn position(&self) -> u64 {
-        self.read.load(Relaxed)
+        self.bytes_read.load(Relaxed)
     }
 
     /// The file's modification time: the default for events without a timestamp.
@@ -180,15 +180,15 @@ impl Input {
 }
 
 /// A file that counts what is read of it, for the progress of an import.
-struct Counted {
+struct CountingReader {
     file: File,
-    read: Arc<AtomicU64>,
+    bytes_read: Arc<AtomicU64>,
 }
 
-impl Read for Counted {
+impl Read for CountingReader {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let read = self.file.read(buffer)?;
-        self.read.fetch_add(read as u64, Relaxed);
+        self.bytes_read.fetch_add(read as u64, Relaxed);
         Ok(read)
     }
 }
@@ -217,9 +217,9 @@ mod tests {
 
     fn first_line(bytes: &[u8], encoding: Option<&str>) -> String {
         let (_dir, path) = write(bytes);
-        let input = Input::open(&path).unwrap().written_in(encoding.map(|name| parse_encoding(name).unwrap()));
+        let input = InputFile::open(&path).unwrap().with_encoding(encoding.map(|name| parse_encoding(name).unwrap()));
         let line = input.lines().unwrap().next_line().unwrap().unwrap();
-        assert_eq!(input.position(), input.bytes());
+        assert_eq!(input.position(), input.size_bytes());
         line.text().unwrap().to_owned()
     }
 
@@ -227,11 +227,11 @@ mod tests {
     fn a_file_that_cannot_be_read_as_text_says_what_it_is() {
         for (bytes, message) in [(&b""[..], "is empty"), (b"BZh9", "bzip2"), (b"PK\x03\x04xx", "zip archive")] {
             let (_dir, path) = write(bytes);
-            let failure = Input::open(&path).unwrap_err();
+            let failure = InputFile::open(&path).unwrap_err();
             assert!(failure.to_string().contains(message), "{failure}");
         }
-        assert!(Input::open(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("/nowhere/at/all"));
-        assert!(Input::open(Path::new("/tmp")).unwrap_err().to_string().contains("directory"));
+        assert!(InputFile::open(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("/nowhere/at/all"));
+        assert!(InputFile::open(Path::new("/tmp")).unwrap_err().to_string().contains("directory"));
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
             for (length, encoding) in (4..packed.len()).zip([None, Some(encoding_rs::WINDOWS_1252)].into_iter().cycle())
             {
                 let (_dir, path) = write(&packed[..length]);
-                let mut lines = Input::open(&path).unwrap().written_in(encoding).lines().unwrap();
+                let mut lines = InputFile::open(&path).unwrap().with_encoding(encoding).lines().unwrap();
                 let has_error = std::iter::from_fn(|| lines.next_line().transpose()).any(|line| line.is_err());
                 assert!(has_error, "{length} of {} bytes were taken for the whole file", packed.len());
             }

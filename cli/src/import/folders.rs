@@ -3,25 +3,25 @@
 //! Delta, Iceberg, Hudi and Paimon leave deleted rows in old Parquet files. Rows are often deleted because a person
 //! asked for it, so such files are read only if the table's log says that they are current.
 
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
 use crate::import::delta::{self, DeltaSnapshot};
-use crate::import::file::{Input, PartitionColumn};
-use crate::show;
+use crate::import::file::{InputFile, PartitionColumn};
+use crate::output;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The most files of one import, and the most entries of one folder.
-pub const FILES_MAX: usize = 100_000;
+pub const MAX_FILES: usize = 100_000;
 /// The most skipped files that are named.
-const NAMED_MAX: usize = 5;
+const MAX_LISTED_SKIPPED_FILES: usize = 5;
 /// The partition value with which Hive and Spark write null.
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// The files to import, in order, and notes on those that were skipped.
 #[derive(Debug)]
 pub struct FoundFiles {
-    pub inputs: Vec<Input>,
+    pub inputs: Vec<InputFile>,
     pub notes: Vec<String>,
 }
 
@@ -29,7 +29,7 @@ pub struct FoundFiles {
 ///
 /// # Errors
 /// A path cannot be read, a folder has no files, or a table's deleted rows cannot be told from its current ones.
-pub fn find(paths: &[PathBuf]) -> Result<FoundFiles> {
+pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
     let mut search = FileSearch::default();
     for path in paths {
         if is_bookkeeping(path) {
@@ -38,19 +38,19 @@ pub fn find(paths: &[PathBuf]) -> Result<FoundFiles> {
             let found_before = search.inputs.len();
             search.add_folder(path)?;
             if search.inputs.len() == found_before && search.snapshots.is_empty() && paths.len() == 1 {
-                return Err(Failure::usage(format!("the folder {} has no files to import", path.display())));
+                return Err(CliError::usage(format!("the folder {} has no files to import", path.display())));
             }
         } else if is_json_lines(path) {
             // An export of nothing is an empty file.
-            search.add_file(Input::open_or_empty(path)?)?;
+            search.add_file(InputFile::open_or_empty(path)?)?;
         } else {
-            search.add_file(Input::open(path)?)?;
+            search.add_file(InputFile::open(path)?)?;
         }
     }
     let mut notes = search.notes;
     for (why, SkippedFiles { count, names }) in search.skipped {
         let more = if count > names.len() { ", ..." } else { "" };
-        notes.push(format!("skipped {} ({why}): {}{more}", show::plural(count as u64, "path"), names.join(", ")));
+        notes.push(format!("skipped {} ({why}): {}{more}", output::pluralize(count as u64, "path"), names.join(", ")));
     }
     Ok(FoundFiles { inputs: search.inputs, notes })
 }
@@ -70,7 +70,7 @@ struct SkippedFiles {
 
 #[derive(Default)]
 struct FileSearch {
-    inputs: Vec<Input>,
+    inputs: Vec<InputFile>,
     notes: Vec<String>,
     skipped: BTreeMap<&'static str, SkippedFiles>,
     /// By the canonical path of their table.
@@ -83,13 +83,13 @@ impl FileSearch {
     fn skip(&mut self, why: &'static str, path: &Path) {
         let skipped = self.skipped.entry(why).or_default();
         skipped.count += 1;
-        if skipped.names.len() < NAMED_MAX {
+        if skipped.names.len() < MAX_LISTED_SKIPPED_FILES {
             skipped.names.push(path.display().to_string());
         }
     }
 
-    fn push(&mut self, input: Input) -> Result<()> {
-        if self.inputs.len() == FILES_MAX {
+    fn push(&mut self, input: InputFile) -> Result<()> {
+        if self.inputs.len() == MAX_FILES {
             return Err(too_many_files());
         }
         self.inputs.push(input);
@@ -97,20 +97,20 @@ impl FileSearch {
     }
 
     fn add_folder(&mut self, folder: &Path) -> Result<()> {
-        let canonical = canonical(folder)?;
-        if let Some(table) = delta_table_of(&canonical)? {
+        let canonical = canonicalize(folder)?;
+        if let Some(table) = find_delta_table(&canonical)? {
             return self.add_delta_folder(folder, &canonical, table);
         }
         if !self.visited_folders.insert(canonical) {
             return Ok(());
         }
-        for path in entries(folder)? {
+        for path in list_entries(folder)? {
             if file_name(&path).starts_with(['_', '.']) {
                 self.skip("the name begins with _ or .", &path);
             } else if path.is_dir() {
                 self.add_folder(&path)?;
             } else {
-                self.add_file(Input::open_or_empty(&path)?)?;
+                self.add_file(InputFile::open_or_empty(&path)?)?;
             }
         }
         Ok(())
@@ -121,28 +121,28 @@ impl FileSearch {
         let mut inputs = Vec::new();
         for (path, partition) in self.snapshot(table)?.files() {
             if let Ok(relative) = path.strip_prefix(canonical) {
-                inputs.push(Input::open(&folder.join(relative))?.with_partition(partition.to_vec()));
+                inputs.push(InputFile::open(&folder.join(relative))?.with_partition(partition.to_vec()));
             }
         }
         inputs.into_iter().try_for_each(|input| self.push(input))
     }
 
-    fn add_file(&mut self, input: Input) -> Result<()> {
-        if input.bytes() == 0 {
+    fn add_file(&mut self, input: InputFile) -> Result<()> {
+        if input.size_bytes() == 0 {
             self.skip("empty", input.path());
             return Ok(());
         }
         if input.is_parquet() {
-            let path = canonical(input.path())?;
-            if let Some(table) = delta_table_of(&path)? {
-                let Some(partition) = self.snapshot(table)?.partition_of(&path).map(<[_]>::to_vec) else {
+            let path = canonicalize(input.path())?;
+            if let Some(table) = find_delta_table(&path)? {
+                let Some(partition) = self.snapshot(table)?.partition_for_file(&path).map(<[_]>::to_vec) else {
                     self.skip("not in the current version of the Delta table", input.path());
                     return Ok(());
                 };
                 return self.push(input.with_partition(partition));
             }
         }
-        let partition = partition_of_path(input.path());
+        let partition = partition_from_path(input.path());
         self.push(input.with_partition(partition))
     }
 
@@ -151,7 +151,7 @@ impl FileSearch {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let snapshot = DeltaSnapshot::read(table)?;
-                let files = show::plural(snapshot.files().count() as u64, "file");
+                let files = output::pluralize(snapshot.files().count() as u64, "file");
                 let version = snapshot.version();
                 self.notes.push(format!("{} is a Delta table; its version {version} has {files}", table.display()));
                 Ok(entry.insert(snapshot))
@@ -160,16 +160,16 @@ impl FileSearch {
     }
 }
 
-pub(super) fn too_many_files() -> Failure {
-    Failure::usage(format!("there are more than {FILES_MAX} files")).advise("compact them, or import them in parts")
+pub(super) fn too_many_files() -> CliError {
+    CliError::usage(format!("there are more than {MAX_FILES} files")).with_hint("compact them, or import them in parts")
 }
 
 /// Lists a folder, sorted by name.
-pub(super) fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
-    let unreadable = |error: std::io::Error| Failure::io("read", folder, &error);
+pub(super) fn list_entries(folder: &Path) -> Result<Vec<PathBuf>> {
+    let unreadable = |error: std::io::Error| CliError::io("read", folder, &error);
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(unreadable)? {
-        if paths.len() == FILES_MAX {
+        if paths.len() == MAX_FILES {
             return Err(too_many_files());
         }
         paths.push(entry.map_err(unreadable)?.path());
@@ -182,8 +182,8 @@ pub(super) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn canonical(path: &Path) -> Result<PathBuf> {
-    path.canonicalize().map_err(|error| Failure::io("read", path, &error))
+fn canonicalize(path: &Path) -> Result<PathBuf> {
+    path.canonicalize().map_err(|error| CliError::io("read", path, &error))
 }
 
 /// Returns true for what writers put beside their data, and a shell pattern such as `table/*` picks up.
@@ -199,7 +199,7 @@ fn is_bookkeeping(path: &Path) -> bool {
 ///
 /// # Errors
 /// It lies in a table of a format whose log is not read.
-fn delta_table_of(path: &Path) -> Result<Option<&Path>> {
+fn find_delta_table(path: &Path) -> Result<Option<&Path>> {
     // Delta goes first, because a Delta table may publish Iceberg or Hudi metadata as well.
     if let Some(table) = path.ancestors().find(|folder| folder.join(delta::LOG_FOLDER).is_dir()) {
         return Ok(Some(table));
@@ -215,7 +215,7 @@ fn delta_table_of(path: &Path) -> Result<Option<&Path>> {
             continue;
         };
         let message = format!("{} is {format} table, whose files may hold deleted and outdated rows", folder.display());
-        return Err(Failure::failed(message).advise(delta::EXPORT_ADVICE));
+        return Err(CliError::failed(message).with_hint(delta::EXPORT_HINT));
     }
     Ok(None)
 }
@@ -226,7 +226,7 @@ fn has_iceberg_metadata(folder: &Path) -> bool {
 }
 
 /// Reads the folders named `column=value` directly above a file.
-fn partition_of_path(path: &Path) -> Vec<PartitionColumn> {
+fn partition_from_path(path: &Path) -> Vec<PartitionColumn> {
     let decode = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut columns = Vec::new();
@@ -241,8 +241,8 @@ fn partition_of_path(path: &Path) -> Vec<PartitionColumn> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::import::csv::CsvDialect;
     use crate::import::object_reader::ObjectReader;
-    use crate::import::table::Dialect;
     use serde_json::{Value, json};
 
     fn folder_of(files: &[(&str, &str)]) -> tempfile::TempDir {
@@ -264,13 +264,13 @@ mod tests {
             ("type=view/.part.json.crc", "x"),
             ("type=view/part.csv", "user\nbob\n"),
         ]);
-        for paths in [vec![folder.path().to_owned()], entries(folder.path()).unwrap()] {
-            let found = find(&paths).unwrap();
+        for paths in [vec![folder.path().to_owned()], list_entries(folder.path()).unwrap()] {
+            let found = find_files(&paths).unwrap();
             assert!(found.notes.concat().contains("_SUCCESS"), "{found:?}");
             let [json, csv] = &found.inputs[..] else { panic!("{found:?}") };
             let object = ObjectReader::open(json).unwrap().next_object().unwrap().unwrap().record.unwrap();
             assert_eq!(Value::Object(object), json!({ "user": "ada", "type": "add to cart", "day": null }));
-            let mut records = Dialect::default().records(csv).unwrap();
+            let mut records = CsvDialect::default().open_records(csv).unwrap();
             let lines = std::iter::from_fn(|| records.next_record().unwrap()).map(|record| record.fields.unwrap());
             assert_eq!(lines.collect::<Vec<_>>(), [["user", "type"], ["bob", "view"]]);
         }
@@ -281,7 +281,7 @@ mod tests {
         for (marker, format) in [("metadata/v1.metadata.json", "Iceberg"), (".hoodie/hoodie.properties", "Hudi")] {
             let folder = folder_of(&[(marker, "{}"), ("data/part.parquet", "PAR1")]);
             for path in ["", "data", "data/part.parquet"] {
-                let failure = find(&[folder.path().join(path)]).unwrap_err();
+                let failure = find_files(&[folder.path().join(path)]).unwrap_err();
                 assert!(failure.to_string().contains(format), "{failure}");
             }
         }

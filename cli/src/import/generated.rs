@@ -1,36 +1,36 @@
 //! The generator as a source: what `docent generate` writes, without files in between.
 
-use crate::failure::Result;
-use crate::generate::events::Events;
-use crate::generate::world::World;
-use crate::import::row::{ImportRecord, Row, Source};
-use crate::import::things::EVERYTHING;
+use crate::error::Result;
+use crate::generate::dataset::SyntheticDataset;
+use crate::generate::events::EventGenerator;
+use crate::import::entities::FULL_CONSENT;
+use crate::import::row::{ImportRecord, ImportSource, SourceRow};
 use docent_proto::v1::{Event, Item, Profile, User};
 use std::sync::Arc;
 
-const NAME: &str = "generated";
+const SOURCE_NAME: &str = "generated";
 
 /// An import source of synthetic events.
-pub struct GeneratedEvents {
-    events: Events,
+pub struct GeneratedEventSource {
+    events: EventGenerator,
     total: u64,
 }
 
-impl GeneratedEvents {
+impl GeneratedEventSource {
     /// All events of a world.
-    pub fn new(world: Arc<World>) -> GeneratedEvents {
-        GeneratedEvents { total: world.settings().events, events: Events::new(world) }
+    pub fn new(world: Arc<SyntheticDataset>) -> GeneratedEventSource {
+        GeneratedEventSource { total: world.settings().events, events: EventGenerator::new(world) }
     }
 }
 
-impl Source for GeneratedEvents {
+impl ImportSource for GeneratedEventSource {
     type Record = Event;
 
     fn name(&self) -> &str {
-        NAME
+        SOURCE_NAME
     }
 
-    fn total(&self) -> u64 {
+    fn total_size(&self) -> u64 {
         self.total
     }
 
@@ -38,42 +38,42 @@ impl Source for GeneratedEvents {
         self.events.position()
     }
 
-    fn next_row(&mut self) -> Result<Option<Row<Event>>> {
-        Ok(self.events.next().map(|event| Row { line: self.events.position(), record: Ok(event) }))
+    fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
+        Ok(self.events.next().map(|event| SourceRow { line: self.events.position(), record: Ok(event) }))
     }
 }
 
 /// Generated items or users, by number.
-pub struct GeneratedThings<T> {
-    world: Arc<World>,
-    make: fn(&World, u64) -> T,
+pub struct GeneratedEntitySource<T> {
+    dataset: Arc<SyntheticDataset>,
+    generate: fn(&SyntheticDataset, u64) -> T,
     next: u64,
     total: u64,
 }
 
 /// An import source of the world's items.
-pub fn items(world: Arc<World>) -> GeneratedThings<Item> {
-    let make = |world: &World, n: u64| world.item(u32::try_from(n).expect("at most 20 million items"));
-    GeneratedThings { total: world.settings().items, world, make, next: 0 }
+pub fn item_source(world: Arc<SyntheticDataset>) -> GeneratedEntitySource<Item> {
+    let make = |world: &SyntheticDataset, n: u64| world.item(u32::try_from(n).expect("at most 20 million items"));
+    GeneratedEntitySource { total: world.settings().items, dataset: world, generate: make, next: 0 }
 }
 
 /// An import source of the world's users.
-pub fn users(world: Arc<World>) -> GeneratedThings<User> {
-    let make = |world: &World, n: u64| {
+pub fn user_source(world: Arc<SyntheticDataset>) -> GeneratedEntitySource<User> {
+    let make = |world: &SyntheticDataset, n: u64| {
         let Profile { user_id, attributes } = world.profile(n);
-        User { user_id, attributes, consent: Some(EVERYTHING), ..User::default() }
+        User { user_id, attributes, consent: Some(FULL_CONSENT), ..User::default() }
     };
-    GeneratedThings { total: world.settings().users, world, make, next: 0 }
+    GeneratedEntitySource { total: world.settings().users, dataset: world, generate: make, next: 0 }
 }
 
-impl<T: ImportRecord> Source for GeneratedThings<T> {
+impl<T: ImportRecord> ImportSource for GeneratedEntitySource<T> {
     type Record = T;
 
     fn name(&self) -> &str {
-        NAME
+        SOURCE_NAME
     }
 
-    fn total(&self) -> u64 {
+    fn total_size(&self) -> u64 {
         self.total
     }
 
@@ -81,12 +81,12 @@ impl<T: ImportRecord> Source for GeneratedThings<T> {
         self.next
     }
 
-    fn next_row(&mut self) -> Result<Option<Row<T>>> {
+    fn next_row(&mut self) -> Result<Option<SourceRow<T>>> {
         if self.next == self.total {
             return Ok(None);
         }
-        let thing = (self.make)(&self.world, self.next);
+        let thing = (self.generate)(&self.dataset, self.next);
         self.next += 1;
-        Ok(Some(Row { line: self.next, record: Ok(thing) }))
+        Ok(Some(SourceRow { line: self.next, record: Ok(thing) }))
     }
 }

@@ -1,33 +1,33 @@
 //! Lines of a file of any size in bounded memory: LF or CRLF, an optional byte order mark, UTF-8.
 
-use crate::import::row::Reason;
+use crate::import::row::RejectReason;
 use std::collections::VecDeque;
 use std::io::{BufRead, Read};
 
 /// Bytes of one line, so that a binary file does not fill the memory. The longest line of an export fits: a user with the
 /// most blocks, attributes and merged ids, every character escaped, has 18 MB.
-pub const LINE_BYTES_MAX: usize = 20 << 20;
+pub const MAX_LINE_BYTES: usize = 20 << 20;
 
 /// One line without its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct InputLine {
     /// Its number, from 1.
     pub number: u64,
     /// Its bytes; cut where `is_too_long`.
     pub bytes: Vec<u8>,
-    /// Longer than [`LINE_BYTES_MAX`]; the rest was skipped.
+    /// Longer than [`MAX_LINE_BYTES`]; the rest was skipped.
     pub is_too_long: bool,
 }
 
-impl Line {
+impl InputLine {
     /// The text, or why it is none.
-    pub fn text(&self) -> Result<&str, Reason> {
+    pub fn text(&self) -> Result<&str, RejectReason> {
         if self.is_too_long {
-            return Err(Reason::of_line(format!("the line is longer than {LINE_BYTES_MAX} bytes")));
+            return Err(RejectReason::for_line(format!("the line is longer than {MAX_LINE_BYTES} bytes")));
         }
         std::str::from_utf8(&self.bytes).map_err(|error| {
             let at = error.valid_up_to() + 1;
-            Reason::of_line(format!(
+            RejectReason::for_line(format!(
                 "invalid UTF-8 at byte {at} of the line; give the file's encoding with --encoding, such as latin1"
             ))
         })
@@ -40,70 +40,70 @@ impl Line {
 }
 
 /// An iterator over lines that can take some back.
-pub struct Lines {
+pub struct LineReader {
     input: Box<dyn BufRead + Send>,
-    number: u64,
-    returned: VecDeque<Line>,
+    line_number: u64,
+    lookahead: VecDeque<InputLine>,
 }
 
-impl Lines {
+impl LineReader {
     /// Lines of `input`.
-    pub fn new(input: Box<dyn BufRead + Send>) -> Lines {
-        Lines { input, number: 0, returned: VecDeque::new() }
+    pub fn new(input: Box<dyn BufRead + Send>) -> LineReader {
+        LineReader { input, line_number: 0, lookahead: VecDeque::new() }
     }
 
     /// Puts lines back, to be read again in their order.
-    pub fn give_back(&mut self, lines: impl DoubleEndedIterator<Item = Line>) {
+    pub fn push_back_lines(&mut self, lines: impl DoubleEndedIterator<Item = InputLine>) {
         for line in lines.rev() {
-            self.returned.push_front(line);
+            self.lookahead.push_front(line);
         }
     }
 
     /// The next line.
-    pub fn next_line(&mut self) -> std::io::Result<Option<Line>> {
-        if let Some(line) = self.returned.pop_front() {
+    pub fn next_line(&mut self) -> std::io::Result<Option<InputLine>> {
+        if let Some(line) = self.lookahead.pop_front() {
             return Ok(Some(line));
         }
         self.read_line()
     }
 
     /// Returns the line that is `skipped` lines after the next one, without consuming any.
-    pub fn peek(&mut self, skipped: usize) -> std::io::Result<Option<&Line>> {
-        while self.returned.len() <= skipped {
+    pub fn peek(&mut self, skipped: usize) -> std::io::Result<Option<&InputLine>> {
+        while self.lookahead.len() <= skipped {
             let Some(line) = self.read_line()? else { break };
-            self.returned.push_back(line);
+            self.lookahead.push_back(line);
         }
-        Ok(self.returned.get(skipped))
+        Ok(self.lookahead.get(skipped))
     }
 
     /// The bytes of the next `count` lines that have been peeked at, with their line breaks.
     pub fn peeked_bytes(&self, count: usize) -> usize {
-        self.returned.iter().take(count).map(|line| line.bytes.len() + 1).sum()
+        self.lookahead.iter().take(count).map(|line| line.bytes.len() + 1).sum()
     }
 
-    fn read_line(&mut self) -> std::io::Result<Option<Line>> {
+    fn read_line(&mut self) -> std::io::Result<Option<InputLine>> {
         let mut bytes = Vec::new();
-        let read = Read::by_ref(&mut self.input).take(LINE_BYTES_MAX as u64 + 2).read_until(b'\n', &mut bytes)?;
+        let read = Read::by_ref(&mut self.input).take(MAX_LINE_BYTES as u64 + 2).read_until(b'\n', &mut bytes)?;
         if read == 0 {
             return Ok(None);
         }
-        self.number += 1;
+        self.line_number += 1;
         if bytes.last() == Some(&b'\n') {
             bytes.pop();
-        } else if read > LINE_BYTES_MAX {
+        } else if read > MAX_LINE_BYTES {
             self.skip_line()?;
         }
         if bytes.last() == Some(&b'\r') {
             bytes.pop();
         }
-        if self.number == 1 && bytes.starts_with(b"\xef\xbb\xbf") {
+        if self.line_number == 1 && bytes.starts_with(b"\xef\xbb\xbf") {
             bytes.drain(..3);
         }
-        let is_too_long = bytes.len() > LINE_BYTES_MAX;
+        let is_too_long = bytes.len() > MAX_LINE_BYTES;
         if is_too_long {
             bytes.truncate(64);
         }
-        Ok(Some(Line { number: self.number, bytes, is_too_long }))
+        Ok(Some(InputLine { number: self.line_number, bytes, is_too_long }))
     }
 
     fn skip_line(&mut self) -> std::io::Result<()> {
@@ -124,8 +124,8 @@ mod tests {
     use super::*;
     use std::io::Cursor;
 
-    fn lines(bytes: &[u8]) -> Vec<Line> {
-        let mut lines = Lines::new(Box::new(Cursor::new(bytes.to_vec())));
+    fn lines(bytes: &[u8]) -> Vec<InputLine> {
+        let mut lines = LineReader::new(Box::new(Cursor::new(bytes.to_vec())));
         std::iter::from_fn(|| lines.next_line().unwrap()).collect()
     }
 
@@ -147,12 +147,12 @@ mod tests {
 
     #[test]
     fn an_endless_line_is_skipped_not_held() {
-        let mut bytes = vec![b'x'; LINE_BYTES_MAX + 100_000];
+        let mut bytes = vec![b'x'; MAX_LINE_BYTES + 100_000];
         bytes.extend_from_slice(b"\nnext\n");
         let got = lines(&bytes);
         assert!(got[0].is_too_long && got[0].bytes.len() == 64);
         assert_eq!((got[1].number, got[1].bytes.as_slice(), got.len()), (2, &b"next"[..], 2));
-        let exact = vec![b'x'; LINE_BYTES_MAX];
+        let exact = vec![b'x'; MAX_LINE_BYTES];
         assert!(!lines(&exact)[0].is_too_long);
     }
 }

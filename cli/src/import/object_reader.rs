@@ -1,20 +1,20 @@
 //! Reads a file of JSON lines or a Parquet file as a sequence of JSON objects.
 
-use crate::failure::{Failure, Result};
-use crate::import::file::Input;
-use crate::import::lines::Lines;
+use crate::error::{CliError, Result};
+use crate::import::file::InputFile;
+use crate::import::lines::LineReader;
 use crate::import::parquet::ParquetRows;
-use crate::import::row::Row;
-use crate::json::read::{self, Object};
+use crate::import::row::SourceRow;
+use crate::json::read::{self, JsonObject};
 
 /// The objects of one file, each with the file's partition columns added.
 pub struct ObjectReader {
-    input: Input,
+    input: InputFile,
     format: ObjectFormat,
 }
 
 enum ObjectFormat {
-    JsonLines(Lines),
+    JsonLines(LineReader),
     Parquet(ParquetRows),
 }
 
@@ -23,7 +23,7 @@ impl ObjectReader {
     ///
     /// # Errors
     /// The file cannot be opened, or is a Parquet file that is damaged or not supported.
-    pub fn open(input: &Input) -> Result<ObjectReader> {
+    pub fn open(input: &InputFile) -> Result<ObjectReader> {
         let format = if input.is_parquet() {
             ObjectFormat::Parquet(ParquetRows::open(input.path())?)
         } else {
@@ -36,17 +36,17 @@ impl ObjectReader {
     ///
     /// # Errors
     /// The rest of the file cannot be read.
-    pub fn next_object(&mut self) -> Result<Option<Row<Object>>> {
+    pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
             ObjectFormat::JsonLines(lines) => next_json_line(lines)
-                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", self.input.name())))?,
+                .map_err(|error| CliError::failed(format!("cannot read {}: {error}", self.input.name())))?,
             ObjectFormat::Parquet(rows) => {
                 let row = rows.next_row()?;
-                self.input.set_position(rows.progress(self.input.bytes()));
+                self.input.set_position(rows.progress(self.input.size_bytes()));
                 row
             }
         };
-        if let Some(Row { record: Ok(object), .. }) = &mut row {
+        if let Some(SourceRow { record: Ok(object), .. }) = &mut row {
             for column in self.input.partition() {
                 object.entry(&column.name).or_insert_with(|| column.value.clone().into());
             }
@@ -55,11 +55,11 @@ impl ObjectReader {
     }
 }
 
-fn next_json_line(lines: &mut Lines) -> std::io::Result<Option<Row<Object>>> {
+fn next_json_line(lines: &mut LineReader) -> std::io::Result<Option<SourceRow<JsonObject>>> {
     while let Some(line) = lines.next_line()? {
         if !line.is_blank() {
-            let record = line.text().and_then(|text| read::object(text.as_bytes()));
-            return Ok(Some(Row { line: line.number, record }));
+            let record = line.text().and_then(|text| read::parse_object(text.as_bytes()));
+            return Ok(Some(SourceRow { line: line.number, record }));
         }
     }
     Ok(None)

@@ -9,9 +9,9 @@ mod pages;
 pub(super) mod tests;
 mod values;
 
-use crate::failure::{Failure, Result};
-use crate::import::row::{Reason, Row};
-use crate::json::read::Object;
+use crate::error::{CliError, Result};
+use crate::import::row::{RejectReason, SourceRow};
+use crate::json::read::JsonObject;
 use assemble::{ColumnCursor, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
 use parquet::basic::Compression;
@@ -23,7 +23,7 @@ use std::path::Path;
 pub(super) use values::unreadable_reason;
 
 /// A row, or the reason why this row alone cannot be imported.
-type RowResult = Result<Object, Reason>;
+type RowResult = Result<JsonObject, RejectReason>;
 
 /// Decodes the rows of a file. [`ParquetRows`] does not trust it to deliver all of them.
 trait RowDecoder: Send {
@@ -41,28 +41,28 @@ pub(super) struct ParquetRows {
 impl ParquetRows {
     /// Reads the footer, and checks that the schema and the compression are supported.
     pub(super) fn open(path: &Path) -> Result<ParquetRows> {
-        ParquetRows::open_within(path, PageLimits::default())
+        ParquetRows::open_with_limits(path, PageLimits::default())
     }
 
-    fn open_within(path: &Path, limits: PageLimits) -> Result<ParquetRows> {
+    fn open_with_limits(path: &Path, limits: PageLimits) -> Result<ParquetRows> {
         let name = path.display().to_string();
-        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|why| unreadable(&name, &why))?;
+        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|why| read_error(&name, &why))?;
         let row_count = u64::try_from(decoder.file.metadata().file_metadata().num_rows()).unwrap_or(0);
         Ok(ParquetRows { name, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
 
     /// Returns the next row; rows are numbered from 1.
-    pub(super) fn next_row(&mut self) -> Result<Option<Row<Object>>> {
+    pub(super) fn next_row(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let cause = match catch_panic(|| self.decoder.next_row()) {
             Ok(Some(record)) => {
                 self.rows_read += 1;
-                return Ok(Some(Row { line: self.rows_read, record }));
+                return Ok(Some(SourceRow { line: self.rows_read, record }));
             }
             Ok(None) if self.rows_read >= self.row_count => return Ok(None),
             Ok(None) => String::new(),
             Err(why) => format!(": {why}"),
         };
-        Err(unreadable(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
+        Err(read_error(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
     }
 
     /// Scales `total` by the share of the rows that have been read.
@@ -72,8 +72,8 @@ impl ParquetRows {
     }
 }
 
-fn unreadable(name: &str, why: &str) -> Failure {
-    Failure::failed(format!("{name} cannot be read as a parquet file: {why}"))
+fn read_error(name: &str, why: &str) -> CliError {
+    CliError::failed(format!("{name} cannot be read as a parquet file: {why}"))
 }
 
 /// Runs library code on outside input. After an error the caller never uses the decoder again.
@@ -112,7 +112,7 @@ impl FileDecoder {
             let message = format!("it is compressed with {codec}; write it with snappy, zstd, gzip or no compression");
             return Err(ParquetError::General(message));
         }
-        let shape = RowShape::of_schema(file.metadata().file_metadata().schema())?;
+        let shape = RowShape::from_schema(file.metadata().file_metadata().schema())?;
         let memory = PageMemory::new(limits);
         Ok(FileDecoder { file, shape, limits, next_group: 0, rows_left_in_group: 0, columns: Vec::new(), memory })
     }

@@ -1,87 +1,87 @@
 //! Items of a table with a line a property, such as `timestamp,itemid,property,value`: an item has the newest value of each.
 
-use crate::failure::{Failure, Result};
-use crate::import::columns::{self, Columns};
-use crate::import::file::Input;
-use crate::import::records::{self, Record, Records};
-use crate::import::remarks::Remarks;
-use crate::import::row::{Reason, Row, Source, Update};
-use crate::import::things::{self, Reading, TableRow};
+use crate::error::{CliError, Result};
+use crate::import::columns::{self, ColumnMapping};
+use crate::import::entities::{self, EntityReadOptions, TableRow};
+use crate::import::file::InputFile;
+use crate::import::records::{self, DelimitedReader, DelimitedRecord};
+use crate::import::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
+use crate::import::warnings::ImportWarnings;
 use docent_proto::v1::Item;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
 /// Bytes of properties that are held at a time. Of a larger table the items are read in parts, and the file once for each.
-const HELD_BYTES_MAX: usize = 256 << 20;
+const MAX_BUFFERED_BYTES: usize = 256 << 20;
 /// Memory overhead per property, excluding its strings.
 const ENTRY_BYTES: usize = 100;
 /// Memory overhead per item, excluding its id: its place in the table, and the first node of its map.
 const ITEM_BYTES: usize = 900;
 /// Bytes of one item's properties, several times what a valid item can have.
-const ITEM_BYTES_MAX: usize = 1 << 20;
+const MAX_ITEM_BYTES: usize = 1 << 20;
 
 /// Items of one or several files.
-pub struct Properties {
+pub struct PropertyTableSource {
     name: String,
-    tables: Vec<(Input, Columns)>,
-    reading: Reading,
+    tables: Vec<(InputFile, ColumnMapping)>,
+    options: EntityReadOptions,
     hasher: RandomState,
     /// Parts of the items that wait for their turn.
-    parts: Vec<Part>,
-    pass: Option<Pass>,
-    gathered: std::vec::IntoIter<(String, Gathered)>,
-    remarks: Remarks,
+    pending_ranges: Vec<ItemHashRange>,
+    pass: Option<TablePass>,
+    ready_items: std::vec::IntoIter<(String, ItemProperties)>,
+    warnings: ImportWarnings,
     /// Properties that `--map` names and that did not come yet.
-    awaited: BTreeSet<String>,
-    held_bytes_max: usize,
+    unseen_mapped_properties: BTreeSet<String>,
+    max_buffered_bytes: usize,
 }
 
 /// Items whose hashes end in the same `bits` bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Part {
+struct ItemHashRange {
     bits: u32,
-    end: u64,
+    suffix: u64,
 }
 
-impl Part {
-    const ALL: Part = Part { bits: 0, end: 0 };
+impl ItemHashRange {
+    const ALL: ItemHashRange = ItemHashRange { bits: 0, suffix: 0 };
 
-    fn has(self, hash: u64) -> bool {
-        hash & ((1 << self.bits) - 1) == self.end
+    fn contains(self, hash: u64) -> bool {
+        hash & ((1 << self.bits) - 1) == self.suffix
     }
 
     /// Keeps one half, and gives the other.
-    fn halve(&mut self) -> Part {
-        let other = Part { bits: self.bits + 1, end: self.end | 1 << self.bits };
+    fn split_off_half(&mut self) -> ItemHashRange {
+        let other = ItemHashRange { bits: self.bits + 1, suffix: self.suffix | 1 << self.bits };
         self.bits += 1;
         other
     }
 }
 
 /// One reading of the files.
-struct Pass {
-    part: Part,
+struct TablePass {
+    range: ItemHashRange,
     /// The index of the file being read.
-    file: usize,
-    records: Records,
-    items: HashMap<String, Gathered>,
-    held_bytes: usize,
+    file_index: usize,
+    records: DelimitedReader,
+    items: HashMap<String, ItemProperties>,
+    buffered_bytes: usize,
 }
 
 /// The properties read so far for one item.
-struct Gathered {
+struct ItemProperties {
     /// The first of them.
     line: u64,
     /// By name: when it was said, if there is a time, and the value.
     properties: BTreeMap<String, (Option<i64>, String)>,
     /// The memory of `properties`.
     bytes: usize,
-    /// Set once `bytes` has exceeded [`ITEM_BYTES_MAX`]. The properties are then dropped, and the item is rejected.
+    /// Set once `bytes` has exceeded [`MAX_ITEM_BYTES`]. The properties are then dropped, and the item is rejected.
     is_too_large: bool,
 }
 
-impl Gathered {
+impl ItemProperties {
     /// Keeps the newest value of a property.
     fn set(&mut self, property: String, at: Option<i64>, value: String) {
         match self.properties.entry(property) {
@@ -95,7 +95,7 @@ impl Gathered {
             }
             Entry::Occupied(_) => {}
         }
-        self.is_too_large |= self.bytes > ITEM_BYTES_MAX;
+        self.is_too_large |= self.bytes > MAX_ITEM_BYTES;
         if self.is_too_large {
             self.properties.clear();
             self.bytes = 0;
@@ -104,23 +104,23 @@ impl Gathered {
 }
 
 /// One line: item, property, time and value.
-type Said = (String, String, Option<i64>, String);
+type PropertyLine = (String, String, Option<i64>, String);
 
-impl Properties {
+impl PropertyTableSource {
     /// The columns of a table that has nothing but items, names of properties, values and perhaps times, by its header or by `--map`; nothing for
     /// others.
     ///
     /// # Errors
     /// The file cannot be read, or a mapped column is not there.
-    pub fn columns(input: &Input, reading: &Reading) -> Result<Option<Columns>> {
+    pub fn detect_columns(input: &InputFile, reading: &EntityReadOptions) -> Result<Option<ColumnMapping>> {
         let mut dialect = reading.dialect.clone();
-        let of_items: Vec<_> = dialect.map.iter().filter(|mapped| !is_of_table(mapped)).cloned().collect();
-        dialect.map.retain(is_of_table);
+        let of_items: Vec<_> = dialect.map.iter().filter(|mapped| !is_table_column(mapped)).cloned().collect();
+        dialect.map.retain(is_table_column);
         let is_asked_for = dialect.map.iter().any(|(field, _)| field == "property");
-        let mut records = dialect.records(input)?;
-        match dialect.columns(input, &mut records, &columns::PROPERTY, &columns::PROPERTY_REQUIRED) {
-            Ok(table) if is_asked_for || table.others().is_empty() => {
-                columns::check_map(&of_items, &columns::ITEM)?;
+        let mut records = dialect.open_records(input)?;
+        match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &columns::REQUIRED_PROPERTY_FIELDS) {
+            Ok(table) if is_asked_for || table.unmapped_columns().is_empty() => {
+                columns::check_map(&of_items, &columns::ITEM_FIELDS)?;
                 Ok(Some(table))
             }
             Err(failure) if is_asked_for => Err(failure),
@@ -129,122 +129,131 @@ impl Properties {
     }
 
     /// The items of all these tables together.
-    pub fn new(tables: Vec<(Input, Columns)>, mut reading: Reading) -> Properties {
-        reading.dialect.map.retain(|mapped| !is_of_table(mapped));
+    pub fn new(tables: Vec<(InputFile, ColumnMapping)>, mut reading: EntityReadOptions) -> PropertyTableSource {
+        reading.dialect.map.retain(|mapped| !is_table_column(mapped));
         let awaited = reading.dialect.map.iter().map(|(_, property)| property.clone()).collect();
-        Properties {
+        PropertyTableSource {
             name: tables.iter().map(|(input, _)| input.name()).collect::<Vec<_>>().join(", "),
             tables,
-            reading,
+            options: reading,
             hasher: RandomState::new(),
-            parts: vec![Part::ALL],
+            pending_ranges: vec![ItemHashRange::ALL],
             pass: None,
-            gathered: Vec::new().into_iter(),
-            remarks: Remarks::default(),
-            awaited,
-            held_bytes_max: HELD_BYTES_MAX,
+            ready_items: Vec::new().into_iter(),
+            warnings: ImportWarnings::default(),
+            unseen_mapped_properties: awaited,
+            max_buffered_bytes: MAX_BUFFERED_BYTES,
         }
     }
 
-    fn records(&self, file: usize) -> Result<Records> {
+    fn open_records(&self, file: usize) -> Result<DelimitedReader> {
         let (input, _) = &self.tables[file];
-        let mut records = self.reading.dialect.records(input)?;
-        if self.reading.dialect.has_header {
-            records::header(&mut records, input.name())?;
+        let mut records = self.options.dialect.open_records(input)?;
+        if self.options.dialect.has_header {
+            records::read_header(&mut records, input.name())?;
         }
         Ok(records)
     }
 
     /// The next line of all files.
-    fn next_record(&self, pass: &mut Pass) -> Result<Option<Record>> {
+    fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
         loop {
-            let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", self.name));
+            let unreadable = |error| CliError::failed(format!("cannot read {}: {error}", self.name));
             if let Some(record) = pass.records.next_record().map_err(unreadable)? {
                 return Ok(Some(record));
             }
-            if pass.file + 1 == self.tables.len() {
+            if pass.file_index + 1 == self.tables.len() {
                 return Ok(None);
             }
-            pass.file += 1;
-            pass.records = self.records(pass.file)?;
+            pass.file_index += 1;
+            pass.records = self.open_records(pass.file_index)?;
         }
     }
 
-    fn said(&self, file: usize, fields: &[String]) -> Result<Said, Reason> {
+    fn parse_line(&self, file: usize, fields: &[String]) -> Result<PropertyLine, RejectReason> {
         let (_, table) = &self.tables[file];
-        let text = |field: &str| table.get(fields, field).unwrap_or_default().to_owned();
-        let at = match table.get(fields, "timestamp") {
+        let text = |field: &str| table.cell(fields, field).unwrap_or_default().to_owned();
+        let at = match table.cell(fields, "timestamp") {
             None => None,
-            Some(text) => Some(self.reading.times.parse(text).map_err(|why| Reason::of("timestamp", why))?),
+            Some(text) => Some(
+                self.options.timestamp_parser.parse(text).map_err(|why| RejectReason::for_field("timestamp", why))?,
+            ),
         };
         let (item, property) = (text("item_id"), text("property"));
         match (item.is_empty(), property.is_empty()) {
-            (true, _) => Err(Reason::of("item_id", "is empty")),
-            (_, true) => Err(Reason::of("property", "is empty")),
+            (true, _) => Err(RejectReason::for_field("item_id", "is empty")),
+            (_, true) => Err(RejectReason::for_field("property", "is empty")),
             _ => Ok((item, property, at, text("value"))),
         }
     }
 
     /// Takes in what a line says, and puts half of the items off where there is no room.
-    fn gather(&mut self, pass: &mut Pass, line: u64, (item, property, at, value): Said) {
-        if !pass.part.has(self.hasher.hash_one(&item)) {
+    fn buffer_property(&mut self, pass: &mut TablePass, line: u64, (item, property, at, value): PropertyLine) {
+        if !pass.range.contains(self.hasher.hash_one(&item)) {
             return;
         }
         if !pass.items.contains_key(&item) {
-            pass.held_bytes += ITEM_BYTES + item.len();
+            pass.buffered_bytes += ITEM_BYTES + item.len();
         }
-        let new = || Gathered { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false };
+        let new = || ItemProperties { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false };
         let known = pass.items.entry(item).or_insert_with(new);
-        pass.held_bytes -= known.bytes;
+        pass.buffered_bytes -= known.bytes;
         known.set(property, at, value);
-        pass.held_bytes += known.bytes;
-        if pass.held_bytes > self.held_bytes_max && pass.items.len() > 1 && pass.part.bits < 32 {
-            self.parts.push(pass.part.halve());
-            pass.items.retain(|item, _| pass.part.has(self.hasher.hash_one(item)));
-            pass.held_bytes = pass.items.iter().map(|(id, item)| ITEM_BYTES + id.len() + item.bytes).sum();
+        pass.buffered_bytes += known.bytes;
+        if pass.buffered_bytes > self.max_buffered_bytes && pass.items.len() > 1 && pass.range.bits < 32 {
+            self.pending_ranges.push(pass.range.split_off_half());
+            pass.items.retain(|item, _| pass.range.contains(self.hasher.hash_one(item)));
+            pass.buffered_bytes = pass.items.iter().map(|(id, item)| ITEM_BYTES + id.len() + item.bytes).sum();
         }
     }
 
     /// An item as if it stood in a line of its own, with its properties for columns.
-    fn item(&self, id: String, gathered: Gathered) -> Result<Update<Item>, Reason> {
+    fn build_item(&self, id: String, gathered: ItemProperties) -> Result<EntityUpdate<Item>, RejectReason> {
         if gathered.is_too_large {
-            return Err(Reason::of_line(format!("the item's properties take more than {ITEM_BYTES_MAX} bytes")));
+            return Err(RejectReason::for_line(format!("the item's properties take more than {MAX_ITEM_BYTES} bytes")));
         }
         let (names, fields): (Vec<String>, Vec<String>) =
             gathered.properties.into_iter().map(|(name, (_, value))| (name, value)).unzip();
-        let map: Vec<_> = self.reading.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
-        let columns = Columns::of_header(&self.name, &names, &columns::ITEM, &[], &map)
-            .map_err(|failure| Reason::of_line(failure.to_string()))?;
-        let others = &columns.others();
-        let row =
-            TableRow { columns: &columns, others, fields: &fields, times: &self.reading.times, remarks: &self.remarks };
-        let mut update = things::item_of_record(&row)?;
+        let map: Vec<_> = self.options.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
+        let columns = ColumnMapping::from_header(&self.name, &names, &columns::ITEM_FIELDS, &[], &map)
+            .map_err(|failure| RejectReason::for_line(failure.to_string()))?;
+        let others = &columns.unmapped_columns();
+        let row = TableRow {
+            columns: &columns,
+            attribute_columns: others,
+            fields: &fields,
+            timestamp_parser: &self.options.timestamp_parser,
+            warnings: &self.warnings,
+        };
+        let mut update = entities::item_from_row(&row)?;
         update.record.item_id = id;
         update.check_removals()?;
-        let (_, remark) = things::item_id(&update.record)?;
-        remark.into_iter().for_each(|remark| self.remarks.note(remark));
+        let (_, remark) = entities::validate_item(&update.record)?;
+        remark.into_iter().for_each(|remark| self.warnings.record(remark));
         Ok(update)
     }
 }
 
-impl Source for Properties {
-    type Record = Update<Item>;
+impl ImportSource for PropertyTableSource {
+    type Record = EntityUpdate<Item>;
 
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn total(&self) -> u64 {
-        self.tables.iter().map(|(input, _)| input.bytes()).sum()
+    fn total_size(&self) -> u64 {
+        self.tables.iter().map(|(input, _)| input.size_bytes()).sum()
     }
 
     fn position(&self) -> u64 {
         self.tables.iter().map(|(input, _)| input.position()).sum()
     }
 
-    fn plan(&self) -> Vec<String> {
-        let columns =
-            self.tables.iter().map(|(input, table)| format!("{}: {}", input.name(), columns::tell(&table.fields())));
+    fn plan_notes(&self) -> Vec<String> {
+        let columns = self
+            .tables
+            .iter()
+            .map(|(input, table)| format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
         let name = &self.name;
         let told = format!(
             "{name}: a line is one property: an item that stands in several lines has the newest value of each"
@@ -252,42 +261,46 @@ impl Source for Properties {
         columns.chain([told]).collect()
     }
 
-    fn remarks(&self) -> Remarks {
-        self.remarks.clone()
+    fn warnings(&self) -> ImportWarnings {
+        self.warnings.clone()
     }
 
-    fn next_row(&mut self) -> Result<Option<Row<Update<Item>>>> {
+    fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<Item>>>> {
         loop {
-            if let Some((id, gathered)) = self.gathered.next() {
-                return Ok(Some(Row { line: gathered.line, record: self.item(id, gathered) }));
+            if let Some((id, gathered)) = self.ready_items.next() {
+                return Ok(Some(SourceRow { line: gathered.line, record: self.build_item(id, gathered) }));
             }
             let mut pass = match self.pass.take() {
                 Some(pass) => pass,
-                None => match self.parts.pop() {
-                    Some(part) => {
-                        Pass { part, file: 0, records: self.records(0)?, items: HashMap::new(), held_bytes: 0 }
-                    }
+                None => match self.pending_ranges.pop() {
+                    Some(part) => TablePass {
+                        range: part,
+                        file_index: 0,
+                        records: self.open_records(0)?,
+                        items: HashMap::new(),
+                        buffered_bytes: 0,
+                    },
                     None => return Ok(None),
                 },
             };
-            let Some(Record { line, fields }) = self.next_record(&mut pass)? else {
-                for property in std::mem::take(&mut self.awaited) {
-                    self.remarks.note(format!("--map names the property {property:?}, and no line has it"));
+            let Some(DelimitedRecord { line, fields }) = self.next_record(&mut pass)? else {
+                for property in std::mem::take(&mut self.unseen_mapped_properties) {
+                    self.warnings.record(format!("--map names the property {property:?}, and no line has it"));
                 }
                 let mut items: Vec<_> = pass.items.into_iter().collect();
                 items.sort_unstable_by_key(|(_, gathered)| gathered.line);
-                self.gathered = items.into_iter();
+                self.ready_items = items.into_iter();
                 continue;
             };
             // The first part is the one whose bits are all 0: it tells of bad lines, for all.
-            let is_first = pass.part.end == 0;
-            let refused = match fields.and_then(|fields| self.said(pass.file, &fields)) {
+            let is_first = pass.range.suffix == 0;
+            let refused = match fields.and_then(|fields| self.parse_line(pass.file_index, &fields)) {
                 Ok(said) => {
-                    self.awaited.remove(&said.1);
-                    self.gather(&mut pass, line, said);
+                    self.unseen_mapped_properties.remove(&said.1);
+                    self.buffer_property(&mut pass, line, said);
                     None
                 }
-                Err(reason) => is_first.then_some(Row { line, record: Err(reason) }),
+                Err(reason) => is_first.then_some(SourceRow { line, record: Err(reason) }),
             };
             self.pass = Some(pass);
             if refused.is_some() {
@@ -298,34 +311,34 @@ impl Source for Properties {
 }
 
 /// Whether a pair of `--map` names a column of the table, and no field of its items.
-fn is_of_table((field, _): &(String, String)) -> bool {
-    columns::PROPERTY.iter().any(|(name, _)| name == field)
+fn is_table_column((field, _): &(String, String)) -> bool {
+    columns::PROPERTY_FIELDS.iter().any(|(name, _)| name == field)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn open(text: &str, map: &[(&str, &str)]) -> (tempfile::TempDir, Option<Properties>) {
+    fn open(text: &str, map: &[(&str, &str)]) -> (tempfile::TempDir, Option<PropertyTableSource>) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("properties.csv");
         std::fs::write(&path, text).unwrap();
-        let mut reading = Reading::default();
+        let mut reading = EntityReadOptions::default();
         reading.dialect.map = map.iter().map(|(field, name)| ((*field).to_owned(), (*name).to_owned())).collect();
-        let input = Input::open(&path).unwrap();
-        let table = Properties::columns(&input, &reading).unwrap();
-        let opened = table.map(|table| Properties::new(vec![(input, table)], reading));
+        let input = InputFile::open(&path).unwrap();
+        let table = PropertyTableSource::detect_columns(&input, &reading).unwrap();
+        let opened = table.map(|table| PropertyTableSource::new(vec![(input, table)], reading));
         (dir, opened)
     }
 
-    fn all(mut properties: Properties) -> Vec<Row<Item>> {
+    fn all(mut properties: PropertyTableSource) -> Vec<SourceRow<Item>> {
         let rows = std::iter::from_fn(|| properties.next_row().unwrap());
-        rows.map(|Row { line, record }| Row { line, record: record.map(|update| update.record) }).collect()
+        rows.map(|SourceRow { line, record }| SourceRow { line, record: record.map(|update| update.record) }).collect()
     }
 
     #[test]
     fn one_item_cannot_gather_properties_without_end() {
-        let lines: String = (0..ITEM_BYTES_MAX / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
+        let lines: String = (0..MAX_ITEM_BYTES / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
         let (_dir, properties) = open(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
         let rows = all(properties.unwrap());
         assert!(rows[0].record.as_ref().unwrap_err().message.contains("properties take more than"));
@@ -358,7 +371,7 @@ mod tests {
         let lines = (0..300).map(|n| format!("i{},p{},{n}\n", n % 100, n / 100));
         let text = format!("item,property,value\n{}", lines.collect::<String>());
         let (_dir, properties) = open(&text, &[]);
-        let rows = all(Properties { held_bytes_max: 10 * ITEM_BYTES, ..properties.unwrap() });
+        let rows = all(PropertyTableSource { max_buffered_bytes: 10 * ITEM_BYTES, ..properties.unwrap() });
         let mut ids: Vec<&str> = rows.iter().map(|row| &*row.record.as_ref().unwrap().item_id).collect();
         assert!(rows.iter().all(|row| row.record.as_ref().unwrap().attributes.len() == 3));
         ids.sort_unstable();

@@ -3,20 +3,20 @@
 //! Our own splitter rather than the `csv` crate's reader: a quote that is never closed must cost one line, not swallow the file into
 //! memory as one field, and every record must know its first line.
 
-use crate::failure::{Failure, Result};
+use crate::error::{CliError, Result};
 use crate::import::file::PartitionColumn;
-use crate::import::lines::{Line, Lines};
-use crate::import::row::Reason;
+use crate::import::lines::{InputLine, LineReader};
+use crate::import::row::RejectReason;
 
 /// Lines that one quoted field may span, and bytes of such a record: a description, not half a file.
-const RECORD_LINES_MAX: usize = 200;
-const RECORD_BYTES_MAX: usize = 1 << 20;
+const MAX_RECORD_LINES: usize = 200;
+const MAX_RECORD_BYTES: usize = 1 << 20;
 /// Fields of one record. Each takes memory even if it is empty.
-const FIELDS_MAX: usize = 10_000;
+const MAX_FIELDS: usize = 10_000;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Quotes {
+pub enum QuoteStyle {
     /// Quoted fields may contain delimiters and line breaks; a doubled quote is a literal quote
     #[default]
     Doubled,
@@ -28,18 +28,18 @@ pub enum Quotes {
 
 /// A record's line number and its fields or parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct DelimitedRecord {
     /// The line on which it starts.
     pub line: u64,
     /// Its fields, or why it has none.
-    pub fields: Result<Vec<String>, Reason>,
+    pub fields: Result<Vec<String>, RejectReason>,
 }
 
 /// The records of a file.
-pub struct Records {
-    lines: Lines,
+pub struct DelimitedReader {
+    lines: LineReader,
     delimiter: String,
-    quotes: Quotes,
+    quotes: QuoteStyle,
     /// Columns that are appended to every record.
     partition: Vec<PartitionColumn>,
     is_header_next: bool,
@@ -48,10 +48,10 @@ pub struct Records {
     searched_until: u64,
 }
 
-impl Records {
+impl DelimitedReader {
     /// Records of `lines`.
-    pub fn new(lines: Lines, delimiter: &str, quotes: Quotes) -> Records {
-        Records {
+    pub fn new(lines: LineReader, delimiter: &str, quotes: QuoteStyle) -> DelimitedReader {
+        DelimitedReader {
             lines,
             delimiter: delimiter.to_owned(),
             quotes,
@@ -63,13 +63,13 @@ impl Records {
 
     /// Appends the partition columns that the header lacks: their names to the header, and their values to each record.
     #[must_use]
-    pub fn with_partition(self, partition: &[PartitionColumn], has_header: bool) -> Records {
-        Records { partition: partition.to_vec(), is_header_next: has_header, ..self }
+    pub fn with_partition(self, partition: &[PartitionColumn], has_header: bool) -> DelimitedReader {
+        DelimitedReader { partition: partition.to_vec(), is_header_next: has_header, ..self }
     }
 
-    fn complete(&mut self, mut fields: Vec<String>) -> Result<Vec<String>, Reason> {
-        if fields.len() > FIELDS_MAX {
-            return Err(Reason::of_line(format!("the line has more than {FIELDS_MAX} fields")));
+    fn append_partition_columns(&mut self, mut fields: Vec<String>) -> Result<Vec<String>, RejectReason> {
+        if fields.len() > MAX_FIELDS {
+            return Err(RejectReason::for_line(format!("the line has more than {MAX_FIELDS} fields")));
         }
         if std::mem::take(&mut self.is_header_next) {
             self.partition.retain(|column| !fields.iter().any(|name| name.trim() == column.name));
@@ -81,41 +81,42 @@ impl Records {
     }
 
     /// The next record; blank lines are passed over.
-    pub fn next_record(&mut self) -> std::io::Result<Option<Record>> {
+    pub fn next_record(&mut self) -> std::io::Result<Option<DelimitedRecord>> {
         loop {
             let Some(line) = self.lines.next_line()? else { return Ok(None) };
             if !line.is_blank() {
-                return self.record(line).map(Some);
+                return self.parse_record(line).map(Some);
             }
         }
     }
 
-    fn record(&mut self, first: Line) -> std::io::Result<Record> {
+    fn parse_record(&mut self, first: InputLine) -> std::io::Result<DelimitedRecord> {
         let line = first.number;
         let fields = match first.text() {
             Err(reason) => Err(reason),
-            Ok(text) => match split(text, &self.delimiter, self.quotes) {
+            Ok(text) => match split_fields(text, &self.delimiter, self.quotes) {
                 Some(fields) => Ok(fields),
-                None => self.spanning(&first)?,
+                None => self.parse_multiline_record(&first)?,
             },
         };
-        Ok(Record { line, fields: fields.and_then(|fields| self.complete(fields)) })
+        Ok(DelimitedRecord { line, fields: fields.and_then(|fields| self.append_partition_columns(fields)) })
     }
 
     /// A record whose quote is open at the end of its first line: joined with the lines after it, or refused alone.
-    fn spanning(&mut self, first: &Line) -> std::io::Result<Result<Vec<String>, Reason>> {
+    fn parse_multiline_record(&mut self, first: &InputLine) -> std::io::Result<Result<Vec<String>, RejectReason>> {
         let mut count = self.searched_until.saturating_sub(first.number) as usize;
         let mut bytes = first.bytes.len() + self.lines.peeked_bytes(count);
-        while count < RECORD_LINES_MAX && bytes < RECORD_BYTES_MAX {
+        while count < MAX_RECORD_LINES && bytes < MAX_RECORD_BYTES {
             let Some(next) = self.lines.peek(count)? else { break };
             let Ok(text) = next.text() else { break };
             count += 1;
             bytes += text.len() + 1;
             // The line is tried alone, as the rest of a quoted field, so that the record is split only once.
-            let closes = text.contains('"') && split(&format!("\"{text}"), &self.delimiter, self.quotes).is_some();
+            let closes =
+                text.contains('"') && split_fields(&format!("\"{text}"), &self.delimiter, self.quotes).is_some();
             if closes {
-                let record = self.join(first, count)?;
-                return Ok(split(&record, &self.delimiter, self.quotes).ok_or_else(unclosed_quote));
+                let record = self.join_lines(first, count)?;
+                return Ok(split_fields(&record, &self.delimiter, self.quotes).ok_or_else(unclosed_quote));
             }
             self.searched_until = next.number;
         }
@@ -123,7 +124,7 @@ impl Records {
     }
 
     /// Consumes the next `count` lines and joins them to `first`.
-    fn join(&mut self, first: &Line, count: usize) -> std::io::Result<String> {
+    fn join_lines(&mut self, first: &InputLine, count: usize) -> std::io::Result<String> {
         let mut joined = String::from_utf8_lossy(&first.bytes).into_owned();
         for _ in 0..count {
             let Some(line) = self.lines.next_line()? else { break };
@@ -134,13 +135,13 @@ impl Records {
     }
 }
 
-fn unclosed_quote() -> Reason {
-    Reason::of_line("a quote (\") is opened and never closed")
+fn unclosed_quote() -> RejectReason {
+    RejectReason::for_line("a quote (\") is opened and never closed")
 }
 
 /// Detects the delimiter that splits the first line into the most fields; defaults to a comma.
-pub fn delimiter_of(line: &str, quotes: Quotes) -> &'static str {
-    let fields = |delimiter: &str| split(line, delimiter, quotes).map_or(0, |fields| fields.len());
+pub fn detect_delimiter(line: &str, quotes: QuoteStyle) -> &'static str {
+    let fields = |delimiter: &str| split_fields(line, delimiter, quotes).map_or(0, |fields| fields.len());
     let mut best = ",";
     for other in ["\t", ";", "|", "::"] {
         if fields(other) > fields(best) {
@@ -152,11 +153,11 @@ pub fn delimiter_of(line: &str, quotes: Quotes) -> &'static str {
 
 /// The fields of `text`; none where a quote is left open. As in the `csv` crate, text after a closing quote is kept.
 /// Stops at one field more than a record may have.
-pub fn split(text: &str, delimiter: &str, quotes: Quotes) -> Option<Vec<String>> {
-    if quotes == Quotes::None {
-        return Some(text.split(delimiter).take(FIELDS_MAX + 1).map(str::to_owned).collect());
+pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
+    if quotes == QuoteStyle::None {
+        return Some(text.split(delimiter).take(MAX_FIELDS + 1).map(str::to_owned).collect());
     }
-    let is_mark = |c: char| c == '"' || c == '\\' && quotes == Quotes::Backslash;
+    let is_mark = |c: char| c == '"' || c == '\\' && quotes == QuoteStyle::Backslash;
     let mut fields = Vec::with_capacity(4);
     let mut rest = text;
     loop {
@@ -190,19 +191,23 @@ pub fn split(text: &str, delimiter: &str, quotes: Quotes) -> Option<Vec<String>>
         field.push_str(plain);
         fields.push(field);
         match after {
-            Some(after) if fields.len() <= FIELDS_MAX => rest = after,
+            Some(after) if fields.len() <= MAX_FIELDS => rest = after,
             _ => return Some(fields),
         }
     }
 }
 
 /// The header of a file, or the failure that there is none.
-pub fn header(records: &mut Records, name: &str) -> Result<Vec<String>> {
+pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<String>> {
     match records.next_record() {
-        Err(error) => Err(Failure::failed(format!("cannot read {name}: {error}"))),
-        Ok(None) => Err(Failure::failed(format!("{name} has no lines"))),
-        Ok(Some(Record { line, fields: Err(reason) })) => Err(Failure::failed(format!("{name}:{line}: {reason}"))),
-        Ok(Some(Record { fields: Ok(fields), .. })) => Ok(fields.iter().map(|field| field.trim().to_owned()).collect()),
+        Err(error) => Err(CliError::failed(format!("cannot read {name}: {error}"))),
+        Ok(None) => Err(CliError::failed(format!("{name} has no lines"))),
+        Ok(Some(DelimitedRecord { line, fields: Err(reason) })) => {
+            Err(CliError::failed(format!("{name}:{line}: {reason}")))
+        }
+        Ok(Some(DelimitedRecord { fields: Ok(fields), .. })) => {
+            Ok(fields.iter().map(|field| field.trim().to_owned()).collect())
+        }
     }
 }
 
@@ -212,9 +217,12 @@ mod tests {
     use proptest::prelude::*;
     use std::io::Cursor;
 
-    fn records(text: &str) -> Vec<Record> {
-        let mut records =
-            Records::new(Lines::new(Box::new(Cursor::new(text.as_bytes().to_vec()))), ",", Quotes::Doubled);
+    fn records(text: &str) -> Vec<DelimitedRecord> {
+        let mut records = DelimitedReader::new(
+            LineReader::new(Box::new(Cursor::new(text.as_bytes().to_vec()))),
+            ",",
+            QuoteStyle::Doubled,
+        );
         std::iter::from_fn(|| records.next_record().unwrap()).collect()
     }
 
@@ -231,17 +239,17 @@ mod tests {
         ];
         for (text, fields) in cases {
             let want: Option<Vec<String>> = Some(fields.iter().map(|f| (*f).to_owned()).collect());
-            assert_eq!(split(text, ",", Quotes::Doubled), want, "{text}");
+            assert_eq!(split_fields(text, ",", QuoteStyle::Doubled), want, "{text}");
         }
-        assert_eq!(split(r#""open"#, ",", Quotes::Doubled), None);
+        assert_eq!(split_fields(r#""open"#, ",", QuoteStyle::Doubled), None);
     }
 
     #[test]
     fn quotes_are_escaped_or_nothing_where_that_is_said() {
         let title = r#""a";"The \"Big\";One\\";"b""#;
-        assert_eq!(split(title, ";", Quotes::Backslash).unwrap(), ["a", r#"The "Big";One\"#, "b"]);
-        assert_eq!(split(r#""open \"#, ";", Quotes::Backslash), None);
-        assert_eq!(split(r#""Weird Al" Yankovic"#, "\t", Quotes::None).unwrap(), [r#""Weird Al" Yankovic"#]);
+        assert_eq!(split_fields(title, ";", QuoteStyle::Backslash).unwrap(), ["a", r#"The "Big";One\"#, "b"]);
+        assert_eq!(split_fields(r#""open \"#, ";", QuoteStyle::Backslash), None);
+        assert_eq!(split_fields(r#""Weird Al" Yankovic"#, "\t", QuoteStyle::None).unwrap(), [r#""Weird Al" Yankovic"#]);
     }
 
     #[test]
@@ -249,9 +257,9 @@ mod tests {
         let lines =
             [("user,item", ","), ("a\tb\tc,d", "\t"), ("a;b,c;d", ";"), ("1::2::5", "::"), ("x|y", "|"), ("one", ",")];
         for (line, delimiter) in lines {
-            assert_eq!(delimiter_of(line, Quotes::Doubled), delimiter, "{line}");
+            assert_eq!(detect_delimiter(line, QuoteStyle::Doubled), delimiter, "{line}");
         }
-        assert_eq!(split("1::2::5", "::", Quotes::Doubled).unwrap(), ["1", "2", "5"]);
+        assert_eq!(split_fields("1::2::5", "::", QuoteStyle::Doubled).unwrap(), ["1", "2", "5"]);
     }
 
     #[test]
@@ -264,9 +272,9 @@ mod tests {
 
     #[test]
     fn a_line_of_delimiters_is_refused_without_being_split_to_its_end() {
-        let line = ",".repeat(10 * FIELDS_MAX);
-        for quotes in [Quotes::Doubled, Quotes::None] {
-            assert_eq!(split(&line, ",", quotes).unwrap().len(), FIELDS_MAX + 1);
+        let line = ",".repeat(10 * MAX_FIELDS);
+        for quotes in [QuoteStyle::Doubled, QuoteStyle::None] {
+            assert_eq!(split_fields(&line, ",", quotes).unwrap().len(), MAX_FIELDS + 1);
         }
         assert!(records(&line)[0].fields.as_ref().unwrap_err().message.contains("more than 10000 fields"));
     }

@@ -1,54 +1,54 @@
 //! A record with its line, or the reason why there is none.
 
-use crate::failure::Failure;
-use crate::import::remarks::Remarks;
+use crate::error::CliError;
+use crate::import::warnings::ImportWarnings;
 use docent_proto::v1;
-use docent_types::import::REMOVED_FIELDS_MAX;
-use docent_types::limits::NAME_BYTES_MAX;
-use docent_types::schema::{Attributes, Declared};
+use docent_types::import::MAX_REMOVED_FIELDS;
+use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
 
 /// Bytes of a field's name or a message that are kept. Both may quote the input, whose keys can have any length.
-const REASON_BYTES_MAX: usize = 1_000;
+const MAX_REASON_BYTES: usize = 1_000;
 /// The approximate memory of one entry of a list or map, without its texts.
 const ENTRY_BYTES: usize = 64;
 
 /// Cuts a text that quotes the input down to a bounded length.
-pub(super) fn bounded(text: String) -> String {
-    if text.len() <= REASON_BYTES_MAX {
+pub(super) fn truncate_message(text: String) -> String {
+    if text.len() <= MAX_REASON_BYTES {
         return text;
     }
-    format!("{}...", &text[..text.floor_char_boundary(REASON_BYTES_MAX)])
+    format!("{}...", &text[..text.floor_char_boundary(MAX_REASON_BYTES)])
 }
 
 /// The reason that a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
+pub struct RejectReason {
     /// The field at fault, where one is.
     pub field: Option<String>,
     pub message: String,
 }
 
-impl Reason {
+impl RejectReason {
     /// A field is at fault.
-    pub fn of(field: impl Into<String>, message: impl Into<String>) -> Reason {
-        Reason { field: Some(bounded(field.into())), message: bounded(message.into()) }
+    pub fn for_field(field: impl Into<String>, message: impl Into<String>) -> RejectReason {
+        RejectReason { field: Some(truncate_message(field.into())), message: truncate_message(message.into()) }
     }
 
     /// The line as a whole is at fault.
-    pub fn of_line(message: impl Into<String>) -> Reason {
-        Reason { field: None, message: bounded(message.into()) }
+    pub fn for_line(message: impl Into<String>) -> RejectReason {
+        RejectReason { field: None, message: truncate_message(message.into()) }
     }
 }
 
-impl From<docent_types::Error> for Reason {
-    fn from(error: docent_types::Error) -> Reason {
-        Reason { field: error.field.map(bounded), message: bounded(error.message) }
+impl From<docent_types::Error> for RejectReason {
+    fn from(error: docent_types::Error) -> RejectReason {
+        RejectReason { field: error.field.map(truncate_message), message: truncate_message(error.message) }
     }
 }
 
-impl std::fmt::Display for Reason {
+impl std::fmt::Display for RejectReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.field {
             Some(field) => write!(f, "{field}: {}", self.message),
@@ -59,17 +59,17 @@ impl std::fmt::Display for Reason {
 
 /// One record of a source.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Row<T> {
+pub struct SourceRow<T> {
     /// Its line, from 1.
     pub line: u64,
     /// The record, checked; or why it is refused.
-    pub record: Result<T, Reason>,
+    pub record: Result<T, RejectReason>,
 }
 
 /// What the pipeline needs to know of a record.
 pub trait ImportRecord: Send + 'static {
     /// The record's approximate size in memory, which is at least its size on the wire.
-    fn bytes(&self) -> usize;
+    fn size_bytes(&self) -> usize;
 
     /// Records with the same key are applied in the order of their lines.
     fn ordering_key(&self) -> Option<&str> {
@@ -86,7 +86,7 @@ fn map_bytes(map: &BTreeMap<String, String>) -> usize {
 }
 
 impl ImportRecord for v1::Event {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let ids = self.event_id.len() + self.user_id.len() + self.item_id.len();
         let texts = self.r#type.len() + self.session_id.len() + self.recommendation_id.len();
         size_of::<Self>() + ids + texts + map_bytes(&self.context)
@@ -94,22 +94,22 @@ impl ImportRecord for v1::Event {
 }
 
 impl ImportRecord for v1::Item {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let texts = self.item_id.len() + self.title.len() + self.description.len();
         size_of::<Self>() + texts + list_bytes(&self.categories) + map_bytes(&self.attributes)
     }
 }
 
 impl ImportRecord for v1::User {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let ids = self.user_id.len() + self.merged_into.len() + list_bytes(&self.merged) + list_bytes(&self.blocks);
         size_of::<Self>() + ids + map_bytes(&self.attributes)
     }
 }
 
-impl<T: Attributed> ImportRecord for Update<T> {
-    fn bytes(&self) -> usize {
-        self.record.bytes() + self.removed_fields.len() * ENTRY_BYTES + list_bytes(&self.removed_attributes)
+impl<T: ImportEntity> ImportRecord for EntityUpdate<T> {
+    fn size_bytes(&self) -> usize {
+        self.record.size_bytes() + self.removed_fields.len() * ENTRY_BYTES + list_bytes(&self.removed_attributes)
     }
 
     fn ordering_key(&self) -> Option<&str> {
@@ -118,17 +118,17 @@ impl<T: Attributed> ImportRecord for Update<T> {
 }
 
 /// A record with attributes: an item or a user.
-pub trait Attributed: ImportRecord {
+pub trait ImportEntity: ImportRecord {
     /// `item` or `user`, for messages.
     const NOUN: &str;
     fn id(&self) -> &str;
     fn attributes(&self) -> &BTreeMap<String, String>;
     fn attributes_mut(&mut self) -> &mut BTreeMap<String, String>;
     /// Selects the schema's declarations for this kind of record.
-    fn declared(attributes: Attributes) -> Declared;
+    fn attribute_types(attributes: AttributeSchema) -> AttributeTypes;
 }
 
-impl Attributed for v1::Item {
+impl ImportEntity for v1::Item {
     const NOUN: &str = "item";
 
     fn id(&self) -> &str {
@@ -143,12 +143,12 @@ impl Attributed for v1::Item {
         &mut self.attributes
     }
 
-    fn declared(attributes: Attributes) -> Declared {
+    fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.items
     }
 }
 
-impl Attributed for v1::User {
+impl ImportEntity for v1::User {
     const NOUN: &str = "user";
 
     fn id(&self) -> &str {
@@ -163,14 +163,14 @@ impl Attributed for v1::User {
         &mut self.attributes
     }
 
-    fn declared(attributes: Attributes) -> Declared {
+    fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.users
     }
 }
 
 /// What one line says about an item or a user. Fields that it neither sets nor removes keep their stored values.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Update<T> {
+pub struct EntityUpdate<T> {
     /// The values to set.
     pub record: T,
     /// Built-in fields of an item whose cells are empty or null.
@@ -181,29 +181,29 @@ pub struct Update<T> {
     pub is_verbatim: bool,
 }
 
-impl<T> Update<T> {
+impl<T> EntityUpdate<T> {
     /// An update that removes nothing.
-    pub fn new(record: T) -> Update<T> {
-        Update { record, removed_fields: Vec::new(), removed_attributes: Vec::new(), is_verbatim: false }
+    pub fn new(record: T) -> EntityUpdate<T> {
+        EntityUpdate { record, removed_fields: Vec::new(), removed_attributes: Vec::new(), is_verbatim: false }
     }
 
     /// Marks an attribute for removal. A name that no attribute can have is ignored, as there is nothing to remove.
     pub fn remove_attribute(&mut self, name: String) {
-        if (1..=NAME_BYTES_MAX).contains(&name.len()) {
+        if (1..=MAX_NAME_BYTES).contains(&name.len()) {
             self.removed_attributes.push(name);
         }
     }
 
     /// Checks the number of removals as the cluster will.
-    pub fn check_removals(&self) -> Result<(), Reason> {
-        if self.removed_attributes.len() > REMOVED_FIELDS_MAX {
-            return Err(Reason::of_line(format!("the line has more than {REMOVED_FIELDS_MAX} empty cells")));
+    pub fn check_removals(&self) -> Result<(), RejectReason> {
+        if self.removed_attributes.len() > MAX_REMOVED_FIELDS {
+            return Err(RejectReason::for_line(format!("the line has more than {MAX_REMOVED_FIELDS} empty cells")));
         }
         Ok(())
     }
 }
 
-impl Update<v1::Item> {
+impl EntityUpdate<v1::Item> {
     /// Marks the built-in fields for removal that the line mentions and that came out empty.
     pub fn remove_empty_fields(&mut self, is_mentioned: impl Fn(&str) -> bool) {
         let item = &self.record;
@@ -221,63 +221,63 @@ impl Update<v1::Item> {
 }
 
 /// Records of one source, in order.
-pub trait Source: Send {
+pub trait ImportSource: Send {
     type Record: ImportRecord;
     /// The file's name, for messages.
     fn name(&self) -> &str;
-    /// Its size in units of [`Source::position`]; 0 where that is not known.
-    fn total(&self) -> u64;
+    /// Its size in units of [`ImportSource::position`]; 0 where that is not known.
+    fn total_size(&self) -> u64;
     /// The current read position, for progress reports.
     fn position(&self) -> u64;
     /// Describes how the source will be interpreted; shown before anything is sent.
-    fn plan(&self) -> Vec<String> {
+    fn plan_notes(&self) -> Vec<String> {
         Vec::new()
     }
     /// The warnings collected while reading.
-    fn remarks(&self) -> Remarks {
-        Remarks::default()
+    fn warnings(&self) -> ImportWarnings {
+        ImportWarnings::default()
     }
     /// The next record. A failure ends the source: the file cannot be read on.
-    fn next_row(&mut self) -> Result<Option<Row<Self::Record>>, Failure>;
+    fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, CliError>;
 }
 
 /// Warns of an id such as `101.0`. It is kept as written, because text is never reinterpreted.
-pub(super) fn note_float_id(field: &str, id: &str, remarks: &Remarks) {
+pub(super) fn warn_if_float_id(field: &str, id: &str, remarks: &ImportWarnings) {
     let digits = id.strip_suffix(".0").unwrap_or_default();
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        remarks.note(format!(
+        remarks.record(format!(
             "{field} ends in .0, as when a data frame has turned integers into floats; 101.0 and 101 are different ids"
         ));
     }
 }
 
 /// Checks an event as the cluster will, so that a bad line is named by its line. `now_ms`: the clock that bounds the future.
-pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), Reason> {
+pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
     UserId::new(&event.user_id)?;
     ItemId::new(&event.item_id)?;
     EventId::new(&event.event_id)?;
     if !event.r#type.is_empty() {
-        event::name("type", &event.r#type)?;
+        event::validate_name("type", &event.r#type)?;
     }
     if event.value.is_some_and(|value| !value.is_finite()) {
-        return Err(Reason::of("value", "must be a finite number"));
+        return Err(RejectReason::for_field("value", "must be a finite number"));
     }
     if let Some(timestamp_ms) = event.timestamp_ms {
-        event::timestamp(timestamp_ms, now_ms)?;
+        event::validate_timestamp(timestamp_ms, now_ms)?;
     }
     for (field, text) in [("session_id", &event.session_id), ("recommendation_id", &event.recommendation_id)] {
-        if text.len() > docent_types::limits::ID_BYTES_MAX {
-            return Err(Reason::of(
+        if text.len() > docent_types::limits::MAX_ID_BYTES {
+            return Err(RejectReason::for_field(
                 field,
-                format!("has {} bytes; at most {}", text.len(), docent_types::limits::ID_BYTES_MAX),
+                format!("has {} bytes; at most {}", text.len(), docent_types::limits::MAX_ID_BYTES),
             ));
         }
     }
-    Ok(event::attributes("context", &event.context)?)
+    Ok(event::validate_attributes("context", &event.context)?)
 }
 
 /// Checks an item as the cluster will.
-pub fn check_item(item: &v1::Item) -> Result<(), Reason> {
+pub fn check_item(item: &v1::Item) -> Result<(), RejectReason> {
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let item = item::Item {
         item_id: ItemId::new(&item.item_id)?,
@@ -293,6 +293,6 @@ pub fn check_item(item: &v1::Item) -> Result<(), Reason> {
 }
 
 /// Checks a user as the cluster will.
-pub fn check_user(user: &v1::User) -> Result<(), Reason> {
+pub fn check_user(user: &v1::User) -> Result<(), RejectReason> {
     Ok(user::User::try_from(user.clone())?.validate()?)
 }

@@ -12,11 +12,11 @@ use jiff::tz::TimeZone;
 /// The units by the first number that is taken for them, largest first: units of a second.
 const UNITS: [(f64, f64); 4] = [(1e17, 1e9), (1e14, 1e6), (1e11, 1e3), (0.0, 1.0)];
 /// Forms that have one meaning only. `Sat Mar 09 07:15:42 +0900 2013` is what Twitter's interface wrote for a decade.
-const FORMS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
+const UNAMBIGUOUS_FORMATS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
 
 /// The unit of numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Unit {
+pub enum TimestampUnit {
     /// Inferred from the magnitude of the number.
     #[default]
     Auto,
@@ -32,20 +32,20 @@ pub enum Unit {
 
 /// A source's timestamp unit and formats.
 #[derive(Clone, Debug, Default)]
-pub struct Times {
+pub struct TimestampParser {
     /// The unit of numbers.
-    pub unit: Unit,
+    pub unit: TimestampUnit,
     /// Forms in the words of `strptime`, tried in order before everything else.
-    pub forms: Vec<String>,
+    pub formats: Vec<String>,
 }
 
-impl Times {
+impl TimestampParser {
     /// Milliseconds since 1970.
     ///
     /// # Errors
     /// Text that is no time, for a person.
     pub fn parse(&self, text: &str) -> Result<i64, String> {
-        match self.forms.iter().find_map(|form| by_form(form, text.trim())) {
+        match self.formats.iter().find_map(|form| parse_with_format(form, text.trim())) {
             Some(ms) => Ok(ms),
             None => parse(text, self.unit),
         }
@@ -55,22 +55,22 @@ impl Times {
 /// Milliseconds since 1970 of a number or a date.
 ///
 /// # Errors
-/// As [`Times::parse`].
-pub fn parse(text: &str, unit: Unit) -> Result<i64, String> {
+/// As [`TimestampParser::parse`].
+pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
     let text = text.trim();
-    let Ok(number) = text.parse::<f64>() else { return date(text) };
+    let Ok(number) = text.parse::<f64>() else { return parse_date(text) };
     if !number.is_finite() || number.abs() > 1e19 {
         return Err(format!("{text:?} is not a time"));
     }
     let of_second = match unit {
-        Unit::Auto => match digits(text) {
+        TimestampUnit::Auto => match parse_compact_date(text) {
             Some(ms) => return Ok(ms),
             None => UNITS.iter().find(|(from, _)| number.abs() >= *from).map_or(1.0, |(_, of_second)| *of_second),
         },
-        Unit::S => 1.0,
-        Unit::Ms => 1e3,
-        Unit::Us => 1e6,
-        Unit::Ns => 1e9,
+        TimestampUnit::S => 1.0,
+        TimestampUnit::Ms => 1e3,
+        TimestampUnit::Us => 1e6,
+        TimestampUnit::Ns => 1e9,
     };
     #[allow(
         clippy::cast_possible_truncation,
@@ -80,26 +80,26 @@ pub fn parse(text: &str, unit: Unit) -> Result<i64, String> {
 }
 
 /// Digits that are a date from 1970 to 2100, with or without a time: `20210304`, `20210304083000`.
-fn digits(text: &str) -> Option<i64> {
+fn parse_compact_date(text: &str) -> Option<i64> {
     let form = match text.len() {
         8 => "%Y%m%d",
         14 => "%Y%m%d%H%M%S",
         _ => return None,
     };
     let is_plain = text.bytes().all(|b| b.is_ascii_digit()) && ("1970".."2100").contains(&&text[..4]);
-    is_plain.then(|| by_form(form, text))?
+    is_plain.then(|| parse_with_format(form, text))?
 }
 
-fn by_form(form: &str, text: &str) -> Option<i64> {
+fn parse_with_format(form: &str, text: &str) -> Option<i64> {
     let time = strtime::parse(form, text).ok()?;
     match time.to_timestamp() {
         Ok(time) => Some(time.as_millisecond()),
-        Err(_) => utc(time.to_datetime().ok()?),
+        Err(_) => utc_ms(time.to_datetime().ok()?),
     }
 }
 
 /// Databases write 9999-12-31 for "never". That is a day after the last `Timestamp`, which stands in for it.
-fn utc(civil: DateTime) -> Option<i64> {
+fn utc_ms(civil: DateTime) -> Option<i64> {
     let ms = i64::try_from(civil.duration_since(Date::constant(1970, 1, 1).into()).as_millis()).ok()?;
     Some(ms.min(jiff::Timestamp::MAX.as_second() * 1_000))
 }
@@ -107,8 +107,8 @@ fn utc(civil: DateTime) -> Option<i64> {
 /// Milliseconds since 1970 of text; without an offset it is UTC.
 ///
 /// # Errors
-/// As [`Times::parse`].
-pub fn date(text: &str) -> Result<i64, String> {
+/// As [`TimestampParser::parse`].
+pub fn parse_date(text: &str) -> Result<i64, String> {
     let text = text.trim();
     // Parquet's readers and others put a space before the offset.
     let spaced = || {
@@ -121,11 +121,15 @@ pub fn date(text: &str) -> Result<i64, String> {
     let plain = [" UTC", " GMT", "Z"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(text);
     let civil = plain.parse::<DateTime>().or_else(|_| plain.parse::<Date>().map(|date| date.at(0, 0, 0, 0)));
     let named = || rfc2822::parse(text).ok().map(|zoned| zoned.timestamp().as_millisecond());
-    let found = civil.ok().and_then(utc).or_else(named).or_else(|| FORMS.iter().find_map(|form| by_form(form, plain)));
+    let found = civil
+        .ok()
+        .and_then(utc_ms)
+        .or_else(named)
+        .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|form| parse_with_format(form, plain)));
     found.ok_or_else(|| {
         format!(
             "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts other formats, such as '%m/%d/%Y %I:%M:%S %p'",
-            clip(text)
+            truncate_for_message(text)
         )
     })
 }
@@ -134,11 +138,11 @@ pub fn date(text: &str) -> Result<i64, String> {
 ///
 /// # Errors
 /// A directive that does not exist, or a form without a date.
-pub fn parse_form(form: &str) -> Result<String, String> {
+pub fn validate_format(form: &str) -> Result<String, String> {
     let sample =
         Date::constant(2013, 11, 19).at(17, 45, 31, 0).to_zoned(TimeZone::UTC).map_err(|error| error.to_string())?;
     let written = strtime::format(form, &sample).map_err(|error| format!("{form:?}: {error}"))?;
-    match by_form(form, &written) {
+    match parse_with_format(form, &written) {
         Some(_) => Ok(form.to_owned()),
         None => Err(format!("{form:?} does not describe a full date: use strptime syntax, such as '%d.%m.%Y %H:%M'")),
     }
@@ -146,20 +150,20 @@ pub fn parse_form(form: &str) -> Result<String, String> {
 
 /// Reads a year as its first instant. Four digits are a year, as nothing is published in the first three hours of 1970.
 /// Data frames write it as `1995.0` if another one is missing.
-pub fn year_of_text(text: &str) -> Option<i64> {
+pub fn parse_year(text: &str) -> Option<i64> {
     let digits = text.strip_suffix(".0").unwrap_or(text);
     let is_year = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    year(digits.parse().ok().filter(|_| is_year)?)
+    year_start_ms(digits.parse().ok().filter(|_| is_year)?)
 }
 
 /// The first instant of a year, for items of which only the year is known; 1 to 9999.
-pub fn year(year: i16) -> Option<i64> {
+pub fn year_start_ms(year: i16) -> Option<i64> {
     let date = Date::new(year, 1, 1).ok().filter(|_| year > 0)?;
-    utc(date.at(0, 0, 0, 0))
+    utc_ms(date.at(0, 0, 0, 0))
 }
 
 /// Long garbage shortened for a message.
-pub fn clip(text: &str) -> String {
+pub fn truncate_for_message(text: &str) -> String {
     match text.char_indices().nth(40) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
@@ -173,52 +177,55 @@ mod tests {
     #[test]
     fn a_time_is_read_by_the_documented_rule() {
         let cases = [
-            ("964982703", Unit::Auto, 964_982_703_000),
-            ("964982703.25", Unit::Auto, 964_982_703_250),
-            ("964982703000", Unit::Auto, 964_982_703_000),
-            ("964982703000000", Unit::Auto, 964_982_703_000),
-            ("964982703000000000", Unit::Auto, 964_982_703_000),
-            ("99999999999", Unit::Auto, 99_999_999_999_000),
-            ("100000000000", Unit::Auto, 100_000_000_000),
-            ("5", Unit::Ms, 5),
-            ("5000", Unit::Us, 5),
-            ("100000000000", Unit::S, 100_000_000_000_000),
-            ("20000730", Unit::Auto, 964_915_200_000),
-            ("20000730184503", Unit::Auto, 964_982_703_000),
-            ("20001399", Unit::Auto, 20_001_399_000),
-            (" 2000-07-30T18:45:03Z ", Unit::Auto, 964_982_703_000),
-            ("2000-07-30T20:45:03+02:00", Unit::Auto, 964_982_703_000),
-            ("2000-07-30 18:45:03", Unit::Auto, 964_982_703_000),
-            ("2000-07-30 18:45:03 UTC", Unit::Auto, 964_982_703_000),
-            ("2000-07-30 20:45:03.000 +02:00", Unit::Auto, 964_982_703_000),
-            ("2000-07-30 18:45:03.125+00:00", Unit::Auto, 964_982_703_125),
-            ("2000/07/30 18:45:03", Unit::Auto, 964_982_703_000),
-            ("Sun Jul 30 20:45:03 +0200 2000", Unit::Auto, 964_982_703_000),
-            ("Sun, 30 Jul 2000 18:45:03 GMT", Unit::Auto, 964_982_703_000),
-            ("2000-07-30T18:45:03.125Z", Unit::Ms, 964_982_703_125),
-            ("2000-07-30T19:45+0100", Unit::Auto, 964_982_700_000),
-            ("9999-12-31T00:00:00Z", Unit::Auto, 253_402_207_200_000),
-            ("1970-01-02", Unit::Auto, 86_400_000),
+            ("964982703", TimestampUnit::Auto, 964_982_703_000),
+            ("964982703.25", TimestampUnit::Auto, 964_982_703_250),
+            ("964982703000", TimestampUnit::Auto, 964_982_703_000),
+            ("964982703000000", TimestampUnit::Auto, 964_982_703_000),
+            ("964982703000000000", TimestampUnit::Auto, 964_982_703_000),
+            ("99999999999", TimestampUnit::Auto, 99_999_999_999_000),
+            ("100000000000", TimestampUnit::Auto, 100_000_000_000),
+            ("5", TimestampUnit::Ms, 5),
+            ("5000", TimestampUnit::Us, 5),
+            ("100000000000", TimestampUnit::S, 100_000_000_000_000),
+            ("20000730", TimestampUnit::Auto, 964_915_200_000),
+            ("20000730184503", TimestampUnit::Auto, 964_982_703_000),
+            ("20001399", TimestampUnit::Auto, 20_001_399_000),
+            (" 2000-07-30T18:45:03Z ", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30T20:45:03+02:00", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30 18:45:03", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30 18:45:03 UTC", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30 20:45:03.000 +02:00", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30 18:45:03.125+00:00", TimestampUnit::Auto, 964_982_703_125),
+            ("2000/07/30 18:45:03", TimestampUnit::Auto, 964_982_703_000),
+            ("Sun Jul 30 20:45:03 +0200 2000", TimestampUnit::Auto, 964_982_703_000),
+            ("Sun, 30 Jul 2000 18:45:03 GMT", TimestampUnit::Auto, 964_982_703_000),
+            ("2000-07-30T18:45:03.125Z", TimestampUnit::Ms, 964_982_703_125),
+            ("2000-07-30T19:45+0100", TimestampUnit::Auto, 964_982_700_000),
+            ("9999-12-31T00:00:00Z", TimestampUnit::Auto, 253_402_207_200_000),
+            ("1970-01-02", TimestampUnit::Auto, 86_400_000),
         ];
         for (text, unit, ms) in cases {
             assert_eq!(parse(text, unit), Ok(ms), "{text}");
         }
         for bad in ["", "soon", "nan", "inf", "1e300", "2000-13-01", "30/07/2000"] {
-            assert!(parse(bad, Unit::Auto).is_err(), "{bad}");
+            assert!(parse(bad, TimestampUnit::Auto).is_err(), "{bad}");
         }
-        assert_eq!(year(1970), Some(0));
-        assert_eq!(year(0), None);
+        assert_eq!(year_start_ms(1970), Some(0));
+        assert_eq!(year_start_ms(0), None);
     }
 
     #[test]
     fn a_form_reads_what_has_two_meanings() {
-        let times = Times { forms: vec!["%d/%m/%Y".to_owned(), "%m/%d/%Y %I:%M:%S %p".to_owned()], unit: Unit::Auto };
+        let times = TimestampParser {
+            formats: vec!["%d/%m/%Y".to_owned(), "%m/%d/%Y %I:%M:%S %p".to_owned()],
+            unit: TimestampUnit::Auto,
+        };
         assert_eq!(times.parse("02/01/1970"), Ok(86_400_000));
         assert_eq!(times.parse("7/30/2000 6:45:03 PM"), Ok(964_982_703_000));
         assert_eq!(times.parse("964982703"), Ok(964_982_703_000));
-        assert!(parse_form("%d.%m.%Y %H:%M").is_ok() && parse_form("%s").is_ok());
+        assert!(validate_format("%d.%m.%Y %H:%M").is_ok() && validate_format("%s").is_ok());
         for bad in ["%H:%M", "%!", "yesterday"] {
-            assert!(parse_form(bad).is_err(), "{bad}");
+            assert!(validate_format(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Undoes an import by its number: removes its events, and reverts its changes to items.
 
-use crate::client::{self, Client, Cluster, Repeat};
-use crate::failure::{Failure, Result};
-use crate::import::deliver::Receiver;
-use crate::import::pipeline::{self, Options};
-use crate::import::register::{self, Kept};
-use crate::import::report::{Counts, Part, Report};
-use crate::show;
+use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
+use crate::error::{CliError, Result};
+use crate::import::pipeline::{self, PipelineOptions};
+use crate::import::registry::{self, ImportedEventSource};
+use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
+use crate::import::sender::ImportTarget;
+use crate::output;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::import::UNDO_DEPTH;
@@ -18,64 +18,72 @@ use tokio::time::Instant;
 /// # Errors
 /// The cluster's; or some items could not be reverted.
 pub async fn run(
-    cluster: &Cluster,
+    cluster: &ClusterClient,
     number: u32,
     entry: Option<&v1::Import>,
     is_dry_run: bool,
-    output: show::Output,
+    output: output::OutputFormat,
 ) -> Result<()> {
     if entry.is_some_and(|import| import.finished_ms.is_none()) {
-        show::note(format!("import {number} has not ended: if it is still running, stop it and run this again"));
+        output::print_note(format!(
+            "import {number} has not ended: if it is still running, stop it and run this again"
+        ));
     }
-    let mut report = Report::new(0, None, is_dry_run)?.of_undo();
+    let mut report = ImportReport::new(0, None, is_dry_run)?.for_undo();
     // Finding an import's events reads all events of the cluster.
     let has_only_items = entry.is_some_and(|import| import.source.starts_with("items "));
     if !has_only_items {
-        let to = Receiver { is_undo: true, is_dry_run, ..Receiver::new(cluster) };
-        let events = Kept::open(cluster, number, entry.map_or(0, |import| import.accepted)).await?;
-        pipeline::run("events", events, &to, Options::default(), &mut report).await?;
+        let to = ImportTarget { is_undo: true, is_dry_run, ..ImportTarget::new(cluster) };
+        let events = ImportedEventSource::open(cluster, number, entry.map_or(0, |import| import.accepted)).await?;
+        pipeline::run("events", events, &to, PipelineOptions::default(), &mut report).await?;
     }
 
     let started = Instant::now();
     let items = revert_items(cluster, number, is_dry_run).await?;
-    let counts = Counts {
+    let counts = ImportCounts {
         accepted: items.reverted + items.deleted + items.changed_since,
         rejected: items.expired,
-        ..Counts::default()
+        ..ImportCounts::default()
     };
-    if has_only_items || counts.sum() > 0 {
+    if has_only_items || counts.total() > 0 {
         let remarks = [
             ("the import had created the item, which is deleted until it is imported or put again", items.deleted),
             ("the item keeps values that were written after the import", items.changed_since),
         ];
         let remarks = remarks.into_iter().filter(|(_, count)| *count > 0).map(|(text, count)| (text.to_owned(), count));
         let name = format!("import {number}");
-        report.part(Part { name, what: "items", counts, remarks: remarks.collect(), elapsed: started.elapsed() });
+        report.add_source(SourceSummary {
+            name,
+            kind: "items",
+            counts,
+            warnings: remarks.collect(),
+            elapsed: started.elapsed(),
+        });
     }
     report.finish(output)?;
     if items.expired > 0 {
-        let count = show::plural(items.expired, "item");
+        let count = output::pluralize(items.expired, "item");
         let message = format!("{count} cannot be reverted, because {UNDO_DEPTH} later imports have changed each");
-        return Err(Failure::failed(message).advise("everything else is undone; import the right values for these"));
+        return Err(CliError::failed(message).with_hint("everything else is undone; import the right values for these"));
     }
 
     if let Some(import) = entry.filter(|_| !is_dry_run) {
         let import = v1::Import { undone_ms: Some(SystemClock::default().now_ms()), ..import.clone() };
-        if let Err(error) = register::record(cluster, import).await {
-            show::note(format!("the undo is not recorded yet, run this again: {}", error.message));
+        if let Err(error) = registry::record_import(cluster, import).await {
+            output::print_note(format!("the undo is not recorded yet, run this again: {}", error.message));
         }
     }
     Ok(())
 }
 
 /// Runs all steps of the undo, and returns the sums of their counts.
-async fn revert_items(cluster: &Cluster, import: u32, dry_run: bool) -> Result<v1::UndoItemImportResponse> {
+async fn revert_items(cluster: &ClusterClient, import: u32, dry_run: bool) -> Result<v1::UndoItemImportResponse> {
     let mut total = v1::UndoItemImportResponse { next_slot: Some(0), ..v1::UndoItemImportResponse::default() };
     while let Some(first_slot) = total.next_slot {
         let request = v1::UndoItemImportRequest { import, first_slot, dry_run };
-        let call = |mut client: Client| async move { client.undo_item_import(request).await };
-        let step = cluster.call(Repeat::Safe, call).await.map_err(|error| {
-            client::failure(error).advise("some items may not be reverted yet: run the command again")
+        let call = |mut client: GrpcClient| async move { client.undo_item_import(request).await };
+        let step = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(|error| {
+            client::to_cli_error(error).with_hint("some items may not be reverted yet: run the command again")
         })?;
         total.reverted += step.reverted;
         total.deleted += step.deleted;

@@ -1,30 +1,30 @@
 //! A JSON object to an event, an item or a user: unknown fields, wrong types and bad times are named by field.
 
-use crate::import::row::Reason;
+use crate::import::row::RejectReason;
 use crate::import::time;
 use docent_proto::v1;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-type Result<T> = std::result::Result<T, Reason>;
+type Result<T> = std::result::Result<T, RejectReason>;
 
 /// The fields of one object; what is left at the end is unknown.
-struct Fields(Map<String, Value>);
+struct FieldReader(Map<String, Value>);
 
 /// A JSON object.
-pub type Object = Map<String, Value>;
+pub type JsonObject = Map<String, Value>;
 
 /// The most values in one line. A parsed value takes up to a hundred times the memory of its text.
-const VALUES_MAX: usize = 100_000;
+const MAX_VALUES: usize = 100_000;
 /// From here on, not every whole number has a 64-bit float.
-const EXACT_FLOAT_MAX: f64 = (1u64 << 53) as f64;
+const MAX_EXACT_FLOAT: f64 = (1u64 << 53) as f64;
 
 /// Parses JSON in bounded memory.
-pub fn value(text: &[u8]) -> Result<Value> {
-    if text.len() > VALUES_MAX && count_values(text) > VALUES_MAX {
-        return Err(Reason::of_line(format!("the JSON has more than {VALUES_MAX} values")));
+pub fn parse_value(text: &[u8]) -> Result<Value> {
+    if text.len() > MAX_VALUES && count_values(text) > MAX_VALUES {
+        return Err(RejectReason::for_line(format!("the JSON has more than {MAX_VALUES} values")));
     }
-    serde_json::from_slice(text).map_err(|error| Reason::of_line(format!("malformed JSON: {error}")))
+    serde_json::from_slice(text).map_err(|error| RejectReason::for_line(format!("malformed JSON: {error}")))
 }
 
 /// Counts the commas and opening brackets outside strings.
@@ -44,26 +44,26 @@ fn count_values(text: &[u8]) -> usize {
 }
 
 /// The object of a line.
-pub fn object(line: &[u8]) -> Result<Object> {
-    match value(line)? {
+pub fn parse_object(line: &[u8]) -> Result<JsonObject> {
+    match parse_value(line)? {
         Value::Object(map) => Ok(map),
-        other => Err(Reason::of_line(format!("a line must be a JSON object, not {}", name(&other)))),
+        other => Err(RejectReason::for_line(format!("a line must be a JSON object, not {}", type_name(&other)))),
     }
 }
 
 /// Writes a whole number as digits. Data frames turn a column of integers into floats as soon as one is missing.
-pub fn whole_number(number: &serde_json::Number) -> std::result::Result<String, String> {
+pub fn integer_digits(number: &serde_json::Number) -> std::result::Result<String, String> {
     match number.as_f64().filter(|_| number.is_f64()) {
         None => Ok(number.to_string()),
         Some(float) if float.fract() != 0.0 => Err(format!("{number} is not a whole number")),
-        Some(float) if float.abs() <= EXACT_FLOAT_MAX => Ok((float as i64).to_string()),
+        Some(float) if float.abs() <= MAX_EXACT_FLOAT => Ok((float as i64).to_string()),
         Some(_) => Err(format!(
             "{number} is a floating-point number above 2^53, so its last digits may be lost; write the column as text"
         )),
     }
 }
 
-impl Fields {
+impl FieldReader {
     /// The field; null counts as absent.
     fn take(&mut self, field: &str) -> Option<Value> {
         self.0.remove(field).filter(|value| !value.is_null())
@@ -73,7 +73,7 @@ impl Fields {
         match self.take(field) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text),
-            Some(other) => Err(wrong(field, "a string", &other)),
+            Some(other) => Err(type_error(field, "a string", &other)),
         }
     }
 
@@ -82,13 +82,15 @@ impl Fields {
         match self.take(field) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(Value::Number(number)) => whole_number(&number).map(Some).map_err(|why| Reason::of(field, why)),
-            Some(other) => Err(wrong(field, "a string", &other)),
+            Some(Value::Number(number)) => {
+                integer_digits(&number).map(Some).map_err(|why| RejectReason::for_field(field, why))
+            }
+            Some(other) => Err(type_error(field, "a string", &other)),
         }
     }
 
     fn id(&mut self, field: &str) -> Result<String> {
-        self.optional_id(field)?.ok_or_else(|| Reason::of(field, format!("{field} is missing")))
+        self.optional_id(field)?.ok_or_else(|| RejectReason::for_field(field, format!("{field} is missing")))
     }
 
     fn float(&mut self, field: &str) -> Result<Option<f32>> {
@@ -99,10 +101,10 @@ impl Fields {
                 let value = n.as_f64().unwrap_or(f64::INFINITY) as f32;
                 match value.is_finite() {
                     true => Ok(Some(value)),
-                    false => Err(Reason::of(field, format!("{n} is out of range"))),
+                    false => Err(RejectReason::for_field(field, format!("{n} is out of range"))),
                 }
             }
-            Some(other) => Err(wrong(field, "a number", &other)),
+            Some(other) => Err(type_error(field, "a number", &other)),
         }
     }
 
@@ -110,7 +112,7 @@ impl Fields {
         match self.take(field) {
             None => Ok(None),
             Some(Value::Bool(is)) => Ok(Some(is)),
-            Some(other) => Err(wrong(field, "true or false", &other)),
+            Some(other) => Err(type_error(field, "true or false", &other)),
         }
     }
 
@@ -120,10 +122,14 @@ impl Fields {
             None => Ok(None),
             Some(Value::Number(n)) => match n.as_i64() {
                 Some(ms) => Ok(Some(ms)),
-                None => Err(Reason::of(field, format!("{n} is not a whole number of milliseconds since 1970"))),
+                None => {
+                    Err(RejectReason::for_field(field, format!("{n} is not a whole number of milliseconds since 1970")))
+                }
             },
-            Some(Value::String(text)) => time::date(&text).map(Some).map_err(|why| Reason::of(field, why)),
-            Some(other) => Err(wrong(field, "RFC 3339 text or milliseconds since 1970", &other)),
+            Some(Value::String(text)) => {
+                time::parse_date(&text).map(Some).map_err(|why| RejectReason::for_field(field, why))
+            }
+            Some(other) => Err(type_error(field, "RFC 3339 text or milliseconds since 1970", &other)),
         }
     }
 
@@ -131,15 +137,15 @@ impl Fields {
         let entries = match self.take(field) {
             None => return Ok(BTreeMap::new()),
             Some(Value::Object(entries)) => entries,
-            Some(other) => return Err(wrong(field, "an object", &other)),
+            Some(other) => return Err(type_error(field, "an object", &other)),
         };
         let text = |(key, value): (String, Value)| match value {
             Value::String(text) => Ok((key, text)),
             Value::Number(n) => Ok((key, n.to_string())),
             Value::Bool(is) => Ok((key, is.to_string())),
-            other => match joined(&other) {
+            other => match join_list(&other) {
                 Some(text) => Ok((key, text)),
-                None => Err(wrong(
+                None => Err(type_error(
                     &format!("{field}.{key}"),
                     "a text, a number, true or false, or a list of texts or of numbers",
                     &other,
@@ -153,28 +159,28 @@ impl Fields {
         let values = match self.take(field) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
-            Some(other) => return Err(wrong(field, "a list of strings", &other)),
+            Some(other) => return Err(type_error(field, "a list of strings", &other)),
         };
         let text = |(i, value)| match value {
             Value::String(text) => Ok(text),
-            other => Err(wrong(&format!("{field}[{i}]"), "a string", &other)),
+            other => Err(type_error(&format!("{field}[{i}]"), "a string", &other)),
         };
         values.into_iter().enumerate().map(text).collect()
     }
 
-    fn end(self, known: &str) -> Result<()> {
+    fn reject_unknown_fields(self, known: &str) -> Result<()> {
         match self.0.into_iter().next() {
             None => Ok(()),
             Some((field, _)) => {
                 let message = format!("unknown field; known are {known}");
-                Err(Reason::of(field, message))
+                Err(RejectReason::for_field(field, message))
             }
         }
     }
 }
 
 /// A list as one text, as the cluster has it: `red|blue` or `52.5,13.4`.
-pub fn joined(value: &Value) -> Option<String> {
+pub fn join_list(value: &Value) -> Option<String> {
     let entries = value.as_array()?;
     let texts: Option<Vec<&str>> =
         entries.iter().map(|entry| entry.as_str().filter(|text| !text.contains('|'))).collect();
@@ -183,7 +189,7 @@ pub fn joined(value: &Value) -> Option<String> {
     texts.map(|texts| texts.join("|")).or_else(|| Some(numbers()?.join(",")))
 }
 
-fn name(value: &Value) -> &'static str {
+fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",
@@ -194,13 +200,13 @@ fn name(value: &Value) -> &'static str {
     }
 }
 
-fn wrong(field: &str, wanted: &str, got: &Value) -> Reason {
-    Reason::of(field, format!("must be {wanted}, not {}", name(got)))
+fn type_error(field: &str, wanted: &str, got: &Value) -> RejectReason {
+    RejectReason::for_field(field, format!("must be {wanted}, not {}", type_name(got)))
 }
 
 /// An event in the form of `POST /v1/events`. Values are checked by [`crate::import::row::check_event`], not here.
-pub fn event_of(object: Map<String, Value>) -> Result<v1::Event> {
-    let mut fields = Fields(object);
+pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
+    let mut fields = FieldReader(object);
     let event = v1::Event {
         event_id: fields.optional_id("event_id")?.unwrap_or_default(),
         user_id: fields.id("user_id")?,
@@ -214,20 +220,21 @@ pub fn event_of(object: Map<String, Value>) -> Result<v1::Event> {
             None => None,
             Some(value) => match value.as_u64().and_then(|n| u32::try_from(n).ok()) {
                 Some(position) => Some(position),
-                None => return Err(wrong("position", "a whole number of 0 or more", &value)),
+                None => return Err(type_error("position", "a whole number of 0 or more", &value)),
             },
         },
         context: fields.map("context")?,
         import: 0,
     };
-    fields
-        .end("event_id, user_id, item_id, type, value, timestamp, session_id, recommendation_id, position, context")?;
+    fields.reject_unknown_fields(
+        "event_id, user_id, item_id, type, value, timestamp, session_id, recommendation_id, position, context",
+    )?;
     Ok(event)
 }
 
 /// An item: `{item_id, title?, categories?, description?, published_ms?, available_from_ms?, expires_ms?, attributes?, is_taken_down?}`. An export's `events` are tolerated.
-pub fn item_of(object: Map<String, Value>) -> Result<v1::Item> {
-    let mut fields = Fields(object);
+pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
+    let mut fields = FieldReader(object);
     let item = v1::Item {
         item_id: fields.id("item_id")?,
         title: fields.text("title")?,
@@ -250,26 +257,26 @@ pub fn item_of(object: Map<String, Value>) -> Result<v1::Item> {
         events: 0,
     };
     fields.take("events");
-    fields.end(
+    fields.reject_unknown_fields(
         "item_id, title, categories, description, published_ms, available_from_ms, expires_ms, attributes, is_taken_down",
     )?;
     Ok(item)
 }
 
 /// A user: `{user_id, attributes?, consent?: {collect?, recommend?, train?}, blocks?}`. An export's `events` are tolerated.
-pub fn user_of(object: Map<String, Value>) -> Result<v1::User> {
-    let mut fields = Fields(object);
+pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
+    let mut fields = FieldReader(object);
     let mut flags = match fields.take("consent") {
-        None => Fields(Map::new()),
-        Some(Value::Object(flags)) => Fields(flags),
-        Some(other) => return Err(wrong("consent", "an object", &other)),
+        None => FieldReader(Map::new()),
+        Some(Value::Object(flags)) => FieldReader(flags),
+        Some(other) => return Err(type_error("consent", "an object", &other)),
     };
     let consent = v1::Consent {
         collect: flags.flag("collect")?.unwrap_or(true),
         recommend: flags.flag("recommend")?.unwrap_or(true),
         train: flags.flag("train")?.unwrap_or(true),
     };
-    flags.end("collect, recommend, train")?;
+    flags.reject_unknown_fields("collect, recommend, train")?;
     let user = v1::User {
         user_id: fields.id("user_id")?,
         attributes: fields.map("attributes")?,
@@ -281,7 +288,7 @@ pub fn user_of(object: Map<String, Value>) -> Result<v1::User> {
         last_erased_ms: fields.time("last_erased_ms")?,
     };
     fields.take("events");
-    fields.end("user_id, attributes, consent, blocks, merged_into, merged, last_erased_ms")?;
+    fields.reject_unknown_fields("user_id, attributes, consent, blocks, merged_into, merged, last_erased_ms")?;
     Ok(user)
 }
 
@@ -292,15 +299,15 @@ mod tests {
     use proptest::prelude::*;
 
     fn event(line: &[u8]) -> Result<v1::Event> {
-        object(line).and_then(event_of)
+        parse_object(line).and_then(event_from_object)
     }
 
     fn item(line: &[u8]) -> Result<v1::Item> {
-        object(line).and_then(item_of)
+        parse_object(line).and_then(item_from_object)
     }
 
     fn user(line: &[u8]) -> Result<v1::User> {
-        object(line).and_then(user_of)
+        parse_object(line).and_then(user_from_object)
     }
 
     #[test]
@@ -335,9 +342,9 @@ mod tests {
 
     #[test]
     fn a_line_of_too_many_values_is_refused_before_it_is_parsed() {
-        let commas = ",0".repeat(VALUES_MAX);
-        assert!(object(format!(r#"{{"a":[0{commas}]}}"#).as_bytes()).unwrap_err().message.contains("more than"));
-        assert!(object(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
+        let commas = ",0".repeat(MAX_VALUES);
+        assert!(parse_object(format!(r#"{{"a":[0{commas}]}}"#).as_bytes()).unwrap_err().message.contains("more than"));
+        assert!(parse_object(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
     }
 
     proptest! {

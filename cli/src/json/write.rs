@@ -1,26 +1,26 @@
 //! Messages of the interface as JSON. Absent things are left out of lines, so that exports stay small.
 
-use docent_api::errors::Refusal;
+use docent_api::errors::ErrorResponse;
 use docent_api::users::{Consent, Profile};
 use docent_proto::v1;
 use docent_types::Error;
 use serde_json::{Map, Value, json};
 
 /// `map[key] = text` unless it is empty.
-fn text(map: &mut Map<String, Value>, key: &str, text: &str) {
+fn insert_non_empty(map: &mut Map<String, Value>, key: &str, text: &str) {
     if !text.is_empty() {
         map.insert(key.to_owned(), text.into());
     }
 }
 
-fn some<T: Into<Value>>(map: &mut Map<String, Value>, key: &str, value: Option<T>) {
+fn insert_some<T: Into<Value>>(map: &mut Map<String, Value>, key: &str, value: Option<T>) {
     if let Some(value) = value {
         map.insert(key.to_owned(), value.into());
     }
 }
 
 /// An `f32` that reads back as the same `f32`: the shortest decimal that no other `f32` is nearer to.
-pub fn f32(value: f32) -> Value {
+pub fn shortest_f32(value: f32) -> Value {
     // Through the decimal text: `Value` keeps an f64, and 0.1f32 as f64 would print as 0.10000000149011612.
     value.to_string().parse::<f64>().ok().and_then(serde_json::Number::from_f64).map_or(Value::Null, Value::Number)
 }
@@ -28,15 +28,15 @@ pub fn f32(value: f32) -> Value {
 /// An event, in the form of `POST /v1/events`; `timestamp` in milliseconds.
 pub fn event(event: &v1::Event) -> Value {
     let mut map = Map::new();
-    text(&mut map, "event_id", &event.event_id);
-    text(&mut map, "user_id", &event.user_id);
-    text(&mut map, "item_id", &event.item_id);
-    text(&mut map, "type", &event.r#type);
-    some(&mut map, "value", event.value.map(f32));
-    some(&mut map, "timestamp", event.timestamp_ms);
-    text(&mut map, "session_id", &event.session_id);
-    text(&mut map, "recommendation_id", &event.recommendation_id);
-    some(&mut map, "position", event.position);
+    insert_non_empty(&mut map, "event_id", &event.event_id);
+    insert_non_empty(&mut map, "user_id", &event.user_id);
+    insert_non_empty(&mut map, "item_id", &event.item_id);
+    insert_non_empty(&mut map, "type", &event.r#type);
+    insert_some(&mut map, "value", event.value.map(shortest_f32));
+    insert_some(&mut map, "timestamp", event.timestamp_ms);
+    insert_non_empty(&mut map, "session_id", &event.session_id);
+    insert_non_empty(&mut map, "recommendation_id", &event.recommendation_id);
+    insert_some(&mut map, "position", event.position);
     if !event.context.is_empty() {
         map.insert("context".to_owned(), json!(event.context));
     }
@@ -46,15 +46,15 @@ pub fn event(event: &v1::Event) -> Value {
 /// An item's metadata; with its state where `is_answer`.
 pub fn item(item: &v1::Item, is_answer: bool) -> Value {
     let mut map = Map::new();
-    text(&mut map, "item_id", &item.item_id);
-    text(&mut map, "title", &item.title);
+    insert_non_empty(&mut map, "item_id", &item.item_id);
+    insert_non_empty(&mut map, "title", &item.title);
     if !item.categories.is_empty() {
         map.insert("categories".to_owned(), json!(item.categories));
     }
-    text(&mut map, "description", &item.description);
-    some(&mut map, "published_ms", item.published_ms);
-    some(&mut map, "available_from_ms", item.available_from_ms);
-    some(&mut map, "expires_ms", item.expires_ms);
+    insert_non_empty(&mut map, "description", &item.description);
+    insert_some(&mut map, "published_ms", item.published_ms);
+    insert_some(&mut map, "available_from_ms", item.available_from_ms);
+    insert_some(&mut map, "expires_ms", item.expires_ms);
     if !item.attributes.is_empty() {
         map.insert("attributes".to_owned(), json!(item.attributes));
     }
@@ -91,34 +91,33 @@ pub fn user(user: &v1::User) -> Value {
     object
 }
 
-fn recommended(one: &v1::RecommendedItem) -> Value {
-    let reason =
-        |r: &v1::Reason| json!({ "item_id": r.item_id, "title": r.title, "contribution": f32(r.contribution) });
+fn recommended_item(one: &v1::RecommendedItem) -> Value {
+    let reason = |r: &v1::Reason| json!({ "item_id": r.item_id, "title": r.title, "contribution": shortest_f32(r.contribution) });
     let (reasons, item): (Vec<Value>, _) =
         (one.reasons.iter().map(reason).collect(), one.item.as_ref().map(|i| item(i, false)));
     json!({
-        "id": one.id, "score": f32(one.score), "source": one.source, "reasons": reasons, "item": item,
-        "probability": one.probability.map(f32),
+        "id": one.id, "score": shortest_f32(one.score), "source": one.source, "reasons": reasons, "item": item,
+        "probability": one.probability.map(shortest_f32),
     })
 }
 
 fn coverage(coverage: Option<&v1::Coverage>) -> Value {
     let v1::Coverage { asked, answered, items, degraded } = coverage.cloned().unwrap_or_default();
     let degraded: Vec<Value> =
-        degraded.iter().map(|d| json!({ "what": d.what, "shard": d.shard, "node": d.node })).collect();
+        degraded.iter().map(|d| json!({ "kind": d.kind, "shard": d.shard, "node": d.node })).collect();
     json!({ "asked": asked, "answered": answered, "items": items, "degraded": degraded })
 }
 
 /// An answer to a query.
-pub fn answer(answer: &v1::RecommendResponse) -> Value {
+pub fn recommend_response(answer: &v1::RecommendResponse) -> Value {
     let model = answer.model.clone().unwrap_or_default();
     json!({
         "recommendation_id": answer.recommendation_id,
-        "items": answer.items.iter().map(recommended).collect::<Vec<_>>(),
+        "items": answer.items.iter().map(recommended_item).collect::<Vec<_>>(),
         "model": { "version": model.version, "arm": model.arm },
         "coverage": coverage(answer.coverage.as_ref()),
-        "session": answer.session, "took_ms": f32(answer.took_ms),
-        "profile": answer.profile.iter().map(|one| json!({ "stage": one.stage, "ms": f32(one.ms) })).collect::<Vec<_>>(),
+        "session": answer.session, "took_ms": shortest_f32(answer.took_ms),
+        "profile": answer.profile.iter().map(|one| json!({ "stage": one.stage, "ms": shortest_f32(one.ms) })).collect::<Vec<_>>(),
         "scenario": answer.scenario.as_ref().map(|one| json!({ "name": one.name, "revision": one.revision })),
         "cursor": (!answer.cursor.is_empty()).then_some(&answer.cursor),
         "backfilled": answer.backfilled, "warnings": answer.warnings,
@@ -130,7 +129,7 @@ pub fn explanation(why: &v1::Explanation) -> Value {
     let feature = |one: &v1::Feature| json!({ "name": one.name, "value": one.value, "contribution": one.contribution });
     json!({
         "verdict": why.verdict, "message": why.message, "clause": why.clause, "rank": why.rank,
-        "scored": why.scored.as_ref().map(recommended),
+        "scored": why.scored.as_ref().map(recommended_item),
         "features": why.features.iter().map(feature).collect::<Vec<_>>(),
         "model": { "version": why.model.as_ref().map_or(0, |model| model.version) },
         "coverage": coverage(why.coverage.as_ref()),
@@ -168,11 +167,11 @@ pub fn cluster(cluster: &v1::Cluster) -> Value {
         .collect();
     let problems = cluster.problems.iter().map(|p| {
         let (shard, member) = (Some(&p.shard).filter(|shard| !shard.is_empty()), (p.member > 0).then_some(p.member));
-        json!({ "trouble": p.trouble, "shard": shard, "member": member, "message": p.message })
+        json!({ "kind": p.kind, "shard": shard, "member": member, "message": p.message })
     });
     json!({
         "cluster_id": cluster.cluster_id, "coordinators": members(&cluster.coordinators), "nodes": members(&cluster.nodes),
-        "shards": shards, "catalog_index": cluster.catalog_index, "node": cluster.node, "is_ready": cluster.is_ready,
+        "shards": shards, "metadata_index": cluster.metadata_index, "node": cluster.node, "is_ready": cluster.is_ready,
         "live_version": cluster.live_version, "replication": cluster.replication, "format": cluster.format,
         "problems": problems.collect::<Vec<_>>(),
     })
@@ -180,7 +179,7 @@ pub fn cluster(cluster: &v1::Cluster) -> Value {
 
 /// Converts training settings to JSON.
 pub fn settings(settings: Option<&v1::TrainSettings>) -> Value {
-    let given = docent_proto::convert::catalog::settings(settings);
+    let given = docent_proto::convert::metadata::settings_from_proto(settings);
     serde_json::to_value(given).unwrap_or(Value::Null)
 }
 
@@ -194,7 +193,7 @@ pub fn job(job: &v1::Job) -> Value {
     json!({
         "id": job.id, "state": job.state, "settings": settings(job.settings.as_ref()), "attempt": job.attempt,
         "driver": job.driver, "progress": progress, "error": job.error, "version": job.version,
-        "created_ms": job.created_ms, "schema": job.schema, "waiting": job.waiting,
+        "created_ms": job.created_ms, "schema_revision": job.schema_revision, "waiting_reason": job.waiting_reason,
     })
 }
 
@@ -221,13 +220,13 @@ pub fn study(study: &v1::Study) -> Value {
         })
         .collect();
     let tried: Vec<Value> = study
-        .tried
+        .trial_results
         .iter()
-        .map(|t| json!({ "job": t.job, "values": t.values, "score": t.score, "is_over": t.is_over }))
+        .map(|t| json!({ "job": t.job, "values": t.values, "score": t.score, "is_finished": t.is_finished }))
         .collect();
     json!({
         "name": study.name, "settings": settings(study.settings.as_ref()), "space": space, "trials": study.trials,
-        "metric": study.metric, "tried": tried, "best_job": study.best_job, "is_over": study.is_over,
+        "metric": study.metric, "trial_results": tried, "best_job": study.best_job, "is_finished": study.is_finished,
         "created_ms": study.created_ms,
     })
 }
@@ -247,14 +246,14 @@ pub fn model(model: &v1::Model) -> Value {
     json!({
         "version": model.version, "state": model.state, "job": model.job, "settings": settings(model.settings.as_ref()),
         "metrics": model.metrics, "created_ms": model.created_ms, "parts": parts, "error": model.error,
-        "parent": model.parent, "held_back": model.held_back, "compared": model.compared,
+        "parent": model.parent, "held_back": model.held_back, "comparison": model.comparison,
         "split_percent": model.split_percent,
     })
 }
 
 /// An error, as over HTTP.
 pub fn error(error: &Error) -> Value {
-    json!(Refusal { error: error.clone().into() })
+    json!(ErrorResponse { error: error.clone().into() })
 }
 
 #[cfg(test)]
@@ -266,7 +265,7 @@ mod tests {
         fn a_finite_f32_survives_its_json(bits in any::<u32>()) {
             let value = f32::from_bits(bits);
             prop_assume!(value.is_finite());
-            let text = super::f32(value).to_string();
+            let text = super::shortest_f32(value).to_string();
             let as_double: f64 = serde_json::from_str(&text).unwrap();
             #[allow(clippy::cast_possible_truncation, reason = "that is how a client gets its f32 back")]
             let back = as_double as f32;

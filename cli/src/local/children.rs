@@ -3,8 +3,8 @@
 //! Nobody is left behind: a child asks the kernel to be terminated when its parent dies (see [`follow_parent`]), whatever the parent
 //! dies of; and children are killed when their handle is dropped.
 
-use crate::failure::{Failure, Result};
-use crate::local::layout::{Kind, Layout, Member};
+use crate::error::{CliError, Result};
+use crate::local::layout::{LocalClusterLayout, LocalMember, LocalMemberKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -18,16 +18,16 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 /// Tells a child whose child it is.
-pub const PARENT_PID: &str = "DOCENT_PARENT_PID";
+pub const PARENT_PID_ENV: &str = "DOCENT_PARENT_PID";
 /// The part of a dead child's log that is shown.
 const TAIL_LINES: usize = 15;
 const TAIL_BYTES: u64 = 16 << 10;
 
 /// Run by a child before anything else, while it has one thread: it gets SIGTERM when the thread that started it ends (`up` starts
 /// its children from its main thread). The second look is for a parent that died in between.
-pub fn follow_parent() -> Result<()> {
-    let Ok(parent) = std::env::var(PARENT_PID) else { return Ok(()) };
-    let failed = |why: String| Failure::failed(format!("cannot follow the parent process {parent}: {why}"));
+pub fn exit_with_parent() -> Result<()> {
+    let Ok(parent) = std::env::var(PARENT_PID_ENV) else { return Ok(()) };
+    let failed = |why: String| CliError::failed(format!("cannot follow the parent process {parent}: {why}"));
     nix::sys::prctl::set_pdeathsig(Signal::SIGTERM).map_err(|error| failed(error.to_string()))?;
     match parent.parse::<i32>() {
         Ok(pid) if Pid::parent().as_raw() == pid => Ok(()),
@@ -37,12 +37,12 @@ pub fn follow_parent() -> Result<()> {
 
 /// A process that ended.
 #[derive(Debug)]
-pub struct Ended {
-    pub member: Member,
+pub struct MemberExit {
+    pub member: LocalMember,
     pub status: std::io::Result<ExitStatus>,
 }
 
-impl Ended {
+impl MemberExit {
     /// `node-2 (pid ended with exit status: 1)`.
     pub fn describe(&self) -> String {
         match &self.status {
@@ -53,32 +53,32 @@ impl Ended {
 }
 
 /// The running processes.
-pub struct Children {
-    waits: FuturesUnordered<BoxFuture<'static, Ended>>,
-    alive: BTreeMap<Member, Pid>,
+pub struct MemberProcesses {
+    exits: FuturesUnordered<BoxFuture<'static, MemberExit>>,
+    alive: BTreeMap<LocalMember, Pid>,
 }
 
-impl Children {
+impl MemberProcesses {
     /// Starts every member of `layout`. To be called on the process's main thread: see [`follow_parent`].
-    pub fn start(layout: &Layout) -> Result<Children> {
-        free_ports(layout)?;
-        let mut children = Children { waits: FuturesUnordered::new(), alive: BTreeMap::new() };
+    pub fn start(layout: &LocalClusterLayout) -> Result<MemberProcesses> {
+        check_ports_are_free(layout)?;
+        let mut children = MemberProcesses { exits: FuturesUnordered::new(), alive: BTreeMap::new() };
         for member in layout.members() {
             children.spawn(layout, member)?;
         }
         Ok(children)
     }
 
-    fn spawn(&mut self, layout: &Layout, member: Member) -> Result<()> {
-        let path = layout.log(member);
+    fn spawn(&mut self, layout: &LocalClusterLayout, member: LocalMember) -> Result<()> {
+        let path = layout.log_path(member);
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
-        let log = log.map_err(|error| Failure::io("write", &path, &error))?;
-        let failed = |error: std::io::Error| Failure::failed(format!("cannot start {}: {error}", member.name()));
+        let log = log.map_err(|error| CliError::io("write", &path, &error))?;
+        let failed = |error: std::io::Error| CliError::failed(format!("cannot start {}: {error}", member.name()));
         let mut child = tokio::process::Command::new(std::env::current_exe().map_err(failed)?)
-            .arg(member.kind.command())
+            .arg(member.kind.subcommand())
             .arg("--config")
-            .arg(layout.config(member))
-            .env(PARENT_PID, std::process::id().to_string())
+            .arg(layout.config_path(member))
+            .env(PARENT_PID_ENV, std::process::id().to_string())
             .current_dir(&layout.dir)
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(failed)?)
@@ -89,38 +89,38 @@ impl Children {
         if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
             self.alive.insert(member, Pid::from_raw(pid));
         }
-        self.waits.push(async move { Ended { member, status: child.wait().await } }.boxed());
+        self.exits.push(async move { MemberExit { member, status: child.wait().await } }.boxed());
         Ok(())
     }
 
     /// The processes that run.
-    pub fn alive(&self) -> &BTreeMap<Member, Pid> {
+    pub fn alive(&self) -> &BTreeMap<LocalMember, Pid> {
         &self.alive
     }
 
     /// The next process that ends; none when all have. Nothing is lost if the future is dropped.
-    pub async fn next_ended(&mut self) -> Option<Ended> {
-        let ended = self.waits.next().await?;
+    pub async fn next_exit(&mut self) -> Option<MemberExit> {
+        let ended = self.exits.next().await?;
         self.alive.remove(&ended.member);
         Some(ended)
     }
 
     /// Stops all: SIGTERM to the nodes, then to the coordinators, SIGKILL to what is left of each after `within`.
     pub async fn stop(&mut self, within: Duration) {
-        for kind in [Kind::Node, Kind::Coordinator] {
+        for kind in [LocalMemberKind::Node, LocalMemberKind::Coordinator] {
             for signal in [Signal::SIGTERM, Signal::SIGKILL] {
-                self.signal(kind, signal);
+                self.send_signal(kind, signal);
                 // The outcome is in `alive`; after SIGKILL the kernel leaves no choice.
-                let _ = tokio::time::timeout(within, self.ended_all(kind)).await;
+                let _ = tokio::time::timeout(within, self.wait_for_exits(kind)).await;
             }
         }
     }
 
-    async fn ended_all(&mut self, kind: Kind) {
-        while self.alive.keys().any(|member| member.kind == kind) && self.next_ended().await.is_some() {}
+    async fn wait_for_exits(&mut self, kind: LocalMemberKind) {
+        while self.alive.keys().any(|member| member.kind == kind) && self.next_exit().await.is_some() {}
     }
 
-    fn signal(&self, kind: Kind, signal: Signal) {
+    fn send_signal(&self, kind: LocalMemberKind, signal: Signal) {
         for (_, pid) in self.alive.iter().filter(|(member, _)| member.kind == kind) {
             // Not yet waited for, so the pid is still its own; a process that has just ended is fine.
             let _ = kill(*pid, signal);
@@ -129,12 +129,12 @@ impl Children {
 }
 
 /// Refuses before anything starts if a port is taken: six logs with the same complaint help nobody.
-fn free_ports(layout: &Layout) -> Result<()> {
+fn check_ports_are_free(layout: &LocalClusterLayout) -> Result<()> {
     for member in layout.members() {
         let (internal, query) = layout.addrs(member);
         for addr in [internal, query].iter().filter(|addr| !addr.is_empty()) {
             if let Err(error) = std::net::TcpListener::bind(addr) {
-                return Err(Failure::failed(format!("{} cannot listen on {addr}: {error}", member.name())).advise(
+                return Err(CliError::failed(format!("{} cannot listen on {addr}: {error}", member.name())).with_hint(
                     "stop the process using the port, or create a cluster elsewhere: --data-dir D --base-port P",
                 ));
             }
@@ -144,8 +144,8 @@ fn free_ports(layout: &Layout) -> Result<()> {
 }
 
 /// The end of a member's log, indented.
-pub fn log_tail(layout: &Layout, member: Member) -> String {
-    let path = layout.log(member);
+pub fn log_tail(layout: &LocalClusterLayout, member: LocalMember) -> String {
+    let path = layout.log_path(member);
     let read = || -> std::io::Result<String> {
         let mut file = File::open(&path)?;
         let length = file.metadata()?.len();

@@ -8,4 +8,4 @@
 
 pub mod children;
 pub mod layout;
-pub mod ready;
+pub mod readiness;

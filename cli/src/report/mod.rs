@@ -8,8 +8,8 @@
 //! | [`page`] | the page around them |
 
 mod chart;
-mod course;
 mod page;
+mod progress_history;
 
 use docent_proto::v1;
 
@@ -17,10 +17,11 @@ use docent_proto::v1;
 ///
 /// # Errors
 /// A chart cannot be drawn.
-pub fn page(job: &v1::Job, model: Option<&v1::Model>) -> Result<String, String> {
+pub fn render_page(job: &v1::Job, model: Option<&v1::Model>) -> Result<String, String> {
     let positives = model.and_then(|model| model.metrics.get("positives").copied());
-    let figures = course::figures(&job.course, positives);
-    let drawn = figures.iter().map(|figure| Ok((figure, chart::draw(figure)?))).collect::<Result<Vec<_>, String>>()?;
+    let figures = progress_history::build_charts(&job.progress_history, positives);
+    let drawn =
+        figures.iter().map(|figure| Ok((figure, chart::render_svg(figure)?))).collect::<Result<Vec<_>, String>>()?;
     Ok(page::render(job, model, &drawn).into_string())
 }
 

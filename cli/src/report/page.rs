@@ -1,19 +1,19 @@
 //! The page around the drawings. maud escapes whatever the cluster has said.
 
-use super::chart::SIZE;
-use super::course::Figure;
-use crate::commands::flags;
+use super::chart::CHART_SIZE;
+use super::progress_history::ReportChart;
 use crate::commands::train;
+use crate::commands::training_flags;
 use crate::json;
-use crate::show;
+use crate::output;
 use docent_proto::v1;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The style sheet's words for curves, by their place.
-const KEYS: [&str; 3] = ["blue", "orange", "red"];
+const CURVE_CLASSES: [&str; 3] = ["blue", "orange", "red"];
 
 /// The whole page.
-pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&Figure, String)]) -> Markup {
+pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&ReportChart, String)]) -> Markup {
     let title = format!("Training job {}", job.id);
     html! {
         (DOCTYPE)
@@ -27,36 +27,38 @@ pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&Figure
             body {
                 h1 { (title) ": " (job.state) }
                 @if !job.error.is_empty() { p class="fail" { (job.error) } }
-                (summary(job, model))
+                (render_summary(job, model))
                 @if drawn.is_empty() {
                     p class="soft" { "The history of this job is not kept: only the latest ten jobs have one." }
                 } @else {
                     h2 { "How it went" }
-                    @for (at, (figure, svg)) in drawn.iter().enumerate() { (draw(at, figure, svg)) }
+                    @for (at, (figure, svg)) in drawn.iter().enumerate() { (render_chart(at, figure, svg)) }
                 }
-                @if let Some(model) = model { (quality(model)) }
-                (settings(job))
+                @if let Some(model) = model { (render_metrics(model)) }
+                (render_settings(job))
             }
         }
     }
 }
 
-fn summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
+fn render_summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     let progress = job.progress.clone().unwrap_or_default();
-    let hosts = job.course.last().map_or(0, |step| step.hosts);
-    let count = |name: &str| model.and_then(|model| model.metrics.get(name)).map(|value| show::count(*value as u64));
+    let hosts = job.progress_history.last().map_or(0, |step| step.workers);
+    let count =
+        |name: &str| model.and_then(|model| model.metrics.get(name)).map(|value| output::format_count(*value as u64));
     let mut figures = vec![
-        ("family", flags::shown(job.settings.as_ref(), "algorithm")),
-        ("asked for", show::time(job.created_ms)),
+        ("family", training_flags::format_setting(job.settings.as_ref(), "algorithm")),
+        ("asked for", output::format_time(job.created_ms)),
         ("attempt", job.attempt.to_string()),
         ("seconds", format!("{:.1}", progress.seconds)),
         ("hosts", hosts.to_string()),
-        ("exchanged", show::bytes(progress.bytes)),
+        ("exchanged", output::format_bytes(progress.bytes)),
         ("mode", "synchronous: staleness 0".to_owned()),
     ];
     if let Some(model) = model {
         figures.push(("version", format!("{}, {}", model.version, model.state)));
-        figures.push(("size", show::bytes(model.parts.iter().chain(&model.global).map(|part| part.bytes).sum())));
+        figures
+            .push(("size", output::format_bytes(model.parts.iter().chain(&model.global).map(|part| part.bytes).sum())));
     }
     let counts = ["users", "items", "positives"].into_iter().filter_map(|name| Some((name, count(name)?)));
     html! {
@@ -66,32 +68,32 @@ fn summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     }
 }
 
-fn draw(at: usize, figure: &Figure, svg: &str) -> Markup {
+fn render_chart(at: usize, figure: &ReportChart, svg: &str) -> Markup {
     let (title, desc) = (format!("title-{at}"), format!("desc-{at}"));
     html! {
         figure {
             figcaption {
                 b { (figure.title) } " "
-                @for (curve, key) in figure.curves.iter().zip(KEYS.iter().cycle()) {
+                @for (curve, key) in figure.curves.iter().zip(CURVE_CLASSES.iter().cycle()) {
                     span class={ "key " (key) } { i {} (curve.name) }
                 }
             }
-            svg viewBox=(format!("0 0 {} {}", SIZE.0, SIZE.1)) role="img" aria-labelledby={ (title) " " (desc) }
+            svg viewBox=(format!("0 0 {} {}", CHART_SIZE.0, CHART_SIZE.1)) role="img" aria-labelledby={ (title) " " (desc) }
                 xmlns="http://www.w3.org/2000/svg" {
                 title id=(title) { (figure.title) }
-                desc id=(desc) { (figure.says) }
+                desc id=(desc) { (figure.description) }
                 (PreEscaped(svg))
             }
-            p class="soft" { (figure.says) }
-            details { summary { "the same as a table" } div class="scroll" { (table(figure)) } }
+            p class="soft" { (figure.description) }
+            details { summary { "the same as a table" } div class="scroll" { (render_chart_table(figure)) } }
         }
     }
 }
 
-fn table(figure: &Figure) -> Markup {
+fn render_chart_table(figure: &ReportChart) -> Markup {
     html! {
         table {
-            thead { tr { th { "curve" } th class="n" { (figure.x) } th class="n" { (figure.y) } } }
+            thead { tr { th { "curve" } th class="n" { (figure.x_label) } th class="n" { (figure.y_label) } } }
             tbody {
                 @for curve in &figure.curves {
                     @for (x, y) in &curve.points {
@@ -104,22 +106,22 @@ fn table(figure: &Figure) -> Markup {
 }
 
 /// Every figure that was measured, with its 95 % interval where it has one.
-fn quality(model: &v1::Model) -> Markup {
+fn render_metrics(model: &v1::Model) -> Markup {
     let is_end = |name: &str| name.ends_with(".low") || name.ends_with(".high");
     let mut names: Vec<&String> = model.metrics.keys().filter(|name| !is_end(name)).collect();
     names.sort();
     html! {
         h2 { "What was measured" }
         @if !model.held_back.is_empty() { p class="fail" { "Held back: " (model.held_back) } }
-        @else if !model.compared.is_empty() { p { (model.compared) } }
+        @else if !model.comparison.is_empty() { p { (model.comparison) } }
         div class="scroll" { table {
             thead { tr { th { "figure" } th class="n" { "value" } th { "95 % interval" } } }
             tbody {
                 @for name in names {
                     tr {
                         td { (name) }
-                        td class="n" { (number(model.metrics[name])) }
-                        td { (train::interval(model, name)) }
+                        td class="n" { (format_metric(model.metrics[name])) }
+                        td { (train::format_confidence_interval(model, name)) }
                     }
                 }
             }
@@ -128,11 +130,11 @@ fn quality(model: &v1::Model) -> Markup {
 }
 
 /// Counts without decimals.
-fn number(value: f64) -> String {
+fn format_metric(value: f64) -> String {
     if value.fract() == 0.0 && value > 1.0 { format!("{value:.0}") } else { format!("{value:.6}") }
 }
 
-fn settings(job: &v1::Job) -> Markup {
+fn render_settings(job: &v1::Job) -> Markup {
     let settings = json::write::settings(job.settings.as_ref());
     let pairs = settings.as_object().into_iter().flatten();
     html! {

@@ -1,15 +1,15 @@
 //! The page is whole, says what the cluster said, and lets nothing out of it.
 
 use super::*;
-use docent_types::training::{GivenSettings, Value};
+use docent_types::training::{RawSettings, SettingValue};
 
-fn step(phase: &str, epoch: u32, seconds: f64, loss: Option<f64>) -> v1::JobStep {
+fn step(phase: &str, epoch: u32, seconds: f64, loss: Option<f64>) -> v1::ProgressSample {
     let bytes = (seconds * 1e6) as u64;
     let progress = v1::JobProgress { phase: phase.into(), epoch, epochs: 4, loss, seconds, bytes };
-    v1::JobStep { progress: Some(progress), waited_seconds: seconds / 2.0, hosts: 2 }
+    v1::ProgressSample { progress: Some(progress), waited_seconds: seconds / 2.0, workers: 2 }
 }
 
-fn course() -> Vec<v1::JobStep> {
+fn course() -> Vec<v1::ProgressSample> {
     let mut course = vec![step("load", 0, 1.0, None), step("link", 0, 2.0, None)];
     // The second pass was thinned out.
     course
@@ -21,7 +21,7 @@ fn course() -> Vec<v1::JobStep> {
 
 #[test]
 fn curves_are_of_passes_and_of_what_was_between_two_steps() {
-    let figures = course::figures(&course(), Some(1_000.0));
+    let figures = progress_history::build_charts(&course(), Some(1_000.0));
     let titles: Vec<&str> = figures.iter().map(|figure| figure.title).collect();
     assert_eq!(
         titles,
@@ -46,16 +46,16 @@ fn a_page_has_its_drawings_and_escapes_what_was_said() {
     let job = v1::Job {
         id: 7,
         state: "succeeded".into(),
-        settings: Some(GivenSettings::default().with("algorithm", Value::Text("ials".into())).into()),
+        settings: Some(RawSettings::default().with("algorithm", SettingValue::Text("ials".into())).into()),
         error: "<script>alert(1)</script>".into(),
-        course: course(),
+        progress_history: course(),
         version: 3,
         ..v1::Job::default()
     };
     let metrics = [("positives", 1_000.0), ("ndcg@20", 0.1), ("ndcg@20.low", 0.09), ("ndcg@20.high", 0.11)];
     let metrics = metrics.map(|(name, value)| (name.to_owned(), value)).into_iter().collect();
     let model = v1::Model { version: 3, state: "live".into(), metrics, ..v1::Model::default() };
-    let whole = page(&job, Some(&model)).unwrap();
+    let whole = render_page(&job, Some(&model)).unwrap();
     assert_eq!(whole.matches("<svg ").count(), 5);
     assert!(whole.contains("Training job 7: succeeded") && whole.contains("3, live"));
     assert!(whole.contains("0.0900 to 0.1100") && whole.contains("&lt;script&gt;") && !whole.contains("<script"));
@@ -67,7 +67,7 @@ fn a_page_has_its_drawings_and_escapes_what_was_said() {
 
 #[test]
 fn a_job_of_long_ago_has_a_page_without_drawings() {
-    let whole = page(&v1::Job { id: 1, state: "failed".into(), ..v1::Job::default() }, None).unwrap();
+    let whole = render_page(&v1::Job { id: 1, state: "failed".into(), ..v1::Job::default() }, None).unwrap();
     assert!(whole.contains("is not kept") && !whole.contains("<svg"));
 }
 
@@ -75,6 +75,6 @@ fn a_job_of_long_ago_has_a_page_without_drawings() {
 fn values_that_are_no_numbers_do_not_break_a_drawing() {
     let strange = [f64::NAN, f64::INFINITY, -1.0].map(|loss| step("train", 1, loss, Some(loss)));
     let same = [step("train", 1, 0.0, Some(2.0)), step("train", 2, 0.0, Some(2.0))];
-    let job = v1::Job { course: strange.into_iter().chain(same).collect(), ..v1::Job::default() };
-    assert!(page(&job, None).is_ok());
+    let job = v1::Job { progress_history: strange.into_iter().chain(same).collect(), ..v1::Job::default() };
+    assert!(render_page(&job, None).is_ok());
 }

@@ -1,34 +1,34 @@
 //! The guard of the format's number (decision 0012): a digest of every layout that is stored or sent between members.
 
-use docent_coordinator::catalog::{Answer, Command, Outcome, State};
-use docent_families::graph::History;
+use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
+use docent_families::graph::GraphQuery;
 use docent_proto::internal::{coordinator, shard};
-use docent_serving::family::Kept;
+use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
-use docent_steering::cursor::Cursor;
-use docent_steering::field::Field;
-use docent_steering::filter::{Order, Postfix, Selection, Test};
-use docent_types::catalog::{JobState, ModelState};
-use docent_types::codec::VERSION;
-use docent_types::command::{ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome, Which};
+use docent_steering::cursor::PageCursor;
+use docent_steering::field::ItemField;
+use docent_steering::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
+use docent_types::codec::FORMAT_VERSION;
+use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
-use docent_types::health::Trouble;
+use docent_types::health::HealthProblemKind;
 use docent_types::item::ItemState;
 use docent_types::merge::{MergeActivity, MergeState, MergeStep, VisitorState};
-use docent_types::placement::{Cause, NodeState, PlacementChange};
+use docent_types::metadata::{JobState, ModelState};
+use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
-use docent_types::schema::feature::{Measure, Scope};
-use docent_types::schema::{Hides, Meaning};
-use docent_types::study::Values;
-use docent_types::training::{Split, Value};
+use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
+use docent_types::schema::{FeedbackKind, HidePolicy};
+use docent_types::study::SearchRange;
+use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
-use docent_types::{Keyspace, Kind};
+use docent_types::{ErrorKind, Keyspace};
 use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (25, "169f5ed08d94713c");
+const KNOWN: (u8, &str) = (26, "169f5ed08d94713c");
 
 /// The layout of a type and of all that it holds.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -44,36 +44,36 @@ fn layout<T: Deserialize<'static>>() -> String {
     }
     inner!(
         Keyspace,
-        Kind,
+        ErrorKind,
         NodeState,
-        Cause,
+        MoveCause,
         PlacementChange,
         JobState,
         ModelState,
-        Split,
-        Values,
+        HoldoutSplit,
+        SearchRange,
         EventOutcome,
         RestoreOutcome,
-        Trouble,
-        Which,
+        HealthProblemKind,
+        EventSelector,
         AttributeType,
-        Hides,
-        Scope,
-        Measure,
-        Meaning
+        HidePolicy,
+        FeatureScope,
+        FeatureMeasure,
+        FeedbackKind
     );
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
-    inner!(Value, UserCommand, UserOutcome, ItemCommand, ItemOutcome, Answer);
+    inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(
-        coordinator::Condition,
+        coordinator::ReplicaCondition,
         coordinator::JobUpdate,
-        shard::Standing,
-        shard::ExportWhat,
-        shard::Wanted,
-        shard::What
+        shard::RestoreStatus,
+        shard::ExportKind,
+        shard::RetrievalSource,
+        shard::ReadKind
     );
     inner!(FieldName, FieldValue, PriorState);
-    inner!(Kept, Field, Order, Test, Postfix);
+    inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     format!("{root:?} {:?}\n", tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}")))
@@ -83,9 +83,9 @@ fn layout<T: Deserialize<'static>>() -> String {
 fn layouts_change_with_the_number() {
     let layouts = [
         // The coordinators' log, its answers and its snapshots, which hold what everybody watches.
-        layout::<Command>(),
-        layout::<Outcome>(),
-        layout::<State>(),
+        layout::<CoordinatorCommand>(),
+        layout::<CoordinatorOutcome>(),
+        layout::<CoordinatorState>(),
         // The shards' logs and records.
         layout::<UserCommand>(),
         layout::<UserOutcome>(),
@@ -98,22 +98,26 @@ fn layouts_change_with_the_number() {
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
         layout::<(MergeActivity, MergeState)>(),
-        layout::<(docent_shard::served::Window, docent_types::served::Followed, docent_types::outcomes::Outcomes)>(),
+        layout::<(
+            docent_shard::recommendation_store::RecommendationWindow,
+            docent_types::recommendation_store::RecommendationWithEvents,
+            docent_types::outcomes::OutcomesByGroup,
+        )>(),
         // Messages. Of a shard's answers the parts alone: they hold several kinds of `Result`, which the tracer takes for one.
-        layout::<coordinator::Request>(),
-        layout::<coordinator::Response>(),
-        layout::<shard::Request>(),
-        layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::Standing)>(),
+        layout::<coordinator::CoordinatorRequest>(),
+        layout::<coordinator::CoordinatorResponse>(),
+        layout::<shard::ShardRequest>(),
+        layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         // What queries and questions are made of, which messages have as bytes.
-        layout::<(Vec<f32>, History)>(),
-        layout::<Kept>(),
-        layout::<(Selection, Cursor, shard::Folded, shard::Traits)>(),
-        layout::<shard::Export>(),
+        layout::<(Vec<f32>, GraphQuery)>(),
+        layout::<ItemPayloadKind>(),
+        layout::<(ScanFilter, PageCursor, shard::FoldInResponse, shard::RerankFeatures)>(),
+        layout::<shard::ExportShardRequest>(),
         layout::<shard::ExportPage>(),
     ];
     let digest = blake3::hash(layouts.concat().as_bytes()).to_hex();
     assert_eq!(
-        (VERSION, &digest[..16]),
+        (FORMAT_VERSION, &digest[..16]),
         KNOWN,
         "a stored or sent layout changed: raise VERSION in cluster/types/src/codec.rs, and put the number and the new digest here"
     );

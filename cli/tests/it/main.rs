@@ -41,7 +41,7 @@ fn an_unreachable_cluster_is_exit_code_3_and_says_what_to_do() {
 fn an_import_that_meets_no_cluster_gives_up_with_the_way_to_resume() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("e.csv"), "user_id,item_id\nu,i\n").unwrap();
-    let output = docent(dir.path(), &["import", "csv", "e.csv", "--patience", "0", "--node", &nobody()]);
+    let output = docent(dir.path(), &["import", "csv", "e.csv", "--retry-timeout", "0", "--node", &nobody()]);
     assert_eq!(output.status.code(), Some(3));
     assert!(stderr(&output).contains("same import again"), "{}", stderr(&output));
 }

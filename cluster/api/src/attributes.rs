@@ -1,6 +1,6 @@
 //! Values of attributes and of events' contexts as JSON has them. Docent keeps text: `9.5`, `true`, `red|blue`, `52.5,13.4`.
 
-use docent_types::limits::{TEXT_BYTES_MAX, VECTOR_BYTES_MAX};
+use docent_types::limits::{MAX_TEXT_BYTES, MAX_VECTOR_BYTES};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(crate) enum AttributeValue {}
 /// Schema of a value that [`changes`] reads.
 pub(crate) enum AttributeChange {}
 
-fn values() -> AnyOfBuilder {
+fn value_schemas() -> AnyOfBuilder {
     let list = |entry: RefOr<Schema>| ArrayBuilder::new().items(entry);
     AnyOfBuilder::new()
         .item(String::schema())
@@ -29,14 +29,14 @@ impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
         let description = "A string of at most 2,048 bytes, a number, true or false, or a list of strings or of \
                            numbers (38,400 bytes for an item's). It is stored and returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
-        values().description(Some(description)).into()
+        value_schemas().description(Some(description)).into()
     }
 }
 
 impl PartialSchema for AttributeChange {
     fn schema() -> RefOr<Schema> {
         let null = ObjectBuilder::new().schema_type(Type::Null);
-        values().item(null).description(Some("A new value, or `null` to remove the attribute.")).into()
+        value_schemas().item(null).description(Some("A new value, or `null` to remove the attribute.")).into()
     }
 }
 
@@ -46,14 +46,14 @@ impl ToSchema for AttributeChange {}
 
 /// Values by name.
 pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    deserializer.deserialize_map(AttributesVisitor(|value: Text| value.0))
+    deserializer.deserialize_map(AttributesVisitor(|value: AttributeText| value.0))
 }
 
 /// Values by name; `null` removes one.
 pub(crate) fn changes<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, Option<String>>, D::Error> {
-    deserializer.deserialize_map(AttributesVisitor(|value: Option<Text>| value.map(|value| value.0)))
+    deserializer.deserialize_map(AttributesVisitor(|value: Option<AttributeText>| value.map(|value| value.0)))
 }
 
 /// Converts each value as it is read, so that the map is built only once.
@@ -83,48 +83,48 @@ fn number_text(number: f64) -> String {
 }
 
 /// One value, or several as one text.
-struct Text(String);
+struct AttributeText(String);
 
-impl<'de> Deserialize<'de> for Text {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Text, D::Error> {
-        deserializer.deserialize_any(TextVisitor)
+impl<'de> Deserialize<'de> for AttributeText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<AttributeText, D::Error> {
+        deserializer.deserialize_any(AttributeTextVisitor)
     }
 }
 
-struct TextVisitor;
+struct AttributeTextVisitor;
 
-impl<'de> Visitor<'de> for TextVisitor {
-    type Value = Text;
+impl<'de> Visitor<'de> for AttributeTextVisitor {
+    type Value = AttributeText;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a text, a number, true or false, or a list of texts or of numbers")
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
-        Ok(Text(text.to_owned()))
+    fn visit_str<E: Error>(self, text: &str) -> Result<AttributeText, E> {
+        Ok(AttributeText(text.to_owned()))
     }
 
-    fn visit_string<E: Error>(self, text: String) -> Result<Text, E> {
-        Ok(Text(text))
+    fn visit_string<E: Error>(self, text: String) -> Result<AttributeText, E> {
+        Ok(AttributeText(text))
     }
 
-    fn visit_bool<E: Error>(self, flag: bool) -> Result<Text, E> {
-        Ok(Text(flag.to_string()))
+    fn visit_bool<E: Error>(self, flag: bool) -> Result<AttributeText, E> {
+        Ok(AttributeText(flag.to_string()))
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Text, E> {
-        Ok(Text(number.to_string()))
+    fn visit_i64<E: Error>(self, number: i64) -> Result<AttributeText, E> {
+        Ok(AttributeText(number.to_string()))
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Text, E> {
-        Ok(Text(number.to_string()))
+    fn visit_u64<E: Error>(self, number: u64) -> Result<AttributeText, E> {
+        Ok(AttributeText(number.to_string()))
     }
 
-    fn visit_f64<E: Error>(self, number: f64) -> Result<Text, E> {
-        Ok(Text(number_text(number)))
+    fn visit_f64<E: Error>(self, number: f64) -> Result<AttributeText, E> {
+        Ok(AttributeText(number_text(number)))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Text, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<AttributeText, A::Error> {
         let (mut joined, mut are_texts) = (String::new(), None);
         while let Some(entry) = entries.next_element::<ListEntry>()? {
             let (text, is_text) = match entry {
@@ -142,13 +142,13 @@ impl<'de> Visitor<'de> for TextVisitor {
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
-            let bytes_max = if is_text { TEXT_BYTES_MAX } else { VECTOR_BYTES_MAX };
+            let bytes_max = if is_text { MAX_TEXT_BYTES } else { MAX_VECTOR_BYTES };
             if joined.len() > bytes_max {
                 return Err(A::Error::custom(format!("the list is longer than {bytes_max} bytes as text")));
             }
         }
         joined.shrink_to_fit();
-        Ok(Text(joined))
+        Ok(AttributeText(joined))
     }
 }
 
@@ -196,8 +196,9 @@ mod tests {
 
     #[test]
     fn json_has_one_text_and_an_odd_list_is_refused() {
-        let text =
-            |json: &str| serde_json::from_str::<Text>(json).map(|text| text.0).map_err(|error| error.to_string());
+        let text = |json: &str| {
+            serde_json::from_str::<AttributeText>(json).map(|text| text.0).map_err(|error| error.to_string())
+        };
         for (json, kept) in [
             ("\"a|b\"", "a|b"),
             ("9.50", "9.5"),

@@ -2,11 +2,11 @@
 
 use crate::document::OpenApi;
 use crate::endpoint::Endpoint;
-use crate::foreign;
-use docent_types::catalog;
-use docent_types::health::{self, Trouble};
-use docent_types::placement::{Cause, NodeState, PlacementChange, PlannedMove};
-use docent_types::{Kind, NodeId, Result};
+use crate::external_schemas;
+use docent_types::health::{self, HealthProblemKind};
+use docent_types::metadata;
+use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
+use docent_types::{ErrorKind, NodeId, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -24,22 +24,22 @@ pub struct Cluster {
     /// Replicas of each shard.
     pub replication: u8,
     /// Index of the catalog; never falls.
-    pub catalog_index: u64,
+    pub metadata_index: u64,
     /// Format of records and of messages between members.
     pub format: u32,
     pub coordinators: Vec<Member>,
     pub nodes: Vec<Member>,
     pub shards: Vec<Shard>,
     /// Problems that need a person, the worst first.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HealthProblem>,
 }
 
 /// Problem that needs a person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Problem {
+pub struct HealthProblem {
     /// Kind of the problem.
-    #[schema(value_type = foreign::Trouble)]
-    pub trouble: Trouble,
+    #[schema(value_type = external_schemas::HealthProblemKind)]
+    pub kind: HealthProblemKind,
     /// Shard concerned, such as `users/3`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
@@ -50,10 +50,15 @@ pub struct Problem {
     pub message: String,
 }
 
-impl From<health::Problem> for Problem {
-    fn from(problem: health::Problem) -> Problem {
-        let health::Problem { trouble, shard, member, message } = problem;
-        Problem { trouble, shard: shard.map(|shard| shard.to_string()), member: member.map(|member| member.0), message }
+impl From<health::HealthProblem> for HealthProblem {
+    fn from(problem: health::HealthProblem) -> HealthProblem {
+        let health::HealthProblem { kind: trouble, shard, member, message } = problem;
+        HealthProblem {
+            kind: trouble,
+            shard: shard.map(|shard| shard.to_string()),
+            member: member.map(|member| member.0),
+            message,
+        }
     }
 }
 
@@ -73,12 +78,12 @@ pub struct Member {
     pub is_alive: bool,
     /// Part in the placement, of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<foreign::NodeState>)]
+    #[schema(value_type = Option<external_schemas::NodeState>)]
     pub state: Option<NodeState>,
 }
 
-impl From<&catalog::Member> for Member {
-    fn from(member: &catalog::Member) -> Member {
+impl From<&metadata::ClusterMember> for Member {
+    fn from(member: &metadata::ClusterMember) -> Member {
         Member {
             id: member.id.0,
             internal_addr: member.internal_addr.clone(),
@@ -105,21 +110,21 @@ pub struct Shard {
     pub leader: Option<u64>,
     /// Replica on its way.
     #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
-    pub under_way: Option<Move>,
+    pub active_move: Option<ReplicaMove>,
     pub replicas: Vec<Replica>,
 }
 
 impl Shard {
     /// A shard of the catalog, with its leader where that is known.
-    pub fn new(shard: &catalog::Shard, leader: Option<NodeId>) -> Shard {
-        let replica = |replica: &catalog::Replica| Replica { id: replica.id.0, node: replica.node.0 };
+    pub fn new(shard: &metadata::ShardPlacement, leader: Option<NodeId>) -> Shard {
+        let replica = |replica: &metadata::ReplicaPlacement| Replica { id: replica.id.0, node: replica.node.0 };
         Shard {
             id: shard.id.to_string(),
             slot_first: shard.slots.first,
             slot_end: shard.slots.end,
             nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),
             leader: leader.map(|node| node.0),
-            under_way: under_way(shard),
+            active_move: active_move(shard),
             replicas: shard.replicas.iter().map(replica).collect(),
         }
     }
@@ -136,23 +141,23 @@ pub struct Replica {
 
 /// Move of a replica, under way or planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Move {
+pub struct ReplicaMove {
     /// Shard, such as `users/3`.
     pub shard: String,
     /// Id of the node that gives the replica; `null` where the shard only grows.
     pub from: Option<u64>,
     /// Id of the node that gets it.
     pub to: u64,
-    #[schema(value_type = foreign::Cause)]
-    pub cause: Cause,
+    #[schema(value_type = external_schemas::MoveCause)]
+    pub cause: MoveCause,
     /// Whether it was given up: the new replica is removed again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
 }
 
-impl From<PlannedMove> for Move {
-    fn from(planned: PlannedMove) -> Move {
-        Move {
+impl From<PlannedMove> for ReplicaMove {
+    fn from(planned: PlannedMove) -> ReplicaMove {
+        ReplicaMove {
             shard: planned.shard.to_string(),
             from: planned.from.map(|from| from.0),
             to: planned.to.0,
@@ -162,10 +167,10 @@ impl From<PlannedMove> for Move {
     }
 }
 
-fn under_way(shard: &catalog::Shard) -> Option<Move> {
-    let change = shard.change?;
+fn active_move(shard: &metadata::ShardPlacement) -> Option<ReplicaMove> {
+    let change = shard.active_move?;
     let from = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
-    Some(Move {
+    Some(ReplicaMove {
         shard: shard.id.to_string(),
         from: from.map(|from| from.node.0),
         to: change.new.node.0,
@@ -176,8 +181,8 @@ fn under_way(shard: &catalog::Shard) -> Option<Move> {
 
 /// Moves that a change of the placement leads to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Moves {
-    pub moves: Vec<Move>,
+pub struct ChangePlacementResponse {
+    pub moves: Vec<ReplicaMove>,
     /// Whether it is a plan alone, and nothing was changed.
     pub dry_run: bool,
 }
@@ -187,7 +192,7 @@ pub struct Moves {
 // One level of fields: serde refuses no unknown one where it flattens, and `{"dryrun": true}` would drain the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Placement {
+pub struct ChangePlacementRequest {
     /// Action: `drain` gives a node's replicas and leaderships away, `resume` takes a draining node back, `remove` forgets a node
     /// that will not come back, `move` moves a replica, `cancel` gives up a shard's move.
     pub action: String,
@@ -208,13 +213,13 @@ pub struct Placement {
     pub dry_run: bool,
 }
 
-impl Placement {
+impl ChangePlacementRequest {
     /// Converts the request to a [`PlacementChange`].
     ///
     /// # Errors
     /// `Invalid` for an unknown action, or one with other fields than it takes.
-    pub fn change(self) -> Result<PlacementChange> {
-        let Placement { action, node, shard, from, to, .. } = self;
+    pub fn into_change(self) -> Result<PlacementChange> {
+        let ChangePlacementRequest { action, node, shard, from, to, .. } = self;
         let shard = shard.map(|shard| shard.parse()).transpose()?;
         let [node, from, to] = [node, from, to].map(|id| id.map(NodeId));
         Ok(match (action.as_str(), node, shard, from, to) {
@@ -235,17 +240,18 @@ impl Placement {
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/v1/cluster", "get_cluster", "Read the state of the cluster")
-            .answers::<Cluster>("The state, as this node knows it"),
+            .json_response::<Cluster>("The state, as this node knows it"),
         Endpoint::post("/v1/placement", "change_placement", "Drain, resume or remove a node, or move a replica")
-            .body::<Placement>()
-            .answers::<Moves>("The resulting moves")
-            .refuses(Kind::NotFound, "There is no such node or shard")
-            .refuses(Kind::Conflict, "The current placement does not allow it"),
-        Endpoint::get("/v1/openapi.json", "get_openapi", "Read this document").answers::<OpenApi>("The document"),
-        Endpoint::get("/healthz", "get_health", "Check whether the process is running").text(200, "It runs"),
+            .body::<ChangePlacementRequest>()
+            .json_response::<ChangePlacementResponse>("The resulting moves")
+            .error_response(ErrorKind::NotFound, "There is no such node or shard")
+            .error_response(ErrorKind::Conflict, "The current placement does not allow it"),
+        Endpoint::get("/v1/openapi.json", "get_openapi", "Read this document").json_response::<OpenApi>("The document"),
+        Endpoint::get("/healthz", "get_health", "Check whether the process is running").text_response(200, "It runs"),
         Endpoint::get("/readyz", "get_readiness", "Check whether the node can serve all requests")
-            .text(200, "The node is ready, and another node may be stopped")
-            .text(503, "The node is not ready or is draining; the body says why"),
-        Endpoint::get("/metrics", "get_metrics", "Read the metrics").text(200, "Metrics in the Prometheus text format"),
+            .text_response(200, "The node is ready, and another node may be stopped")
+            .text_response(503, "The node is not ready or is draining; the body says why"),
+        Endpoint::get("/metrics", "get_metrics", "Read the metrics")
+            .text_response(200, "Metrics in the Prometheus text format"),
     ]
 }

@@ -1,12 +1,13 @@
 //! The OpenAPI document, made from the endpoints of all rooms.
 
-use crate::endpoint::{Endpoint, REFUSED};
-use crate::errors::{self, Refusal};
-use crate::foreign::Settings;
+use crate::endpoint::{ERROR_RESPONSE_NAME, Endpoint};
+use crate::errors::{self, ErrorResponse};
+use crate::external_schemas::TrainSettings;
 use crate::{
-    answers, cluster, events, experiments, imports, items, jobs, models, schedules, schema, steering, studies, users,
+    cluster, events, experiments, imports, items, jobs, models, recommendations, rules, schedules, schema, studies,
+    users,
 };
-use docent_types::training::Families;
+use docent_types::training::AlgorithmRegistry;
 use utoipa::openapi::path::PathsBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::tag::TagBuilder;
@@ -15,15 +16,15 @@ use utoipa::openapi::{
 };
 use utoipa::{PartialSchema, ToSchema};
 
-type Room = (&'static str, &'static str, fn() -> Vec<Endpoint>);
+type EndpointGroup = (&'static str, &'static str, fn() -> Vec<Endpoint>);
 
-const ROOMS: [Room; 13] = [
+const ENDPOINT_GROUPS: [EndpointGroup; 13] = [
     ("events", "What users did with items", events::endpoints),
     ("users", "Attributes, consent and blocked items", users::endpoints),
     ("items", "Metadata and take-down", items::endpoints),
     ("imports", "Imported files", imports::endpoints),
-    ("answers", "Recommendations, similar and popular items", answers::endpoints),
-    ("scenarios", "Steering stored under a name", steering::endpoints),
+    ("answers", "Recommendations, similar and popular items", recommendations::endpoints),
+    ("scenarios", "Steering stored under a name", rules::endpoints),
     ("schema", "What events mean", schema::endpoints),
     ("jobs", "Training", jobs::endpoints),
     ("schedules", "Recurring training", schedules::endpoints),
@@ -51,11 +52,12 @@ impl PartialSchema for OpenApi {
 impl ToSchema for OpenApi {}
 
 /// The OpenAPI 3.1 document of the whole interface, with the settings of `families`.
-pub fn document(families: &Families) -> utoipa::openapi::OpenApi {
-    let refusal = Content::new(Some(Ref::from_schema_name(Refusal::name())));
+pub fn document(families: &AlgorithmRegistry) -> utoipa::openapi::OpenApi {
+    let refusal = Content::new(Some(Ref::from_schema_name(ErrorResponse::name())));
     let refused = ResponseBuilder::new().description(errors::description()).content("application/json", refusal);
-    let (mut paths, mut components) = (PathsBuilder::new(), ComponentsBuilder::new().response(REFUSED, refused));
-    for (tag, _, endpoints) in ROOMS {
+    let (mut paths, mut components) =
+        (PathsBuilder::new(), ComponentsBuilder::new().response(ERROR_RESPONSE_NAME, refused));
+    for (tag, _, endpoints) in ENDPOINT_GROUPS {
         for endpoint in endpoints() {
             let (path, method) = (endpoint.path, endpoint.method.clone());
             let (operation, schemas) = endpoint.build(tag);
@@ -63,9 +65,9 @@ pub fn document(families: &Families) -> utoipa::openapi::OpenApi {
             components = components.schemas_from_iter(schemas);
         }
     }
-    components = components.schema(Settings::name(), Settings::of(families));
+    components = components.schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(families));
     let info = InfoBuilder::new().title("Docent").version(env!("CARGO_PKG_VERSION")).description(Some(DESCRIPTION));
-    let tags = ROOMS.map(|(name, about, _)| TagBuilder::new().name(name).description(Some(about)).build());
+    let tags = ENDPOINT_GROUPS.map(|(name, about, _)| TagBuilder::new().name(name).description(Some(about)).build());
     OpenApiBuilder::new().info(info.build()).paths(paths).components(Some(components.build())).tags(Some(tags)).build()
 }
 
@@ -89,7 +91,7 @@ mod tests {
 
     #[test]
     fn every_reference_leads_somewhere_and_everything_is_described() {
-        let document = serde_json::to_value(document(&Families::from_iter([]))).unwrap();
+        let document = serde_json::to_value(document(&AlgorithmRegistry::from_iter([]))).unwrap();
         let mut found = BTreeSet::new();
         references(&document, &mut found);
         assert!(found.len() > 40, "{found:?}");
@@ -103,7 +105,7 @@ mod tests {
     #[test]
     fn a_name_has_one_schema_and_an_endpoint_one_name() {
         let (mut schemas, mut ids) = (BTreeMap::new(), BTreeSet::new());
-        for endpoint in ROOMS.iter().flat_map(|(_, _, endpoints)| endpoints()) {
+        for endpoint in ENDPOINT_GROUPS.iter().flat_map(|(_, _, endpoints)| endpoints()) {
             let (path, (operation, referred)) = (endpoint.path, endpoint.build(""));
             let in_path =
                 |parameter: &&utoipa::openapi::path::Parameter| path.contains(&format!("{{{}}}", parameter.name));

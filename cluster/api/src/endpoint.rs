@@ -1,7 +1,7 @@
 //! An endpoint of the document: one method of one path, with its parameters, body, answers and errors.
 
-use crate::errors::{Refusal, status};
-use docent_types::Kind;
+use crate::errors::{ErrorResponse, http_status};
+use docent_types::ErrorKind;
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{HttpMethod, Operation, OperationBuilder, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
@@ -9,15 +9,15 @@ use utoipa::openapi::{Content, Ref, RefOr, Required, ResponseBuilder, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 /// Schemas by name.
-pub(crate) type Schemas = Vec<(String, RefOr<Schema>)>;
+pub(crate) type NamedSchemas = Vec<(String, RefOr<Schema>)>;
 
 /// Name of the response that all endpoints share.
-pub(crate) const REFUSED: &str = "Refused";
+pub(crate) const ERROR_RESPONSE_NAME: &str = "Refused";
 
 /// A parameter in paths: where it stands, name, type, description.
-type Segment = (&'static str, &'static str, fn() -> RefOr<Schema>, &'static str);
+type PathParameter = (&'static str, &'static str, fn() -> RefOr<Schema>, &'static str);
 
-const SEGMENTS: [Segment; 10] = [
+const PATH_PARAMETERS: [PathParameter; 10] = [
     ("/users/{id}", "id", String::schema, "Id of the user, 1 to 256 bytes"),
     ("/items/{id}", "id", String::schema, "Id of the item, 1 to 256 bytes"),
     ("/events/{event_id}", "event_id", String::schema, "Name of the event, 1 to 64 bytes"),
@@ -44,7 +44,7 @@ pub(crate) struct Endpoint {
     pub(crate) method: HttpMethod,
     pub(crate) path: &'static str,
     operation: OperationBuilder,
-    schemas: Schemas,
+    schemas: NamedSchemas,
 }
 
 impl Endpoint {
@@ -73,9 +73,9 @@ impl Endpoint {
         let operation = OperationBuilder::new()
             .operation_id(Some(id))
             .summary(Some(summary))
-            .response("default", Ref::from_response_name(REFUSED));
+            .response("default", Ref::from_response_name(ERROR_RESPONSE_NAME));
         let endpoint = Endpoint { method, path, operation, schemas: Vec::new() };
-        SEGMENTS.iter().filter(|(place, ..)| path.contains(place)).fold(
+        PATH_PARAMETERS.iter().filter(|(place, ..)| path.contains(place)).fold(
             endpoint,
             |endpoint, (_, name, schema, about)| {
                 endpoint.parameter(ParameterIn::Path, Required::True, name, schema(), about)
@@ -102,7 +102,7 @@ impl Endpoint {
     }
 
     /// More about it than the summary.
-    pub(crate) fn about(mut self, text: &str) -> Endpoint {
+    pub(crate) fn description(mut self, text: &str) -> Endpoint {
         self.operation = self.operation.description(Some(text));
         self
     }
@@ -113,12 +113,12 @@ impl Endpoint {
     }
 
     /// A parameter of the query string without which the request is refused.
-    pub(crate) fn needs<T: PartialSchema>(self, name: &str, about: &str) -> Endpoint {
+    pub(crate) fn required_query<T: PartialSchema>(self, name: &str, about: &str) -> Endpoint {
         self.parameter(ParameterIn::Query, Required::True, name, T::schema(), about)
     }
 
-    /// Adds the `If-Match` header and the 412 response.
-    pub(crate) fn guarded(self) -> Endpoint {
+    /// Adds the `IfRevision-Match` header and the 412 response.
+    pub(crate) fn with_if_match(self) -> Endpoint {
         let about = "`ETag` from a `GET` response: the request is applied only if it still matches";
         self.parameter(ParameterIn::Header, Required::False, "If-Match", String::schema(), about).response(
             412,
@@ -129,54 +129,55 @@ impl Endpoint {
 
     /// The body, in JSON.
     pub(crate) fn body<T: ToSchema>(mut self) -> Endpoint {
-        let content = Content::new(Some(self.name::<T>()));
+        let content = Content::new(Some(self.register_schema::<T>()));
         let body = RequestBodyBuilder::new().content("application/json", content).required(Some(Required::True));
         self.operation = self.operation.request_body(Some(body.build()));
         self
     }
 
     /// The answer to success, in JSON.
-    pub(crate) fn answers<T: ToSchema>(mut self, about: &str) -> Endpoint {
-        let content = Content::new(Some(self.name::<T>()));
+    pub(crate) fn json_response<T: ToSchema>(mut self, about: &str) -> Endpoint {
+        let content = Content::new(Some(self.register_schema::<T>()));
         self.response(200, ResponseBuilder::new().description(about).content("application/json", content), false)
     }
 
     /// As [`Endpoint::answers`], with an `ETag`.
-    pub(crate) fn answers_tagged<T: ToSchema>(mut self, about: &str) -> Endpoint {
-        let content = Content::new(Some(self.name::<T>()));
+    pub(crate) fn json_response_with_etag<T: ToSchema>(mut self, about: &str) -> Endpoint {
+        let content = Content::new(Some(self.register_schema::<T>()));
         let tag = HeaderBuilder::new().schema(String::schema()).description(Some("For `If-Match`")).build();
         let response = ResponseBuilder::new().description(about).content("application/json", content);
         self.response(200, response.header("ETag", tag), false)
     }
 
     /// An answer in plain text.
-    pub(crate) fn text(self, status: u16, about: &str) -> Endpoint {
+    pub(crate) fn text_response(self, status: u16, about: &str) -> Endpoint {
         let content = Content::new(Some(String::schema()));
         self.response(status, ResponseBuilder::new().description(about).content("text/plain", content), false)
     }
 
     /// Documents an error's meaning for this endpoint. All other errors are described once, for all endpoints.
-    pub(crate) fn refuses(self, kind: Kind, about: &str) -> Endpoint {
-        self.response(status(kind), ResponseBuilder::new().description(about), true)
+    pub(crate) fn error_response(self, kind: ErrorKind, about: &str) -> Endpoint {
+        self.response(http_status(kind), ResponseBuilder::new().description(about), true)
     }
 
     fn response(mut self, status: u16, mut response: ResponseBuilder, is_refusal: bool) -> Endpoint {
         if is_refusal {
-            response = response.content("application/json", Content::new(Some(self.name::<Refusal>())));
+            response =
+                response.content("application/json", Content::new(Some(self.register_schema::<ErrorResponse>())));
         }
         self.operation = self.operation.response(status.to_string(), response);
         self
     }
 
     /// Refers to a type, and remembers its schema and those that it refers to.
-    fn name<T: ToSchema>(&mut self) -> Ref {
+    fn register_schema<T: ToSchema>(&mut self) -> Ref {
         self.schemas.push((T::name().into_owned(), T::schema()));
         T::schemas(&mut self.schemas);
         Ref::from_schema_name(T::name())
     }
 
     /// The operation, under the tag of its room, and the schemas that it refers to.
-    pub(crate) fn build(self, tag: &str) -> (Operation, Schemas) {
+    pub(crate) fn build(self, tag: &str) -> (Operation, NamedSchemas) {
         (self.operation.tag(tag).build(), self.schemas)
     }
 }

@@ -1,6 +1,6 @@
 //! Errors: one shape for all of them, and the HTTP status of each kind.
 
-use docent_types::Kind;
+use docent_types::ErrorKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt::Write;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
@@ -9,17 +9,17 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// Body of every answer that is no success.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Refusal {
-    pub error: Error,
+pub struct ErrorResponse {
+    pub error: ErrorDetail,
 }
 
 /// Details of a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Error {
+pub struct ErrorDetail {
     /// Error category, which tells the client how to react.
     #[serde(serialize_with = "write_kind", deserialize_with = "read_kind")]
-    #[schema(value_type = ErrorKind)]
-    pub kind: Kind,
+    #[schema(value_type = ErrorKindSchema)]
+    pub kind: ErrorKind,
     /// Explanation for a person.
     pub message: String,
     /// Path of the field at fault, such as `events[3].user_id`.
@@ -30,55 +30,55 @@ pub struct Error {
     pub retry_after_ms: Option<u32>,
 }
 
-impl From<docent_types::Error> for Error {
-    fn from(error: docent_types::Error) -> Error {
+impl From<docent_types::Error> for ErrorDetail {
+    fn from(error: docent_types::Error) -> ErrorDetail {
         let docent_types::Error { kind, message, field, retry_after_ms, .. } = error;
-        Error { kind, message, field, retry_after_ms }
+        ErrorDetail { kind, message, field, retry_after_ms }
     }
 }
 
-fn write_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+fn write_kind<S: Serializer>(kind: &ErrorKind, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(kind.name())
 }
 
-fn read_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
-    String::deserialize(deserializer).map(|name| Kind::from_name(&name))
+fn read_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ErrorKind, D::Error> {
+    String::deserialize(deserializer).map(|name| ErrorKind::from_name(&name))
 }
 
 /// HTTP status of a kind.
-pub fn status(kind: Kind) -> u16 {
+pub fn http_status(kind: ErrorKind) -> u16 {
     match kind {
-        Kind::Invalid => 400,
-        Kind::Unauthenticated => 401,
-        Kind::NotFound => 404,
-        Kind::Conflict => 409,
-        Kind::Overloaded => 429,
-        Kind::Unsupported => 501,
-        Kind::NotLeader | Kind::WrongShard | Kind::Unavailable => 503,
-        Kind::DeadlineExceeded | Kind::Unknown => 504,
+        ErrorKind::Invalid => 400,
+        ErrorKind::Unauthenticated => 401,
+        ErrorKind::NotFound => 404,
+        ErrorKind::Conflict => 409,
+        ErrorKind::Overloaded => 429,
+        ErrorKind::Unsupported => 501,
+        ErrorKind::NotLeader | ErrorKind::WrongShard | ErrorKind::Unavailable => 503,
+        ErrorKind::DeadlineExceeded | ErrorKind::Unknown => 504,
         _ => 500,
     }
 }
 
 /// Kinds with what a client can do about each.
-const KINDS: [(Kind, &str); 13] = [
+const KINDS: [(ErrorKind, &str); 13] = [
     (
-        Kind::Invalid,
+        ErrorKind::Invalid,
         "The request can never succeed as it is; `field` is at fault. More specific statuses: 403 (sent by a page on \
          another site), 405 (method), 412 (`If-Match`), 413 (more than 8 MiB), 415 (content type) or 421 (host).",
     ),
-    (Kind::Unauthenticated, "A token is missing or wrong."),
-    (Kind::NotFound, "There is no such user, item, model, job or path."),
-    (Kind::Conflict, "The current state of the cluster does not allow it; `message` says what to do first."),
-    (Kind::Overloaded, "Nothing was done; send it again after `retry_after_ms`."),
-    (Kind::Unsupported, "The feature is reserved and not implemented yet."),
-    (Kind::NotLeader, "Nothing was done; send it again later, or to another node."),
-    (Kind::WrongShard, "Nothing was done; send it again later, or to another node."),
-    (Kind::Unavailable, "Nothing was done; send it again later, or to another node."),
-    (Kind::DeadlineExceeded, "The request timed out; a read is safe to retry."),
-    (Kind::Unknown, "The outcome of a write is unknown; retry it, keeping the same `event_id` for each event."),
-    (Kind::Corrupt, "Stored bytes failed their checksum."),
-    (Kind::Internal, "A defect."),
+    (ErrorKind::Unauthenticated, "A token is missing or wrong."),
+    (ErrorKind::NotFound, "There is no such user, item, model, job or path."),
+    (ErrorKind::Conflict, "The current state of the cluster does not allow it; `message` says what to do first."),
+    (ErrorKind::Overloaded, "Nothing was done; send it again after `retry_after_ms`."),
+    (ErrorKind::Unsupported, "The feature is reserved and not implemented yet."),
+    (ErrorKind::NotLeader, "Nothing was done; send it again later, or to another node."),
+    (ErrorKind::WrongShard, "Nothing was done; send it again later, or to another node."),
+    (ErrorKind::Unavailable, "Nothing was done; send it again later, or to another node."),
+    (ErrorKind::DeadlineExceeded, "The request timed out; a read is safe to retry."),
+    (ErrorKind::Unknown, "The outcome of a write is unknown; retry it, keeping the same `event_id` for each event."),
+    (ErrorKind::Corrupt, "Stored bytes failed their checksum."),
+    (ErrorKind::Internal, "A defect."),
 ];
 
 /// Description of all errors, for the document.
@@ -88,15 +88,15 @@ pub(crate) fn description() -> String {
             .to_owned();
     for (kind, meaning) in KINDS {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "| {} | `{}` | {meaning} |", status(kind), kind.name());
+        let _ = writeln!(text, "| {} | `{}` | {meaning} |", http_status(kind), kind.name());
     }
     text
 }
 
 /// Schema of a kind's name.
-enum ErrorKind {}
+enum ErrorKindSchema {}
 
-impl PartialSchema for ErrorKind {
+impl PartialSchema for ErrorKindSchema {
     fn schema() -> RefOr<Schema> {
         let names = KINDS.map(|(kind, _)| kind.name());
         let description = "What a client can do about an error; the response `Refused` describes each.";
@@ -104,23 +104,23 @@ impl PartialSchema for ErrorKind {
     }
 }
 
-impl ToSchema for ErrorKind {}
+impl ToSchema for ErrorKindSchema {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names;
+    use crate::serde_names;
     use std::collections::BTreeSet;
 
     #[test]
     fn every_kind_is_described_and_survives_its_json() {
         let names: BTreeSet<&str> = KINDS.iter().map(|(kind, _)| kind.name()).collect();
-        assert_eq!(names.len(), names::of::<Kind>().len());
+        assert_eq!(names.len(), serde_names::for_type::<ErrorKind>().len());
         for (kind, _) in KINDS {
-            let error = Error { kind, message: "no".to_owned(), field: None, retry_after_ms: None };
+            let error = ErrorDetail { kind, message: "no".to_owned(), field: None, retry_after_ms: None };
             let json = serde_json::to_string(&error).unwrap();
             assert_eq!(json, format!("{{\"kind\":\"{}\",\"message\":\"no\"}}", kind.name()));
-            assert_eq!(serde_json::from_str::<Error>(&json).unwrap(), error);
+            assert_eq!(serde_json::from_str::<ErrorDetail>(&json).unwrap(), error);
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::attributes::{self, AttributeValue};
 use crate::endpoint::Endpoint;
-use crate::errors::Error;
+use crate::errors::ErrorDetail;
 use crate::time::Timestamp;
-use crate::{list, told};
-use docent_types::Kind;
+use crate::{list, read_only};
+use docent_types::ErrorKind;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 /// Body of `POST /v1/events`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Events {
+pub struct IngestEventsRequest {
     /// Events, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 10000)]
@@ -58,7 +58,7 @@ pub struct Event {
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub context: BTreeMap<String, String>,
     /// Number of the import that brought it, from 1. Passed over in requests.
-    #[serde(default, deserialize_with = "told::number", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     pub import: Option<u64>,
 }
 
@@ -87,23 +87,23 @@ impl From<docent_types::event::Event> for Event {
 
 /// Results of a batch of events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct EventResults {
+pub struct IngestEventsResponse {
     /// Results in the order of the events.
     pub results: Vec<EventResult>,
     /// Doubts about events that were kept, at most 50.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<EventWarning>,
 }
 
 /// Result of one event.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventResult {
-    pub outcome: Outcome,
+    pub outcome: IngestOutcome,
     /// Place in the log of the user's shard, such as `users/3@42`, of an accepted event.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub position: Option<String>,
+    pub log_position: Option<String>,
     /// Reason of `rejected` and `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<Error>,
+    pub error: Option<ErrorDetail>,
 }
 
 /// Outcome of an event. `accepted`: kept, on a majority of replicas. `duplicate`: was there already. `not_collected`: the
@@ -111,7 +111,7 @@ pub struct EventResult {
 /// same `event_id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum IngestOutcome {
     Accepted,
     Duplicate,
     NotCollected,
@@ -122,7 +122,7 @@ pub enum Outcome {
 
 /// Doubt about kept events of one type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Warning {
+pub struct EventWarning {
     /// Type of the events.
     #[serde(rename = "type")]
     pub event_type: String,
@@ -134,7 +134,7 @@ pub struct Warning {
 
 /// Page of a user's events, ordered by `event_id`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct UserEvents {
+pub struct ListUserEventsResponse {
     /// Events of the page.
     pub events: Vec<Event>,
     /// Value of `after` for the next page; absent on the last one.
@@ -144,7 +144,7 @@ pub struct UserEvents {
 
 /// Number of events that were taken back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TakenBack {
+pub struct DeleteEventsResponse {
     /// Events that were there.
     pub events: u64,
 }
@@ -153,24 +153,24 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     const NONE: &str = "The user has no such event";
     vec![
         Endpoint::post("/v1/events", "post_events", "Send events")
-            .about(
+            .description(
                 "Each event has its own result, and the status is 200 even if some or all are rejected. If all of \
                  them fail with the same overload or outage, the response has that error's status and nothing was \
                  stored. An accepted event is reflected in the next answer for its user, on any node.",
             )
-            .body::<Events>()
-            .answers::<EventResults>("A result for each event"),
+            .body::<IngestEventsRequest>()
+            .json_response::<IngestEventsResponse>("A result for each event"),
         Endpoint::get("/v1/users/{id}/events", "get_user_events", "List the events of a user")
             .query::<u32>("n", "Events per page, 1 to 10,000. Default: 100")
             .query::<String>("after", "`next` from the previous page")
-            .answers::<UserEvents>("A page of events; an unknown user has none"),
+            .json_response::<ListUserEventsResponse>("A page of events; an unknown user has none"),
         Endpoint::delete("/v1/users/{id}/events", "delete_item_events", "Take back a user's events for one item")
-            .needs::<String>("item_id", "Id of the item")
-            .answers::<TakenBack>("Number of events that were taken back")
-            .refuses(Kind::NotFound, NONE),
+            .required_query::<String>("item_id", "Id of the item")
+            .json_response::<DeleteEventsResponse>("Number of events that were taken back")
+            .error_response(ErrorKind::NotFound, NONE),
         Endpoint::delete("/v1/users/{id}/events/{event_id}", "delete_event", "Take back one event")
-            .about("The event is gone from the next answer, from counts and from the next training.")
-            .answers::<TakenBack>("Number of events that were taken back: 1")
-            .refuses(Kind::NotFound, NONE),
+            .description("The event is gone from the next answer, from counts and from the next training.")
+            .json_response::<DeleteEventsResponse>("Number of events that were taken back: 1")
+            .error_response(ErrorKind::NotFound, NONE),
     ]
 }

@@ -1,17 +1,17 @@
 //! Experiments: splits, stored recommendations and their outcomes.
 
+use crate::empty::Empty;
 use crate::endpoint::Endpoint;
-use crate::nothing::Nothing;
-use docent_types::schema::recording;
-use docent_types::served::{self, Followed};
-use docent_types::{Kind, outcomes};
+use docent_types::recommendation_store::{self, RecommendationWithEvents};
+use docent_types::schema::recommendation_store as store_schema;
+use docent_types::{ErrorKind, outcomes};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Body of `PUT /v1/split`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Split {
+pub struct SetSplitRequest {
     /// A staged version, or the previous live one.
     pub version: u64,
     /// Its share of the users, 1 to 99. The others get the live version.
@@ -21,7 +21,7 @@ pub struct Split {
 /// Settings of the recommendation store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Recording {
+pub struct RecommendationStoreSettings {
     /// Days for which answers are kept, 1 to 366.
     pub keep_days: u32,
     /// Impressions without a positive event after which an item steps back: at most 100, or 0 for never. Default: 10.
@@ -31,15 +31,19 @@ pub struct Recording {
     pub purchases: Option<Vec<String>>,
 }
 
-impl From<recording::Recording> for Recording {
-    fn from(recording::Recording { keep_days, fatigue, purchases }: recording::Recording) -> Recording {
-        Recording { keep_days, fatigue: Some(fatigue), purchases: Some(purchases) }
+impl From<store_schema::RecommendationStoreSettings> for RecommendationStoreSettings {
+    fn from(
+        store_schema::RecommendationStoreSettings { keep_days, fatigue, purchases }: store_schema::RecommendationStoreSettings,
+    ) -> RecommendationStoreSettings {
+        RecommendationStoreSettings { keep_days, fatigue: Some(fatigue), purchases: Some(purchases) }
     }
 }
 
-impl From<Recording> for recording::Recording {
-    fn from(Recording { keep_days, fatigue, purchases }: Recording) -> recording::Recording {
-        recording::Recording::new(keep_days, fatigue, purchases)
+impl From<RecommendationStoreSettings> for store_schema::RecommendationStoreSettings {
+    fn from(
+        RecommendationStoreSettings { keep_days, fatigue, purchases }: RecommendationStoreSettings,
+    ) -> store_schema::RecommendationStoreSettings {
+        store_schema::RecommendationStoreSettings::new(keep_days, fatigue, purchases)
     }
 }
 
@@ -47,12 +51,12 @@ impl From<Recording> for recording::Recording {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecommendationHistory {
     /// Answers, newest first.
-    pub recommendations: Vec<StoredAnswer>,
+    pub recommendations: Vec<StoredRecommendation>,
 }
 
 /// An answer that a user got.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct StoredAnswer {
+pub struct StoredRecommendation {
     /// Id of the answer.
     pub recommendation_id: String,
     /// Time of the query, in milliseconds since 1970.
@@ -75,12 +79,12 @@ pub struct Impression {
     /// Probability that the answer gave for the item, if any.
     pub probability: Option<f32>,
     /// The first 10 events that name this answer and item.
-    pub events: Vec<Reaction>,
+    pub events: Vec<AttributedEvent>,
 }
 
 /// An event that followed a recommendation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Reaction {
+pub struct AttributedEvent {
     /// Id of the event.
     pub event_id: String,
     /// Type of the event.
@@ -92,23 +96,25 @@ pub struct Reaction {
     pub timestamp_ms: i64,
 }
 
-impl From<Followed> for StoredAnswer {
-    fn from(Followed { answer, reactions }: Followed) -> StoredAnswer {
-        let served::Served { recommendation_id, timestamp_ms, version, scenario, items } = answer;
-        let event = |served::Reaction { event_id, event_type, value, timestamp_ms }| Reaction {
-            event_id: event_id.into(),
-            event_type,
-            value,
-            timestamp_ms,
+impl From<RecommendationWithEvents> for StoredRecommendation {
+    fn from(
+        RecommendationWithEvents { recommendation: answer, attributed_events: reactions }: RecommendationWithEvents,
+    ) -> StoredRecommendation {
+        let recommendation_store::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items } =
+            answer;
+        let event = |recommendation_store::AttributedEvent { event_id, event_type, value, timestamp_ms }| {
+            AttributedEvent { event_id: event_id.into(), event_type, value, timestamp_ms }
         };
-        let item = |(item, events): (served::Impression, Vec<served::Reaction>)| Impression {
-            item_id: item.item_id.into(),
-            position: item.position,
-            probability: item.probability,
-            events: events.into_iter().map(event).collect(),
+        let item = |(item, events): (recommendation_store::Impression, Vec<recommendation_store::AttributedEvent>)| {
+            Impression {
+                item_id: item.item_id.into(),
+                position: item.position,
+                probability: item.probability,
+                events: events.into_iter().map(event).collect(),
+            }
         };
         let items = items.into_iter().zip(reactions).map(item).collect();
-        StoredAnswer { recommendation_id, timestamp_ms, version, scenario, items }
+        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items }
     }
 }
 
@@ -131,7 +137,7 @@ pub struct OutcomeGroup {
     /// Number of users.
     pub users: u64,
     /// Number of items in their answers.
-    pub shown: u64,
+    pub impressions: u64,
     /// Shown items that got any positive event.
     pub clicks: Rate,
     /// Shown items that were bought.
@@ -151,12 +157,12 @@ pub struct Rate {
     pub high: f64,
 }
 
-impl From<(i64, outcomes::Outcomes)> for Outcomes {
-    fn from((since_ms, groups): (i64, outcomes::Outcomes)) -> Outcomes {
-        let rate = |outcomes::Rate { count, rate, low, high }| Rate { count, rate, low, high };
-        let group = |((version, scenario), sums): (outcomes::Group, outcomes::Sums)| {
+impl From<(i64, outcomes::OutcomesByGroup)> for Outcomes {
+    fn from((since_ms, groups): (i64, outcomes::OutcomesByGroup)) -> Outcomes {
+        let rate = |outcomes::RateEstimate { count, rate, low, high }| Rate { count, rate, low, high };
+        let group = |((version, scenario), sums): (outcomes::OutcomeGroupKey, outcomes::OutcomeSums)| {
             let (clicks, purchases) = (rate(sums.clicks()), rate(sums.purchases()));
-            OutcomeGroup { version, scenario, users: sums.users, shown: sums.shown, clicks, purchases }
+            OutcomeGroup { version, scenario, users: sums.users, impressions: sums.impressions, clicks, purchases }
         };
         Outcomes { since_ms, groups: groups.into_iter().map(group).collect() }
     }
@@ -165,23 +171,23 @@ impl From<(i64, outcomes::Outcomes)> for Outcomes {
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         Endpoint::put("/v1/split", "put_split", "Give a version a share of the users")
-            .about("The same users get it each time. A change of the live version ends the split.")
-            .body::<Split>()
-            .answers::<Nothing>("The split is in effect; `GET /v1/models` shows it")
-            .refuses(Kind::NotFound, "There is no such version")
-            .refuses(Kind::Conflict, "The version is not staged, or none is live"),
+            .description("The same users get it each time. A change of the live version ends the split.")
+            .body::<SetSplitRequest>()
+            .json_response::<Empty>("The split is in effect; `GET /v1/models` shows it")
+            .error_response(ErrorKind::NotFound, "There is no such version")
+            .error_response(ErrorKind::Conflict, "The version is not staged, or none is live"),
         Endpoint::delete("/v1/split", "delete_split", "End the split")
-            .answers::<Nothing>("All users get the live version"),
+            .json_response::<Empty>("All users get the live version"),
         Endpoint::get(
             "/v1/users/{id}/recommendations/history",
             "get_recommendation_history",
             "List a user's stored answers",
         )
         .query::<u32>("n", "Number of answers, 1 to 100. Default: 20")
-        .answers::<RecommendationHistory>("The answers, with the events that followed")
-        .refuses(Kind::Conflict, "The recommendation store is off"),
+        .json_response::<RecommendationHistory>("The answers, with the events that followed")
+        .error_response(ErrorKind::Conflict, "The recommendation store is off"),
         Endpoint::get("/v1/outcomes", "get_outcomes", "Count clicks and purchases per shown item")
-            .answers::<Outcomes>("The figures by model version and scenario")
-            .refuses(Kind::Conflict, "The recommendation store is off"),
+            .json_response::<Outcomes>("The figures by model version and scenario")
+            .error_response(ErrorKind::Conflict, "The recommendation store is off"),
     ]
 }

@@ -28,9 +28,9 @@ pub struct Import {
     pub undone_ms: Option<i64>,
 }
 
-impl From<import::Import> for Import {
-    fn from(import: import::Import) -> Import {
-        let import::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } =
+impl From<import::ImportEntry> for Import {
+    fn from(import: import::ImportEntry) -> Import {
+        let import::ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } =
             import;
         Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
     }
@@ -38,11 +38,14 @@ impl From<import::Import> for Import {
 
 /// The newest imports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Imports {
+pub struct ListImportsResponse {
     /// Imports by number, at most 100.
     pub imports: Vec<Import>,
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![Endpoint::get("/v1/imports", "get_imports", "List the newest imports").answers::<Imports>("The imports")]
+    vec![
+        Endpoint::get("/v1/imports", "get_imports", "List the newest imports")
+            .json_response::<ListImportsResponse>("The imports"),
+    ]
 }

@@ -1,12 +1,12 @@
 //! Items: metadata and take-down.
 
 use crate::attributes::{self, AttributeChange, AttributeValue};
+use crate::empty::Empty;
 use crate::endpoint::Endpoint;
-use crate::nothing::Nothing;
-use crate::path::same;
+use crate::path::check_matches_path;
 use crate::time::{self, Timestamp};
-use crate::{list, told};
-use docent_types::{Error, ItemId, Kind, Result};
+use crate::{list, read_only};
+use docent_types::{Error, ErrorKind, ItemId, Result};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -43,10 +43,10 @@ pub struct Item {
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub attributes: BTreeMap<String, String>,
     /// Whether the item is taken down: it is recommended to nobody until it is restored.
-    #[serde(default, deserialize_with = "told::flag", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_only::flag", skip_serializing_if = "Option::is_none")]
     pub is_taken_down: Option<bool>,
     /// Number of kept events with the item, as last counted.
-    #[serde(default, deserialize_with = "told::number", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     pub events: Option<u64>,
 }
 
@@ -55,21 +55,21 @@ impl Item {
     ///
     /// # Errors
     /// `Invalid` where `item_id` is missing or no id.
-    pub fn named(mut self) -> Result<docent_types::item::Item> {
+    pub fn into_item(mut self) -> Result<docent_types::item::Item> {
         let id = self.item_id.take().ok_or_else(|| Error::invalid("item_id", "item_id is missing"))?;
-        self.under(ItemId::new(id)?)
+        self.into_item_with_id(ItemId::new(id)?)
     }
 
     /// The item of a path.
     ///
     /// # Errors
     /// `Invalid` for another `item_id`, or where `id` is none.
-    pub fn of(self, id: &str) -> Result<docent_types::item::Item> {
-        same("item_id", self.item_id.as_deref(), id)?;
-        self.under(ItemId::new(id)?)
+    pub fn into_item_for_path(self, id: &str) -> Result<docent_types::item::Item> {
+        check_matches_path("item_id", self.item_id.as_deref(), id)?;
+        self.into_item_with_id(ItemId::new(id)?)
     }
 
-    fn under(self, item_id: ItemId) -> Result<docent_types::item::Item> {
+    fn into_item_with_id(self, item_id: ItemId) -> Result<docent_types::item::Item> {
         Ok(docent_types::item::Item {
             item_id,
             title: self.title,
@@ -86,8 +86,8 @@ impl Item {
 impl From<docent_types::item::Item> for Item {
     fn from(item: docent_types::item::Item) -> Item {
         // A time that has no text is left out rather than refused: it is metadata.
-        let [published, available_from, expires_at] =
-            [item.published_ms, item.available_from_ms, item.expires_ms].map(|ms| ms.and_then(Timestamp::nameable));
+        let [published, available_from, expires_at] = [item.published_ms, item.available_from_ms, item.expires_ms]
+            .map(|ms| ms.and_then(Timestamp::from_ms_checked));
         Item {
             item_id: Some(item.item_id.into()),
             title: item.title,
@@ -112,7 +112,7 @@ impl From<docent_types::item::ItemState> for Item {
 /// Body of `PUT /v1/items`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Items {
+pub struct PutItemsRequest {
     /// Items with their ids, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 10000)]
@@ -166,21 +166,21 @@ impl ItemChange {
     ///
     /// # Errors
     /// `Invalid` where `item_id` is missing or no id.
-    pub fn named(mut self) -> Result<(ItemId, docent_types::item::ItemChange)> {
+    pub fn into_change(mut self) -> Result<(ItemId, docent_types::item::ItemChange)> {
         let id = self.item_id.take().ok_or_else(|| Error::invalid("item_id", "item_id is missing"))?;
-        Ok((ItemId::new(id)?, self.change()))
+        Ok((ItemId::new(id)?, self.into_domain()))
     }
 
     /// The change of the item of a path.
     ///
     /// # Errors
     /// `Invalid` for another `item_id`, or where `id` is none.
-    pub fn of(self, id: &str) -> Result<(ItemId, docent_types::item::ItemChange)> {
-        same("item_id", self.item_id.as_deref(), id)?;
-        Ok((ItemId::new(id)?, self.change()))
+    pub fn into_change_for_path(self, id: &str) -> Result<(ItemId, docent_types::item::ItemChange)> {
+        check_matches_path("item_id", self.item_id.as_deref(), id)?;
+        Ok((ItemId::new(id)?, self.into_domain()))
     }
 
-    fn change(self) -> docent_types::item::ItemChange {
+    fn into_domain(self) -> docent_types::item::ItemChange {
         let time = |given: Option<Option<Timestamp>>| given.map(|time| time.map(|time| time.0));
         docent_types::item::ItemChange {
             title: self.title,
@@ -197,7 +197,7 @@ impl ItemChange {
 /// Body of `PATCH /v1/items`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ItemChanges {
+pub struct ChangeItemsRequest {
     /// Changes with the ids of their items, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 10000)]
@@ -206,45 +206,47 @@ pub struct ItemChanges {
 
 /// Items that a batch of changes did not find.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct MissingItems {
+pub struct ChangeItemsResponse {
     /// Ids of the items.
     pub missing: Vec<String>,
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     const UNKNOWN: &str = "There is no such item";
-    let batch = |endpoint: Endpoint| endpoint.body::<Items>().answers::<Nothing>("All items are stored");
+    let batch = |endpoint: Endpoint| endpoint.body::<PutItemsRequest>().json_response::<Empty>("All items are stored");
     vec![
         batch(Endpoint::put("/v1/items", "put_items", "Write the metadata of several items")),
         batch(Endpoint::post("/v1/items", "post_items", "The same as `PUT`")),
         Endpoint::patch("/v1/items", "patch_items", "Change parts of several items")
-            .body::<ItemChanges>()
-            .answers::<MissingItems>("The changes are stored, except for items that do not exist"),
+            .body::<ChangeItemsRequest>()
+            .json_response::<ChangeItemsResponse>("The changes are stored, except for items that do not exist"),
         Endpoint::get("/v1/items/{id}", "get_item", "Read an item")
-            .answers_tagged::<Item>("The item")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response_with_etag::<Item>("The item")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::put("/v1/items/{id}", "put_item", "Write the metadata of an item")
-            .about("A new item can be recommended within a second. A deleted item is restored with its event count.")
+            .description(
+                "A new item can be recommended within a second. A deleted item is restored with its event count.",
+            )
             .body::<Item>()
-            .answers::<Nothing>("The item is stored")
-            .guarded(),
+            .json_response::<Empty>("The item is stored")
+            .with_if_match(),
         Endpoint::patch("/v1/items/{id}", "patch_item", "Change parts of an item")
-            .about("Concurrent changes are all applied.")
+            .description("Concurrent changes are all applied.")
             .body::<ItemChange>()
-            .answers::<Nothing>("The change is stored")
-            .guarded()
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response::<Empty>("The change is stored")
+            .with_if_match()
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::delete("/v1/items/{id}", "delete_item", "Delete an item")
-            .about("Only a `PUT` brings it back; events, imports and models do not.")
-            .answers::<Nothing>("The item is gone")
-            .guarded()
-            .refuses(Kind::NotFound, UNKNOWN),
+            .description("Only a `PUT` brings it back; events, imports and models do not.")
+            .json_response::<Empty>("The item is gone")
+            .with_if_match()
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::post("/v1/items/{id}:take-down", "take_down_item", "Take an item down")
-            .about("Once this call returns, no node recommends the item. Metadata and events are kept.")
-            .answers::<Nothing>("The item is taken down")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .description("Once this call returns, no node recommends the item. Metadata and events are kept.")
+            .json_response::<Empty>("The item is taken down")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::post("/v1/items/{id}:restore", "restore_item", "Restore an item that was taken down")
-            .answers::<Nothing>("The item can be recommended again")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response::<Empty>("The item can be recommended again")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
     ]
 }

@@ -1,16 +1,16 @@
 //! Request and response bodies for training jobs.
 
 use crate::endpoint::Endpoint;
-use crate::foreign;
-use docent_types::Kind;
-use docent_types::catalog::{self, JobState};
-use docent_types::training::GivenSettings;
+use crate::external_schemas;
+use docent_types::ErrorKind;
+use docent_types::metadata::{self, JobState};
+use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// All jobs that are kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Jobs {
+pub struct ListJobsResponse {
     /// Jobs, in the order in which they were queued.
     pub jobs: Vec<Job>,
 }
@@ -19,10 +19,10 @@ pub struct Jobs {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     pub id: u64,
-    #[schema(value_type = foreign::JobState)]
+    #[schema(value_type = external_schemas::JobState)]
     pub state: JobState,
-    #[schema(value_type = foreign::Settings)]
-    pub settings: GivenSettings,
+    #[schema(value_type = external_schemas::TrainSettings)]
+    pub settings: RawSettings,
     /// Number of the current attempt; a node that fails costs one.
     pub attempt: u64,
     /// Id of the node that drives the attempt.
@@ -30,10 +30,10 @@ pub struct Job {
     pub driver: Option<u64>,
     /// Progress of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub progress: Option<Progress>,
+    pub progress: Option<JobProgress>,
     /// What the job is waiting for, such as another job or a busy processor. Only the list of jobs has it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub waiting: Option<String>,
+    pub waiting_reason: Option<String>,
     /// Error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -43,15 +43,15 @@ pub struct Job {
     /// Milliseconds since 1970 when it was queued.
     pub created_ms: i64,
     /// Revision of the schema by which it reads events.
-    pub schema: u64,
+    pub schema_revision: u64,
     /// Course of one of the latest ten jobs: the last progress of each phase and epoch, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub course: Vec<Step>,
+    pub progress_history: Vec<ProgressSample>,
 }
 
 /// Progress of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Progress {
+pub struct JobProgress {
     /// Phase: `load`, `train`, `evaluate`, `refit`, `publish` and others.
     pub phase: String,
     /// Epoch, from 1.
@@ -66,16 +66,16 @@ pub struct Progress {
     pub bytes: u64,
 }
 
-impl From<catalog::JobProgress> for Progress {
-    fn from(progress: catalog::JobProgress) -> Progress {
-        let catalog::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-        Progress { phase, epoch, epochs, loss, seconds, bytes }
+impl From<metadata::JobProgress> for JobProgress {
+    fn from(progress: metadata::JobProgress) -> JobProgress {
+        let metadata::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
+        JobProgress { phase, epoch, epochs, loss, seconds, bytes }
     }
 }
 
 /// Progress of a job at the end of a phase or an epoch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Step {
+pub struct ProgressSample {
     pub phase: String,
     /// Epoch, from 1.
     pub epoch: u32,
@@ -90,19 +90,19 @@ pub struct Step {
     /// Seconds that nodes waited for the slowest one so far, summed over nodes.
     pub waited_seconds: f64,
     /// Number of nodes at work.
-    pub hosts: u32,
+    pub workers: u32,
 }
 
-impl From<catalog::Step> for Step {
-    fn from(step: catalog::Step) -> Step {
-        let catalog::Step { progress, waited_seconds, hosts } = step;
-        let catalog::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-        Step { phase, epoch, epochs, loss, seconds, bytes, waited_seconds, hosts }
+impl From<metadata::ProgressSample> for ProgressSample {
+    fn from(step: metadata::ProgressSample) -> ProgressSample {
+        let metadata::ProgressSample { progress, waited_seconds, workers: hosts } = step;
+        let metadata::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
+        ProgressSample { phase, epoch, epochs, loss, seconds, bytes, waited_seconds, workers: hosts }
     }
 }
 
-impl From<catalog::Job> for Job {
-    fn from(job: catalog::Job) -> Job {
+impl From<metadata::TrainingJob> for Job {
+    fn from(job: metadata::TrainingJob) -> Job {
         Job {
             id: job.id,
             state: job.state,
@@ -110,27 +110,29 @@ impl From<catalog::Job> for Job {
             attempt: job.epoch,
             driver: job.driver.map(|node| node.0),
             progress: job.progress.map(Into::into),
-            waiting: None,
+            waiting_reason: None,
             error: job.error,
             version: job.version,
             created_ms: job.created_ms,
-            schema: job.schema,
-            course: Vec::new(),
+            schema_revision: job.schema_revision,
+            progress_history: Vec::new(),
         }
     }
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get("/v1/jobs", "get_jobs", "List the training jobs").answers::<Jobs>("The jobs"),
+        Endpoint::get("/v1/jobs", "get_jobs", "List the training jobs").json_response::<ListJobsResponse>("The jobs"),
         Endpoint::post("/v1/jobs", "start_training", "Queue a training job")
-            .about("`{}` trains a hybrid with settings derived from the data, or a blend if the data has only ids.")
-            .body::<foreign::Settings>()
-            .answers::<Job>("The queued job")
-            .refuses(Kind::Conflict, "The current state of the cluster does not allow it"),
+            .description(
+                "`{}` trains a hybrid with settings derived from the data, or a blend if the data has only ids.",
+            )
+            .body::<external_schemas::TrainSettings>()
+            .json_response::<Job>("The queued job")
+            .error_response(ErrorKind::Conflict, "The current state of the cluster does not allow it"),
         Endpoint::post("/v1/jobs/{job}:cancel", "cancel_job", "Cancel a training job")
-            .answers::<Job>("The cancelled job")
-            .refuses(Kind::NotFound, "There is no such job")
-            .refuses(Kind::Conflict, "It is over"),
+            .json_response::<Job>("The cancelled job")
+            .error_response(ErrorKind::NotFound, "There is no such job")
+            .error_response(ErrorKind::Conflict, "It is over"),
     ]
 }

@@ -18,31 +18,31 @@
 //! | [`experiments`] | splits, stored recommendations, outcomes |
 //! | `attributes`, `list`, `path`, `time`, `told` | strict reading of fields |
 
-pub mod answers;
 mod attributes;
 pub mod cluster;
 mod document;
+mod empty;
 mod endpoint;
 pub mod errors;
 pub mod events;
 pub mod experiments;
-mod foreign;
+mod external_schemas;
 pub mod imports;
 pub mod items;
 pub mod jobs;
 mod list;
 pub mod models;
-mod names;
-mod nothing;
 mod path;
+mod read_only;
+pub mod recommendations;
+pub mod rules;
 pub mod schedules;
 pub mod schema;
-pub mod steering;
+mod serde_names;
 pub mod studies;
 mod time;
-mod told;
 pub mod users;
 
 pub use document::document;
-pub use nothing::Nothing;
+pub use empty::Empty;
 pub use time::Timestamp;

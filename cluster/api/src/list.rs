@@ -1,12 +1,12 @@
 //! Lists of a request's body, read no further than any may be long: an entry takes many times its JSON in memory.
 
-use docent_types::limits::BATCH_MAX;
+use docent_types::limits::MAX_BATCH_SIZE;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Reads a list of at most [`BATCH_MAX`] entries.
+/// Reads a list of at most [`MAX_BATCH_SIZE`] entries.
 pub(crate) fn bounded<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     deserializer.deserialize_seq(ListVisitor(PhantomData))
 }
@@ -15,7 +15,7 @@ pub(crate) fn bounded<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializ
 pub(crate) fn optional<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
-    Ok(Option::<Bounded<T>>::deserialize(deserializer)?.map(|list| list.0))
+    Ok(Option::<BoundedList<T>>::deserialize(deserializer)?.map(|list| list.0))
 }
 
 /// As [`optional`], of a change: `Some(None)` is a `null`.
@@ -25,11 +25,11 @@ pub(crate) fn change<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     optional(deserializer).map(Some)
 }
 
-struct Bounded<T>(Vec<T>);
+struct BoundedList<T>(Vec<T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedList<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        bounded(deserializer).map(Bounded)
+        bounded(deserializer).map(BoundedList)
     }
 }
 
@@ -45,8 +45,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
         let mut list = Vec::new();
         while let Some(entry) = entries.next_element()? {
-            if list.len() == BATCH_MAX {
-                return Err(A::Error::custom(format!("there are more than {BATCH_MAX}; send smaller batches")));
+            if list.len() == MAX_BATCH_SIZE {
+                return Err(A::Error::custom(format!("there are more than {MAX_BATCH_SIZE}; send smaller batches")));
             }
             list.push(entry);
         }
@@ -58,15 +58,15 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
 mod tests {
     use crate::items::ItemChange;
     use crate::users::User;
-    use docent_types::limits::BATCH_MAX;
+    use docent_types::limits::MAX_BATCH_SIZE;
 
     #[test]
     fn no_list_is_read_further_than_any_may_be_long() {
         let list = |entries: usize| format!("[{}]", vec![r#""a""#; entries].join(","));
-        for entries in [BATCH_MAX, BATCH_MAX + 1] {
+        for entries in [MAX_BATCH_SIZE, MAX_BATCH_SIZE + 1] {
             let blocks = serde_json::from_str::<User>(&format!(r#"{{"blocks":{}}}"#, list(entries)));
             let categories = serde_json::from_str::<ItemChange>(&format!(r#"{{"categories":{}}}"#, list(entries)));
-            assert_eq!((blocks.is_ok(), categories.is_ok()), (entries == BATCH_MAX, entries == BATCH_MAX));
+            assert_eq!((blocks.is_ok(), categories.is_ok()), (entries == MAX_BATCH_SIZE, entries == MAX_BATCH_SIZE));
         }
         assert_eq!(serde_json::from_str::<ItemChange>(r#"{"categories":null}"#).unwrap().categories, Some(None));
     }

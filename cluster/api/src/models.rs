@@ -1,17 +1,17 @@
 //! Models: the registry of versions, and which one is live.
 
 use crate::endpoint::Endpoint;
-use crate::foreign;
-use docent_types::catalog::{self, ModelState};
-use docent_types::training::GivenSettings;
-use docent_types::{Keyspace, Kind};
+use crate::external_schemas;
+use docent_types::metadata::{self, ModelState};
+use docent_types::training::RawSettings;
+use docent_types::{ErrorKind, Keyspace};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// All model versions that are kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Models {
+pub struct ListModelsResponse {
     /// Versions, in their order.
     pub models: Vec<Model>,
 }
@@ -22,13 +22,13 @@ pub struct Model {
     /// Version; rises by one with each model.
     pub version: u64,
     /// Stage of its life.
-    #[schema(value_type = foreign::ModelState)]
+    #[schema(value_type = external_schemas::ModelState)]
     pub state: ModelState,
     /// Id of the job that trained it.
     pub job: u64,
     /// Settings that it was trained with.
-    #[schema(value_type = foreign::Settings)]
-    pub settings: GivenSettings,
+    #[schema(value_type = external_schemas::TrainSettings)]
+    pub settings: RawSettings,
     /// Measures, such as `ndcg@20`, and counts.
     pub metrics: BTreeMap<String, f64>,
     /// Milliseconds since 1970 when it was registered.
@@ -45,7 +45,7 @@ pub struct Model {
     pub held_back: Option<String>,
     /// Summary of the comparison with baselines and the live version.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub compared: Option<String>,
+    pub comparison: Option<String>,
     /// Share of the users that it gets during a split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split_percent: Option<u32>,
@@ -54,8 +54,8 @@ pub struct Model {
     pub error: Option<String>,
 }
 
-impl From<catalog::Model> for Model {
-    fn from(model: catalog::Model) -> Model {
+impl From<metadata::RegisteredModel> for Model {
+    fn from(model: metadata::RegisteredModel) -> Model {
         Model {
             version: model.version,
             state: model.state,
@@ -67,7 +67,7 @@ impl From<catalog::Model> for Model {
             created_ms: model.created_ms,
             parent: model.parent,
             held_back: None,
-            compared: None,
+            comparison: None,
             split_percent: None,
             error: model.error,
         }
@@ -78,7 +78,7 @@ impl From<catalog::Model> for Model {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ModelPart {
     /// Keyspace of the part's rows.
-    #[schema(value_type = foreign::Keyspace)]
+    #[schema(value_type = external_schemas::Keyspace)]
     pub keyspace: Keyspace,
     /// First slot that the part covers.
     pub slot_first: u16,
@@ -90,8 +90,8 @@ pub struct ModelPart {
     pub bytes: u64,
 }
 
-impl From<&catalog::ModelPart> for ModelPart {
-    fn from(part: &catalog::ModelPart) -> ModelPart {
+impl From<&metadata::ModelPart> for ModelPart {
+    fn from(part: &metadata::ModelPart) -> ModelPart {
         ModelPart {
             keyspace: part.keyspace,
             slot_first: part.slots.first,
@@ -104,7 +104,7 @@ impl From<&catalog::ModelPart> for ModelPart {
 
 /// The live version, after an activation or a rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Activation {
+pub struct ActivateModelResponse {
     /// Live version.
     pub version: u64,
     /// Number of activations, rollbacks and changes of the split so far.
@@ -112,26 +112,27 @@ pub struct Activation {
     /// Version that was live before: the one that a rollback returns to.
     pub previous: Option<u64>,
     /// Versions up to this one do not become live by themselves any more.
-    pub settled: u64,
+    pub auto_activate_above: u64,
 }
 
-impl From<catalog::Activation> for Activation {
-    fn from(activation: catalog::Activation) -> Activation {
-        let catalog::Activation { version, epoch, previous, settled } = activation;
-        Activation { version, epoch, previous, settled }
+impl From<metadata::ModelActivation> for ActivateModelResponse {
+    fn from(activation: metadata::ModelActivation) -> ActivateModelResponse {
+        let metadata::ModelActivation { version, epoch, previous, auto_activate_above: settled } = activation;
+        ActivateModelResponse { version, epoch, previous, auto_activate_above: settled }
     }
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get("/v1/models", "get_models", "List the model versions").answers::<Models>("The versions"),
+        Endpoint::get("/v1/models", "get_models", "List the model versions")
+            .json_response::<ListModelsResponse>("The versions"),
         Endpoint::post("/v1/models/{version}:activate", "activate_model", "Make a version live")
             .query::<bool>("force", "Activate even if it is worse than the live version. Default: false")
-            .answers::<Activation>("It is live, on all nodes at once")
-            .refuses(Kind::NotFound, "There is no such version")
-            .refuses(Kind::Conflict, "It is not staged yet, or worse than the live version"),
+            .json_response::<ActivateModelResponse>("It is live, on all nodes at once")
+            .error_response(ErrorKind::NotFound, "There is no such version")
+            .error_response(ErrorKind::Conflict, "It is not staged yet, or worse than the live version"),
         Endpoint::post("/v1/models:rollback", "roll_back_model", "Roll back to the previous live version")
-            .answers::<Activation>("It is live, on all nodes at once")
-            .refuses(Kind::Conflict, "There is no previous version"),
+            .json_response::<ActivateModelResponse>("It is live, on all nodes at once")
+            .error_response(ErrorKind::Conflict, "There is no previous version"),
     ]
 }

@@ -1,11 +1,11 @@
 //! The schema: what events mean, and what attributes hold.
 
 use crate::endpoint::Endpoint;
-use crate::experiments::Recording;
-use crate::foreign;
-use docent_types::Kind;
-use docent_types::schema::feature::FeatureForm;
-use docent_types::schema::form::{Form, Holding, TypeForm};
+use crate::experiments::RecommendationStoreSettings;
+use crate::external_schemas;
+use docent_types::ErrorKind;
+use docent_types::schema::feature::FeatureSpec;
+use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, SchemaSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -19,23 +19,23 @@ pub struct Schema {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// Event types by name, at most 200.
-    #[schema(value_type = BTreeMap<String, foreign::EventType>)]
-    pub types: BTreeMap<String, TypeForm>,
+    #[schema(value_type = BTreeMap<String, external_schemas::EventType>)]
+    pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place` or `vector N`. An
     /// undeclared attribute accepts any text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
-    pub item_attributes: BTreeMap<String, Holding>,
+    pub item_attributes: BTreeMap<String, AttributeTypeSpec>,
     /// Types of user attributes, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
-    pub user_attributes: BTreeMap<String, Holding>,
+    pub user_attributes: BTreeMap<String, AttributeTypeSpec>,
     /// Features for the ranker, by name; at most 8. They take effect with the next training.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub features: BTreeMap<String, DeclaredFeature>,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub recommendations: Option<Recording>,
+    pub recommendations: Option<RecommendationStoreSettings>,
     /// Only tells what would come of a request. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -46,29 +46,31 @@ pub struct Schema {
 #[serde(deny_unknown_fields)]
 pub struct DeclaredFeature {
     /// Likes to look at: `item`, `user`, `user x category`, or `user x NAME` for a declared item attribute.
-    pub of: String,
+    pub scope: String,
     /// Statistic: `count`, `rate` or `recency`.
     pub measure: String,
     /// Length of the window, 1 to 3,650.
     pub days: u32,
 }
 
-impl From<Form> for Schema {
-    fn from(form: Form) -> Schema {
-        let Form { revision, types, item_attributes, user_attributes, features, recommendations } = form;
-        let feature = |(name, FeatureForm { of, measure, days })| (name, DeclaredFeature { of, measure, days });
+impl From<SchemaSpec> for Schema {
+    fn from(form: SchemaSpec) -> Schema {
+        let SchemaSpec { revision, types, item_attributes, user_attributes, features, recommendations } = form;
+        let feature =
+            |(name, FeatureSpec { scope: of, measure, days })| (name, DeclaredFeature { scope: of, measure, days });
         let features = features.into_iter().map(feature).collect();
         let recommendations = recommendations.map(Into::into);
         Schema { revision, types, item_attributes, user_attributes, features, recommendations, dry_run: false }
     }
 }
 
-impl From<Schema> for Form {
-    fn from(schema: Schema) -> Form {
+impl From<Schema> for SchemaSpec {
+    fn from(schema: Schema) -> SchemaSpec {
         let Schema { revision, types, item_attributes, user_attributes, features, recommendations, .. } = schema;
-        let feature = |(name, DeclaredFeature { of, measure, days })| (name, FeatureForm { of, measure, days });
+        let feature =
+            |(name, DeclaredFeature { scope: of, measure, days })| (name, FeatureSpec { scope: of, measure, days });
         let features = features.into_iter().map(feature).collect();
-        Form {
+        SchemaSpec {
             revision,
             types,
             item_attributes,
@@ -106,13 +108,13 @@ pub struct SchemaEffect {
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get("/v1/schema", "get_schema", "Read the schema").answers::<Schema>("The schema"),
+        Endpoint::get("/v1/schema", "get_schema", "Read the schema").json_response::<Schema>("The schema"),
         Endpoint::put("/v1/schema", "put_schema", "Replace the schema")
-            .about(
+            .description(
                 "Applies to all events, including older ones, starting with the next answer and the next training job.",
             )
             .body::<Schema>()
-            .answers::<SchemaChange>("What changes")
-            .refuses(Kind::Conflict, "The schema revision does not match"),
+            .json_response::<SchemaChange>("What changes")
+            .error_response(ErrorKind::Conflict, "The schema revision does not match"),
     ]
 }

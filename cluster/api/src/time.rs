@@ -14,7 +14,7 @@ pub struct Timestamp(pub i64);
 
 impl Timestamp {
     /// The time, where RFC 3339 can name it: in the years -9999 to 9999.
-    pub(crate) fn nameable(ms: i64) -> Option<Timestamp> {
+    pub(crate) fn from_ms_checked(ms: i64) -> Option<Timestamp> {
         jiff::Timestamp::from_millisecond(ms).ok().map(|_| Timestamp(ms))
     }
 }

@@ -1,11 +1,11 @@
 //! Users: attributes, consent, blocked items, visitors who turned out to be users.
 
 use crate::attributes::{self, AttributeChange, AttributeValue};
+use crate::empty::Empty;
 use crate::endpoint::Endpoint;
-use crate::nothing::Nothing;
-use crate::path::same;
-use crate::{list, told};
-use docent_types::{Kind, Result};
+use crate::path::check_matches_path;
+use crate::{list, read_only};
+use docent_types::{ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -29,16 +29,16 @@ pub struct User {
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
     pub blocks: Option<Vec<String>>,
     /// Number of kept events.
-    #[serde(default, deserialize_with = "told::number", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     pub events: Option<u64>,
     /// Id of the user who this visitor turned out to be.
-    #[serde(default, deserialize_with = "told::text")]
+    #[serde(default, deserialize_with = "read_only::text")]
     pub merged_into: Option<String>,
     /// Ids of visitors who turned out to be this user.
-    #[serde(default, deserialize_with = "told::texts")]
+    #[serde(default, deserialize_with = "read_only::texts")]
     pub merged: Vec<String>,
     /// For a user who came back after an erasure, the time of that erasure in milliseconds since 1970.
-    #[serde(default, deserialize_with = "told::number", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     pub last_erased_ms: Option<u64>,
 }
 
@@ -47,8 +47,8 @@ impl User {
     ///
     /// # Errors
     /// `Invalid` for another `user_id`.
-    pub fn check(&self, id: &str) -> Result<()> {
-        same("user_id", self.user_id.as_deref(), id)
+    pub fn check_matches_path(&self, id: &str) -> Result<()> {
+        check_matches_path("user_id", self.user_id.as_deref(), id)
     }
 }
 
@@ -95,7 +95,7 @@ impl From<docent_types::user::Consent> for Consent {
 /// Items that are never recommended to a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Blocks {
+pub struct BlockList {
     /// Ids of the items, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 10000)]
@@ -105,7 +105,7 @@ pub struct Blocks {
 /// Body of `PUT /v1/users`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Users {
+pub struct PutUsersRequest {
     /// Profiles, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 10000)]
@@ -163,14 +163,14 @@ pub struct ConsentChange {
 /// Body of `POST /v1/users/{id}/merge`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Merge {
+pub struct MergeUserRequest {
     /// Id of the visitor who turned out to be the user.
     pub from: String,
 }
 
 /// Events of a merged visitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Merged {
+pub struct MergeUserResponse {
     /// Number of events that are the user's now.
     pub events: u64,
     /// Number of events that were dropped, because the user does not allow to keep them.
@@ -180,57 +180,58 @@ pub struct Merged {
     pub attributes_dropped: Option<u64>,
 }
 
-impl From<docent_types::merge::MergeCounts> for Merged {
-    fn from(counts: docent_types::merge::MergeCounts) -> Merged {
+impl From<docent_types::merge::MergeCounts> for MergeUserResponse {
+    fn from(counts: docent_types::merge::MergeCounts) -> MergeUserResponse {
         let attributes_dropped = Some(counts.attributes_dropped).filter(|count| *count > 0);
-        Merged { events: counts.events, not_collected: counts.not_collected, attributes_dropped }
+        MergeUserResponse { events: counts.events, not_collected: counts.not_collected, attributes_dropped }
     }
 }
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     const UNKNOWN: &str = "There is no such user";
-    let batch = |endpoint: Endpoint| endpoint.body::<Users>().answers::<Nothing>("All profiles are stored");
+    let batch =
+        |endpoint: Endpoint| endpoint.body::<PutUsersRequest>().json_response::<Empty>("All profiles are stored");
     vec![
         batch(Endpoint::put("/v1/users", "put_users", "Write the attributes of several users")),
         batch(Endpoint::post("/v1/users", "post_users", "The same as `PUT`")),
         Endpoint::get("/v1/users/{id}", "get_user", "Read a user")
-            .answers_tagged::<User>("The user")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response_with_etag::<User>("The user")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::put("/v1/users/{id}", "put_user", "Write a user")
             .body::<User>()
-            .answers::<Nothing>("The user is stored")
-            .guarded(),
+            .json_response::<Empty>("The user is stored")
+            .with_if_match(),
         Endpoint::patch("/v1/users/{id}", "patch_user", "Change parts of a user")
-            .about("Concurrent changes are all applied.")
+            .description("Concurrent changes are all applied.")
             .body::<UserChange>()
-            .answers::<Nothing>("The change is stored")
-            .guarded(),
+            .json_response::<Empty>("The change is stored")
+            .with_if_match(),
         Endpoint::delete("/v1/users/{id}", "delete_user", "Erase a user")
-            .about("Removes the attributes, blocks and events of the person under all of their ids, given any one of them. Events dated before the erasure are rejected.")
-            .answers::<Nothing>("The user is erased")
-            .guarded()
-            .refuses(Kind::NotFound, UNKNOWN),
+            .description("Removes the attributes, blocks and events of the person under all of their ids, given any one of them. Events dated before the erasure are rejected.")
+            .json_response::<Empty>("The user is erased")
+            .with_if_match()
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::post("/v1/users/{id}/merge", "merge_user", "Merge a visitor into a user")
-            .about(
+            .description(
                 "Moves the visitor's events, blocks and opt-outs to the user, with any attributes that the user \
                  lacks. The visitor's id becomes an alias of the user. A merge cannot be undone. Retry after an \
                  error.",
             )
-            .body::<Merge>()
-            .answers::<Merged>("Events that were moved")
-            .refuses(Kind::Conflict, "Nothing was changed: one of the two is an alias, the visitor has aliases, or the user would exceed a limit"),
+            .body::<MergeUserRequest>()
+            .json_response::<MergeUserResponse>("Events that were moved")
+            .error_response(ErrorKind::Conflict, "Nothing was changed: one of the two is an alias, the visitor has aliases, or the user would exceed a limit"),
         Endpoint::get("/v1/users/{id}/consent", "get_consent", "Read a user's consent")
-            .answers::<Consent>("The consent")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response::<Consent>("The consent")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::put("/v1/users/{id}/consent", "put_consent", "Write a user's consent")
-            .about("Once this call returns, every node respects the user's opt-outs.")
+            .description("Once this call returns, every node respects the user's opt-outs.")
             .body::<Consent>()
-            .answers::<Nothing>("The consent is stored"),
+            .json_response::<Empty>("The consent is stored"),
         Endpoint::get("/v1/users/{id}/blocks", "get_blocks", "Read a user's blocked items")
-            .answers::<Blocks>("The blocked items")
-            .refuses(Kind::NotFound, UNKNOWN),
+            .json_response::<BlockList>("The blocked items")
+            .error_response(ErrorKind::NotFound, UNKNOWN),
         Endpoint::put("/v1/users/{id}/blocks", "put_blocks", "Replace a user's blocked items")
-            .body::<Blocks>()
-            .answers::<Nothing>("The list is stored"),
+            .body::<BlockList>()
+            .json_response::<Empty>("The list is stored"),
     ]
 }

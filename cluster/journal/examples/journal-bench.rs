@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::bounded;
-use docent_journal::{Entry, Journal, Options};
+use docent_journal::{Journal, JournalEntry, JournalOptions};
 use docent_runtime::disk::RealDisk;
 
 const PAYLOAD_BYTES: usize = 512;
@@ -54,7 +54,7 @@ fn raw(path: &Path, length: Duration) -> Result<f64, Box<dyn Error>> {
 }
 
 fn journal(dir: &Path, length: Duration) -> Result<f64, Box<dyn Error>> {
-    let journal = Journal::open(Options::new(dir), Arc::new(RealDisk))?;
+    let journal = Journal::open(JournalOptions::new(dir), Arc::new(RealDisk))?;
     let logs: Vec<_> = (0..GROUPS).map(|id| journal.group(id)).collect();
     let (sender, answers) = bounded(IN_FLIGHT);
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
@@ -63,7 +63,7 @@ fn journal(dir: &Path, length: Duration) -> Result<f64, Box<dyn Error>> {
         while sent - answered < IN_FLIGHT {
             let (group, index) = (sent as u64 % GROUPS, sent as u64 / GROUPS);
             let sender = sender.clone();
-            let entry = Entry { index, term: 1, payload: payload.clone() };
+            let entry = JournalEntry { index, term: 1, payload: payload.clone() };
             let log = &logs[usize::try_from(group)?];
             log.append(vec![entry], Box::new(move |result| drop(sender.send(result))));
             // As raft does: what is applied is purged now and then.

@@ -9,16 +9,16 @@ use crate::GroupId;
 /// A failure of the journal. Cheap to clone: one failed sync answers many callers.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum JournalError {
     /// Another process, or another handle in this one, has the directory.
     #[error("journal directory {} is in use by another process: stop that one or choose another data directory", dir.display())]
     Locked { dir: PathBuf },
     /// The file was written by a newer version.
     #[error("journal file {} has format {found}, this binary reads up to {supported}: start the newer version", file.display())]
-    TooNew { file: PathBuf, found: u8, supported: u8 },
+    UnsupportedFormat { file: PathBuf, found: u8, supported: u8 },
     /// No room left; nothing more was accepted, what is there stays readable.
     #[error("no disk space for the journal at {}: free space and start the node again", path.display())]
-    Full { path: PathBuf },
+    DiskFull { path: PathBuf },
     /// An operation of the operating system failed.
     #[error("cannot {action} {}", path.display())]
     Io {
@@ -38,19 +38,19 @@ pub enum Error {
     Quarantined { group: GroupId, reason: String },
     /// The entry was never written, was truncated, or was purged.
     #[error("journal group {group} has no entry {index}")]
-    Missing { group: GroupId, index: u64 },
+    MissingEntry { group: GroupId, index: u64 },
     /// The call breaks the log's rules; nothing was changed.
     #[error("journal group {group} refuses the call: {reason}")]
-    Refused { group: GroupId, reason: String },
+    Rejected { group: GroupId, reason: String },
     /// A setting is out of range.
     #[error("journal setting {name} is out of range: need {need}")]
-    Setting { name: &'static str, need: &'static str },
+    InvalidSetting { name: &'static str, need: &'static str },
 }
 
 /// The error category, which tells a caller how to react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Kind {
+pub enum JournalErrorKind {
     /// The caller's mistake.
     Invalid,
     /// Not now: no room, or somebody else has it.
@@ -61,22 +61,24 @@ pub enum Kind {
     Fatal,
 }
 
-impl Error {
+impl JournalError {
     /// Classifies the error for the caller.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> JournalErrorKind {
         match self {
-            Self::Missing { .. } | Self::Refused { .. } | Self::Setting { .. } => Kind::Invalid,
-            Self::Locked { .. } | Self::TooNew { .. } | Self::Closed => Kind::Unavailable,
-            Self::Quarantined { .. } => Kind::Corrupt,
-            Self::Full { .. } | Self::Io { .. } | Self::Poisoned { .. } => Kind::Fatal,
+            Self::MissingEntry { .. } | Self::Rejected { .. } | Self::InvalidSetting { .. } => {
+                JournalErrorKind::Invalid
+            }
+            Self::Locked { .. } | Self::UnsupportedFormat { .. } | Self::Closed => JournalErrorKind::Unavailable,
+            Self::Quarantined { .. } => JournalErrorKind::Corrupt,
+            Self::DiskFull { .. } | Self::Io { .. } | Self::Poisoned { .. } => JournalErrorKind::Fatal,
         }
     }
 
     pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let path = path.into();
         match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { path },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull { path },
             _ => Self::Io { action, path, source: Arc::new(source) },
         }
     }

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use crossbeam::channel;
 use docent_runtime::disk::Disk;
 
-use crate::queue::Queue;
-use crate::record::{PAYLOAD_BYTES_MAX, size_of};
-use crate::recover::{self, Recovered};
-use crate::segment::Tail;
-use crate::steps::Steps;
-use crate::visible::{State, Visible};
-use crate::writer::{Command, Op, Waiting, Writer};
-use crate::{Error, Options};
+use crate::memory_index::{MemoryIndex, MemoryIndexState};
+use crate::queue::WriterQueue;
+use crate::record::{MAX_PAYLOAD_BYTES, record_size};
+use crate::recovery::{self, RecoveredJournal};
+use crate::segment::ActiveSegment;
+use crate::stepped_writer::SteppedWriter;
+use crate::writer::{JournalOp, JournalWriter, PendingCompletion, QueuedWrite};
+use crate::{JournalError, JournalOptions};
 
 /// A raft group's number on this node. Never reused by the owner; the journal itself would allow it after a removal.
 pub type GroupId = u64;
@@ -26,14 +26,14 @@ pub type GroupId = u64;
 ///
 /// Runs where the writer does (at once, on the caller's, when the call is refused), so it must be quick, must not block
 /// and must not call the journal.
-pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send + 'static>;
+pub type CompletionCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send + 'static>;
 
 /// Largest run of entries that one queue element carries; a longer append is split.
-const RUN_BYTES_MAX: usize = 4 * 1024 * 1024;
+const MAX_APPEND_RUN_BYTES: usize = 4 * 1024 * 1024;
 
 /// One raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct JournalEntry {
     /// Position in the group's log, below `u64::MAX`.
     pub index: u64,
     /// Term of the leader that made it.
@@ -44,7 +44,7 @@ pub struct Entry {
 
 /// The point through which a group's log was purged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Purged {
+pub struct PurgePoint {
     /// The last index that is gone.
     pub index: u64,
     /// Opaque data supplied by the owner (a serialised log id).
@@ -53,35 +53,35 @@ pub struct Purged {
 
 /// A group as of its newest call; after [`Journal::open`], as of what is durable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GroupState {
+pub struct GroupLogState {
     /// Newest vote.
     pub vote: Option<Bytes>,
     /// Newest committed log id.
     pub committed: Option<Bytes>,
     /// Newest purge.
-    pub purged: Option<Purged>,
+    pub purged: Option<PurgePoint>,
     /// Index and term of the last entry; `None` without entries, even where some were purged.
-    pub last: Option<(u64, u64)>,
+    pub last_entry: Option<(u64, u64)>,
     /// Index of the first entry that is still there.
-    pub first: Option<u64>,
+    pub first_index: Option<u64>,
     /// The reason that the group is unusable: synced records are damaged or missing. Only [`Journal::remove_group`]
     /// still works.
-    pub quarantined: Option<String>,
+    pub quarantine_reason: Option<String>,
 }
 
 /// The node's journal. Clones are handles to one; it closes with the last of them, [`GroupLog`]s included.
 #[derive(Clone)]
 pub struct Journal {
-    inner: Arc<Inner>,
+    inner: Arc<JournalInner>,
 }
 
-struct Inner {
-    visible: Arc<Visible>,
-    queue: Queue,
+struct JournalInner {
+    memory_index: Arc<MemoryIndex>,
+    queue: WriterQueue,
     /// One lock per group, held from the visible change until the command is queued: both see one order.
-    orders: Mutex<BTreeMap<GroupId, Arc<Mutex<()>>>>,
-    /// The writer's, unless it is driven in [`Steps`].
-    thread: Mutex<Option<JoinHandle<()>>>,
+    group_locks: Mutex<BTreeMap<GroupId, Arc<Mutex<()>>>>,
+    /// The writer's, unless it is driven in [`SteppedWriter`].
+    writer_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Journal {
@@ -89,63 +89,68 @@ impl Journal {
     /// returns, all that is reported is durable. Blocks (about a second per GiB).
     ///
     /// # Errors
-    /// [`Error::Locked`] if somebody has the directory, [`Error::TooNew`] for a file of a newer version,
-    /// [`Error::Setting`], [`Error::Full`], [`Error::Io`]. Damage is not an error here: it quarantines its groups.
-    pub fn open(options: Options, disk: Arc<dyn Disk>) -> Result<Self, Error> {
+    /// [`JournalError::Locked`] if somebody has the directory, [`JournalError::UnsupportedFormat`] for a file of a newer version,
+    /// [`JournalError::InvalidSetting`], [`JournalError::DiskFull`], [`JournalError::Io`]. Damage is not an error here: it quarantines its groups.
+    pub fn open(options: JournalOptions, disk: Arc<dyn Disk>) -> Result<Self, JournalError> {
         let dir = options.dir.clone();
-        let (visible, queue, writer) = prepare(options, disk)?;
+        let (visible, queue, writer) = recover_and_build_writer(options, disk)?;
         let thread = thread::Builder::new()
             .name("journal-writer".to_owned())
             .spawn(move || writer.run())
-            .map_err(|error| Error::io("start the writer thread for", &dir, error))?;
-        Ok(Journal::of(visible, Queue::of_thread(queue), Some(thread)))
+            .map_err(|error| JournalError::io("start the writer thread for", &dir, error))?;
+        Ok(Journal::from_parts(visible, WriterQueue::for_thread(queue), Some(thread)))
     }
 
-    /// As [`Journal::open`], without a thread: what is queued is written when the [`Steps`] are taken. Where the queue is full, the journal
+    /// As [`Journal::open`], without a thread: what is queued is written when the [`SteppedWriter`] are taken. Where the queue is full, the journal
     /// refuses instead of blocking its only thread for ever.
     ///
     /// # Errors
     /// As [`Journal::open`].
-    pub fn open_in_steps(options: Options, disk: Arc<dyn Disk>) -> Result<(Self, Steps), Error> {
-        let (visible, queue, writer) = prepare(options, disk)?;
-        let (queue, steps) = Steps::of(queue, writer);
-        Ok((Journal::of(visible, queue, None), steps))
+    pub fn open_stepped(options: JournalOptions, disk: Arc<dyn Disk>) -> Result<(Self, SteppedWriter), JournalError> {
+        let (visible, queue, writer) = recover_and_build_writer(options, disk)?;
+        let (queue, steps) = SteppedWriter::with_queue(queue, writer);
+        Ok((Journal::from_parts(visible, queue, None), steps))
     }
 
-    fn of(visible: Arc<Visible>, queue: Queue, thread: Option<JoinHandle<()>>) -> Journal {
-        let inner = Inner { visible, queue, orders: Mutex::default(), thread: Mutex::new(thread) };
+    fn from_parts(visible: Arc<MemoryIndex>, queue: WriterQueue, thread: Option<JoinHandle<()>>) -> Journal {
+        let inner = JournalInner {
+            memory_index: visible,
+            queue,
+            group_locks: Mutex::default(),
+            writer_thread: Mutex::new(thread),
+        };
         Journal { inner: Arc::new(inner) }
     }
 
     /// The log of a group, new or not. No I/O.
     #[must_use]
     pub fn group(&self, id: GroupId) -> GroupLog {
-        GroupLog { id, order: self.inner.order(id), inner: Arc::clone(&self.inner) }
+        GroupLog { id, group_lock: self.inner.group_lock(id), inner: Arc::clone(&self.inner) }
     }
 
     /// Groups that have anything in the journal, quarantined ones included, in ascending order.
     #[must_use]
-    pub fn groups(&self) -> Vec<GroupId> {
-        self.inner.visible.lock().ids()
+    pub fn group_ids(&self) -> Vec<GroupId> {
+        self.inner.memory_index.lock().group_ids()
     }
 
     /// Forgets everything of the group, a quarantined one's too. Durable when `done` fires.
-    pub fn remove_group(&self, id: GroupId, done: Done) {
-        let order = self.inner.order(id);
-        self.inner.submit(id, &order, Some(done), |state| state.remove(id).map(|()| vec![Op::Remove]));
+    pub fn remove_group(&self, id: GroupId, done: CompletionCallback) {
+        let order = self.inner.group_lock(id);
+        self.inner.submit(id, &order, Some(done), |state| state.remove_group(id).map(|()| vec![JournalOp::Remove]));
     }
 
     /// Whether the disk has no room beyond what is set aside (an eighth of a segment, at most 4 MiB): refuse new
     /// proposals now, so that votes and the like still fit. It turns false again by itself when there is room.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.inner.visible.lock().is_full
+        self.inner.memory_index.lock().is_full
     }
 
     /// The error that stopped the journal, if any; the process should then exit.
     #[must_use]
-    pub fn failure(&self) -> Option<Error> {
-        self.inner.visible.lock().stopped.clone().filter(|error| !matches!(error, Error::Closed))
+    pub fn failure(&self) -> Option<JournalError> {
+        self.inner.memory_index.lock().stop_error.clone().filter(|error| !matches!(error, JournalError::Closed))
     }
 
     /// Takes no more calls, answers those queued, syncs, lets go of the directory. Blocks; a second call does nothing.
@@ -155,50 +160,54 @@ impl Journal {
 }
 
 /// Recovers what is on disk; the writer that goes on from there, and the queue to it.
-fn prepare(options: Options, disk: Arc<dyn Disk>) -> Result<(Arc<Visible>, channel::Sender<Command>, Writer), Error> {
-    options.check()?;
-    disk.create_dir_all(&options.dir).map_err(|error| Error::io("create", &options.dir, error))?;
+fn recover_and_build_writer(
+    options: JournalOptions,
+    disk: Arc<dyn Disk>,
+) -> Result<(Arc<MemoryIndex>, channel::Sender<QueuedWrite>, JournalWriter), JournalError> {
+    options.validate()?;
+    disk.create_dir_all(&options.dir).map_err(|error| JournalError::io("create", &options.dir, error))?;
     let lock = disk.lock(&options.dir.join("lock")).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => Error::Locked { dir: options.dir.clone() },
-        _ => Error::io("lock", &options.dir, error),
+        io::ErrorKind::WouldBlock => JournalError::Locked { dir: options.dir.clone() },
+        _ => JournalError::io("lock", &options.dir, error),
     })?;
-    let Recovered { written, mut segments, tail, quarantined } = recover::recover(disk.as_ref(), &options.dir)?;
+    let RecoveredJournal { disk_index: written, mut segments, tail, quarantined } =
+        recovery::recover(disk.as_ref(), &options.dir)?;
     let tail = match tail {
         Some(tail) => tail,
         None => {
-            let tail = Tail::create(disk.as_ref(), &options, 1, 0)?;
+            let tail = ActiveSegment::create(disk.as_ref(), &options, 1, 0)?;
             segments.insert(1, (Arc::clone(&tail.segment), tail.end));
             tail
         }
     };
-    let recovered = Recovered { written, segments, tail: None, quarantined };
-    let visible = Arc::new(Visible::new(&recovered, options.cache_bytes_max));
+    let recovered = RecoveredJournal { disk_index: written, segments, tail: None, quarantined };
+    let visible = Arc::new(MemoryIndex::new(&recovered, options.cache_bytes_max));
     let (sender, queue) = channel::bounded(options.queue_records_max);
     let before_tail = |(id, (_, end)): (&u64, &(_, u64))| (*id != tail.segment.id).then_some((*id, *end));
-    let writer = Writer {
-        sealed: recovered.segments.iter().filter_map(before_tail).collect(),
-        pinned: recovered.quarantined.keys().copied().collect(),
-        written: recovered.written,
-        tail,
-        visible: Arc::clone(&visible),
+    let writer = JournalWriter {
+        sealed_segments: recovered.segments.iter().filter_map(before_tail).collect(),
+        pinned_groups: recovered.quarantined.keys().copied().collect(),
+        disk_index: recovered.disk_index,
+        active_segment: tail,
+        memory_index: Arc::clone(&visible),
         queue,
         disk,
         options,
-        moving: Default::default(),
+        relocation_queue: Default::default(),
         pinned_segment: None,
         buffer: Vec::new(),
-        records: 0,
-        placed: Vec::new(),
+        buffered_record_count: 0,
+        written_entries: Vec::new(),
         is_synced: true,
-        is_floor_due: true,
+        is_sync_floor_due: true,
         _lock: lock,
     };
     Ok((visible, sender, writer))
 }
 
-impl Inner {
-    fn order(&self, id: GroupId) -> Arc<Mutex<()>> {
-        Arc::clone(lock(&self.orders).entry(id).or_default())
+impl JournalInner {
+    fn group_lock(&self, id: GroupId) -> Arc<Mutex<()>> {
+        Arc::clone(lock(&self.group_locks).entry(id).or_default())
     }
 
     /// Changes what is visible and queues what makes it durable, in one order per group. The last of the commands
@@ -207,40 +216,51 @@ impl Inner {
         &self,
         group: GroupId,
         order: &Mutex<()>,
-        done: Option<Done>,
-        change: impl FnOnce(&mut State) -> Result<Vec<Op>, Error>,
+        done: Option<CompletionCallback>,
+        change: impl FnOnce(&mut MemoryIndexState) -> Result<Vec<JournalOp>, JournalError>,
     ) {
-        let waiting = Waiting::new(done);
+        let waiting = PendingCompletion::new(done);
         let ordered = lock(order);
-        let ops = change(&mut self.visible.lock());
+        let ops = change(&mut self.memory_index.lock());
         let unsent = match ops {
-            Ok(ops) => self.send(group, ops, waiting),
+            Ok(ops) => self.enqueue(group, ops, waiting),
             Err(error) => Err((error, waiting)),
         };
         // The callback runs without our locks.
         drop(ordered);
         if let Err((error, waiting)) = unsent {
-            waiting.answer(Err(error));
+            waiting.complete(Err(error));
         }
     }
 
-    fn send(&self, group: GroupId, mut ops: Vec<Op>, waiting: Waiting) -> Result<(), (Error, Waiting)> {
-        let last = ops.pop().unwrap_or(Op::Append(Vec::new()));
+    fn enqueue(
+        &self,
+        group: GroupId,
+        mut ops: Vec<JournalOp>,
+        waiting: PendingCompletion,
+    ) -> Result<(), (JournalError, PendingCompletion)> {
+        let last = ops.pop().unwrap_or(JournalOp::Append(Vec::new()));
         for op in ops {
-            let command = Command { group, op, waiting: Waiting::new(None) };
+            let command = QueuedWrite { group, op, completion: PendingCompletion::new(None) };
             if self.queue.send(command).is_err() {
-                return Err((Error::Closed, waiting));
+                return Err((JournalError::Closed, waiting));
             }
         }
-        self.queue.send(Command { group, op: last, waiting }).map_err(|unsent| (Error::Closed, unsent.waiting))
+        self.queue
+            .send(QueuedWrite { group, op: last, completion: waiting })
+            .map_err(|unsent| (JournalError::Closed, unsent.completion))
     }
 
     fn close(&self) {
-        self.visible.lock().stopped.get_or_insert(Error::Closed);
-        let thread = lock(&self.thread).take();
-        if thread.is_some() || self.queue.is_of_task() {
+        self.memory_index.lock().stop_error.get_or_insert(JournalError::Closed);
+        let thread = lock(&self.writer_thread).take();
+        if thread.is_some() || self.queue.is_task_driven() {
             // Fails only if the writer is gone, which is what we want.
-            let _ = self.queue.send(Command { group: 0, op: Op::Close, waiting: Waiting::new(None) });
+            let _ = self.queue.send(QueuedWrite {
+                group: 0,
+                op: JournalOp::Close,
+                completion: PendingCompletion::new(None),
+            });
         }
         let Some(thread) = thread else { return };
         // A last handle dropped by a callback, on the writer thread itself: it ends after this batch, nobody waits.
@@ -250,7 +270,7 @@ impl Inner {
     }
 }
 
-impl Drop for Inner {
+impl Drop for JournalInner {
     fn drop(&mut self) {
         self.close();
     }
@@ -263,13 +283,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// One group's log. Clones are handles to one. Calls of one group take effect in the order they are made; a full queue
 /// blocks the caller until the writer has caught up.
 ///
-/// Every call's `done` may get [`Error::Poisoned`] (an earlier write or sync failed), [`Error::Full`], [`Error::Io`],
-/// [`Error::Closed`], [`Error::Quarantined`]; [`Error::Refused`] when the call breaks the log's rules.
+/// Every call's `done` may get [`JournalError::Poisoned`] (an earlier write or sync failed), [`JournalError::DiskFull`], [`JournalError::Io`],
+/// [`JournalError::Closed`], [`JournalError::Quarantined`]; [`JournalError::Rejected`] when the call breaks the log's rules.
 #[derive(Clone)]
 pub struct GroupLog {
     id: GroupId,
-    order: Arc<Mutex<()>>,
-    inner: Arc<Inner>,
+    group_lock: Arc<Mutex<()>>,
+    inner: Arc<JournalInner>,
 }
 
 impl GroupLog {
@@ -281,32 +301,34 @@ impl GroupLog {
 
     /// The group as of the newest call, durable or not.
     #[must_use]
-    pub fn state(&self) -> GroupState {
-        self.inner.visible.lock().view(self.id)
+    pub fn state(&self) -> GroupLogState {
+        self.inner.memory_index.lock().log_state(self.id)
     }
 
     /// The first of the entries up to and including `through` that together take at most `bytes` on disk. No I/O.
     #[must_use]
-    pub fn first_within(&self, through: u64, bytes: u64) -> u64 {
-        self.inner.visible.lock().first_within(self.id, through, bytes)
+    pub fn first_index_within_bytes(&self, through: u64, bytes: u64) -> u64 {
+        self.inner.memory_index.lock().first_index_within_bytes(self.id, through, bytes)
     }
 
     /// Adds entries; their indexes run on from the last entry, or from the purge, or from anywhere in an empty log.
     /// [`GroupLog::read`] sees them at once.
-    pub fn append(&self, entries: Vec<Entry>, done: Done) {
-        let oversize = entries.iter().map(|entry| entry.payload.len()).find(|bytes| *bytes > PAYLOAD_BYTES_MAX);
+    pub fn append(&self, entries: Vec<JournalEntry>, done: CompletionCallback) {
+        let oversize = entries.iter().map(|entry| entry.payload.len()).find(|bytes| *bytes > MAX_PAYLOAD_BYTES);
         let id = self.id;
         self.submit(Some(done), |state| {
-            check_size(id, oversize.unwrap_or(0))?;
-            let mut runs = vec![Op::Append(Vec::new())];
+            check_payload_size(id, oversize.unwrap_or(0))?;
+            let mut runs = vec![JournalOp::Append(Vec::new())];
             let mut bytes = 0;
             for ticketed in state.append(id, entries)? {
-                bytes += size_of(ticketed.entry.payload.len());
+                bytes += record_size(ticketed.entry.payload.len());
                 match runs.last_mut() {
-                    Some(Op::Append(run)) if run.is_empty() || bytes <= RUN_BYTES_MAX => run.push(ticketed),
+                    Some(JournalOp::Append(run)) if run.is_empty() || bytes <= MAX_APPEND_RUN_BYTES => {
+                        run.push(ticketed)
+                    }
                     _ => {
-                        bytes = size_of(ticketed.entry.payload.len());
-                        runs.push(Op::Append(vec![ticketed]));
+                        bytes = record_size(ticketed.entry.payload.len());
+                        runs.push(JournalOp::Append(vec![ticketed]));
                     }
                 }
             }
@@ -315,84 +337,88 @@ impl GroupLog {
     }
 
     /// Replaces the vote.
-    pub fn save_vote(&self, vote: Bytes, done: Done) {
+    pub fn save_vote(&self, vote: Bytes, done: CompletionCallback) {
         let id = self.id;
         self.submit(Some(done), |state| {
-            check_size(id, vote.len())?;
-            state.writable(id)?.vote = Some(vote.clone());
-            Ok(vec![Op::Vote(vote)])
+            check_payload_size(id, vote.len())?;
+            state.writable_group(id)?.vote = Some(vote.clone());
+            Ok(vec![JournalOp::Vote(vote)])
         });
     }
 
     /// Replaces the committed log id. Without `done` it is written in its turn and rides on the next sync.
-    pub fn save_committed(&self, committed: Bytes, done: Option<Done>) {
+    pub fn save_committed(&self, committed: Bytes, done: Option<CompletionCallback>) {
         let id = self.id;
         self.submit(done, |state| {
-            check_size(id, committed.len())?;
-            state.writable(id)?.committed = Some(committed.clone());
-            Ok(vec![Op::Committed(committed)])
+            check_payload_size(id, committed.len())?;
+            state.writable_group(id)?.committed = Some(committed.clone());
+            Ok(vec![JournalOp::Committed(committed)])
         });
     }
 
     /// Keeps `keep_through` and removes everything above. Below the purge it is refused.
-    pub fn truncate_after(&self, keep_through: u64, done: Done) {
+    pub fn truncate_after(&self, keep_through: u64, done: CompletionCallback) {
         self.truncate_from(keep_through.saturating_add(1), done);
     }
 
     /// Removes every entry that is there; the purge mark, vote and committed log id stay.
-    pub fn truncate_all(&self, done: Done) {
+    pub fn truncate_all(&self, done: CompletionCallback) {
         let from = self.state().purged.map_or(0, |purged| purged.index.saturating_add(1));
         self.truncate_from(from, done);
     }
 
-    fn truncate_from(&self, from: u64, done: Done) {
+    fn truncate_from(&self, from: u64, done: CompletionCallback) {
         let id = self.id;
         self.submit(Some(done), |state| {
-            let group = state.writable(id)?;
+            let group = state.writable_group(id)?;
             if let Some(purged) = group.purged.as_ref().filter(|purged| from <= purged.index) {
                 let reason = format!("truncation from {from} on, where {} is purged", purged.index);
-                return Err(Error::Refused { group: id, reason });
+                return Err(JournalError::Rejected { group: id, reason });
             }
             group.truncate_from(from);
-            Ok(vec![Op::TruncateFrom(from)])
+            Ok(vec![JournalOp::TruncateFrom(from)])
         });
     }
 
     /// Removes everything up to and including `through`, which may lie above the last entry (a snapshot was installed).
-    /// `marker` comes back in [`Purged`]. Below an earlier purge it changes nothing.
-    pub fn purge_to(&self, through: u64, marker: Bytes, done: Done) {
+    /// `marker` comes back in [`PurgePoint`]. Below an earlier purge it changes nothing.
+    pub fn purge_to(&self, through: u64, marker: Bytes, done: CompletionCallback) {
         let id = self.id;
         self.submit(Some(done), |state| {
-            check_size(id, marker.len())?;
-            let group = state.writable(id)?;
+            check_payload_size(id, marker.len())?;
+            let group = state.writable_group(id)?;
             if through == u64::MAX {
-                return Err(Error::Refused { group: id, reason: "purge of the largest index".to_owned() });
+                return Err(JournalError::Rejected { group: id, reason: "purge of the largest index".to_owned() });
             }
             if group.purged.as_ref().is_some_and(|purged| through < purged.index) {
                 return Ok(Vec::new());
             }
             group.purge(through, marker.clone());
-            Ok(vec![Op::Purge { through, marker }])
+            Ok(vec![JournalOp::Purge { through, marker }])
         });
     }
 
     /// The entries of `range`, all of them, from memory or disk (checksums verified). Works also after a failure.
     ///
     /// # Errors
-    /// [`Error::Missing`] if one is not there, [`Error::Quarantined`] if one is damaged, [`Error::Io`].
-    pub fn read(&self, range: Range<u64>) -> Result<Vec<Entry>, Error> {
-        self.inner.visible.read(self.id, range)
+    /// [`JournalError::MissingEntry`] if one is not there, [`JournalError::Quarantined`] if one is damaged, [`JournalError::Io`].
+    pub fn read(&self, range: Range<u64>) -> Result<Vec<JournalEntry>, JournalError> {
+        self.inner.memory_index.read(self.id, range)
     }
 
-    fn submit(&self, done: Option<Done>, change: impl FnOnce(&mut State) -> Result<Vec<Op>, Error>) {
-        self.inner.submit(self.id, &self.order, done, change);
+    fn submit(
+        &self,
+        done: Option<CompletionCallback>,
+        change: impl FnOnce(&mut MemoryIndexState) -> Result<Vec<JournalOp>, JournalError>,
+    ) {
+        self.inner.submit(self.id, &self.group_lock, done, change);
     }
 }
 
-fn check_size(group: GroupId, bytes: usize) -> Result<(), Error> {
-    if bytes > PAYLOAD_BYTES_MAX {
-        let reason = format!("{bytes} bytes in one record, {PAYLOAD_BYTES_MAX} are the most");
-        return Err(Error::Refused { group, reason });
+fn check_payload_size(group: GroupId, bytes: usize) -> Result<(), JournalError> {
+    if bytes > MAX_PAYLOAD_BYTES {
+        let reason = format!("{bytes} bytes in one record, {MAX_PAYLOAD_BYTES} are the most");
+        return Err(JournalError::Rejected { group, reason });
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! One segmented, checksummed, group-commit log per node, shared by all raft groups of that node.
 //!
-//! Promise: when a [`Done`] fires `Ok`, the record and everything given to the same group before it survive `kill -9`
+//! Promise: when a [`CompletionCallback`] fires `Ok`, the record and everything given to the same group before it survive `kill -9`
 //! and power loss. A batch of the queue costs one write and one `fdatasync`, whatever the number of groups in it.
 //!
 //! The rooms:
@@ -14,20 +14,20 @@
 //! - `queue`, `steps`: the way to the writer; the writer driven from a task instead of a thread.
 //! - `journal`: the handles, [`Journal`] and [`GroupLog`].
 
-mod collect;
+mod disk_index;
 mod error;
+mod gc;
 mod journal;
+mod memory_index;
 mod options;
 mod queue;
 mod record;
-mod recover;
+mod recovery;
 mod segment;
-mod steps;
-mod visible;
+mod stepped_writer;
 mod writer;
-mod written;
 
-pub use error::{Error, Kind};
-pub use journal::{Done, Entry, GroupId, GroupLog, GroupState, Journal, Purged};
-pub use options::Options;
-pub use steps::Steps;
+pub use error::{JournalError, JournalErrorKind};
+pub use journal::{CompletionCallback, GroupId, GroupLog, GroupLogState, Journal, JournalEntry, PurgePoint};
+pub use options::JournalOptions;
+pub use stepped_writer::SteppedWriter;

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
+use crate::JournalError;
 
 /// Below this a segment cannot hold its header and a useful record.
-const SEGMENT_BYTES_LEAST: u64 = 4 * 1024;
+const MIN_SEGMENT_BYTES: u64 = 4 * 1024;
 /// Recovery reads a segment at once.
-const SEGMENT_BYTES_MOST: u64 = 512 * 1024 * 1024;
+const MAX_SEGMENT_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Settings of one node's journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Options {
+pub struct JournalOptions {
     /// Directory of the segments; created if missing; one process at a time.
     pub dir: PathBuf,
     /// A segment is closed once it is this long (soft: the last batch may pass it). 4 KiB to 512 MiB.
@@ -40,7 +40,7 @@ fn cache_bytes_max() -> u64 {
     64 * 1024 * 1024
 }
 
-impl Options {
+impl JournalOptions {
     /// The defaults, in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -51,12 +51,12 @@ impl Options {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        if !(SEGMENT_BYTES_LEAST..=SEGMENT_BYTES_MOST).contains(&self.segment_bytes_max) {
-            return Err(Error::Setting { name: "segment_bytes_max", need: "4 KiB to 512 MiB" });
+    pub(crate) fn validate(&self) -> Result<(), JournalError> {
+        if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes_max) {
+            return Err(JournalError::InvalidSetting { name: "segment_bytes_max", need: "4 KiB to 512 MiB" });
         }
         if self.queue_records_max == 0 {
-            return Err(Error::Setting { name: "queue_records_max", need: "at least 1" });
+            return Err(JournalError::InvalidSetting { name: "queue_records_max", need: "at least 1" });
         }
         Ok(())
     }

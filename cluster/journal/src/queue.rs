@@ -5,30 +5,30 @@ use std::sync::Arc;
 use crossbeam::channel::{Sender, TrySendError};
 use tokio::sync::Notify;
 
-use crate::writer::Command;
+use crate::writer::QueuedWrite;
 
-pub(crate) struct Queue {
-    sender: Sender<Command>,
+pub(crate) struct WriterQueue {
+    sender: Sender<QueuedWrite>,
     /// Told of every command, if a task waits for them instead of a thread.
-    queued: Option<Arc<Notify>>,
+    task_notify: Option<Arc<Notify>>,
 }
 
-impl Queue {
-    pub(crate) fn of_thread(sender: Sender<Command>) -> Self {
-        Self { sender, queued: None }
+impl WriterQueue {
+    pub(crate) fn for_thread(sender: Sender<QueuedWrite>) -> Self {
+        Self { sender, task_notify: None }
     }
 
-    pub(crate) fn of_task(sender: Sender<Command>, queued: Arc<Notify>) -> Self {
-        Self { sender, queued: Some(queued) }
+    pub(crate) fn for_task(sender: Sender<QueuedWrite>, queued: Arc<Notify>) -> Self {
+        Self { sender, task_notify: Some(queued) }
     }
 
-    pub(crate) fn is_of_task(&self) -> bool {
-        self.queued.is_some()
+    pub(crate) fn is_task_driven(&self) -> bool {
+        self.task_notify.is_some()
     }
 
     /// Gives the command back if the writer is gone, or if it could not take it before this thread goes on.
-    pub(crate) fn send(&self, command: Command) -> Result<(), Box<Command>> {
-        let Some(queued) = &self.queued else {
+    pub(crate) fn send(&self, command: QueuedWrite) -> Result<(), Box<QueuedWrite>> {
+        let Some(queued) = &self.task_notify else {
             return self.sender.send(command).map_err(|unsent| Box::new(unsent.0));
         };
         let sent = self.sender.try_send(command);

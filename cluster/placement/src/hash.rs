@@ -41,7 +41,7 @@ impl SlotHasher {
 
     /// 64 bits that stand for an id where the id itself must not be kept. Whoever has the placement key can test an id against them; nobody can
     /// read it from them. One of 10^8 users has the slot and the mark of one of 10^7 others with a chance of 1 in 10^7.
-    pub fn mark(&self, tenant: &TenantId, id: &str) -> u64 {
+    pub fn erasure_hash(&self, tenant: &TenantId, id: &str) -> u64 {
         let mut hasher = self.key;
         // No tenant begins so: what is hashed for a slot is never hashed here.
         hasher.write(&[SEPARATOR]);
@@ -61,12 +61,12 @@ pub fn fingerprint(id: &str) -> u64 {
 }
 
 /// 64 bits that stand for an item as it is: metadata and take-down, not its events. Another state has others.
-pub fn revision_of_item(state: ItemState) -> u64 {
+pub fn item_revision(state: ItemState) -> u64 {
     revision(&codec::encode(&ItemState { events: 0, ..state }))
 }
 
 /// The same of a user: everything but the events.
-pub fn revision_of_user(user: User) -> u64 {
+pub fn user_revision(user: User) -> u64 {
     revision(&codec::encode(&User { events: 0, ..user }))
 }
 
@@ -126,10 +126,14 @@ mod tests {
     #[test]
     fn marks_never_change_and_say_nothing_of_the_slot() {
         let tenant = TenantId::default();
-        assert_eq!(hasher().mark(&tenant, "user-42"), 16_788_330_856_782_444_941, "computed by another program");
+        assert_eq!(
+            hasher().erasure_hash(&tenant, "user-42"),
+            16_788_330_856_782_444_941,
+            "computed by another program"
+        );
         let agreeing = (0..10_000)
             .map(|i: u32| i.to_string())
-            .filter(|id| hasher().mark(&tenant, id) >> 52 == u64::from(hasher().slot(&tenant, id).0));
+            .filter(|id| hasher().erasure_hash(&tenant, id) >> 52 == u64::from(hasher().slot(&tenant, id).0));
         assert!(agreeing.count() < 20, "as often as by chance: 1 in 4,096");
     }
 

@@ -9,7 +9,7 @@
 //! | `even` | the network of shards and nodes that both solve |
 //! | `flow` | cheapest flow by augmenting paths |
 
-mod even;
+mod balance;
 mod flow;
 pub mod hash;
 pub mod initial;

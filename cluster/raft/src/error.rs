@@ -1,23 +1,23 @@
 //! The errors of this crate, one enum a boundary: opening and talking to groups, proposing, reading.
 
-use crate::{MachineError, Member};
+use crate::{RaftMember, StateMachineError};
 
 /// A failure of a host or group operation other than a proposal or a read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum GroupError {
     /// Settings that cannot work.
     #[error("raft settings are invalid: {message}")]
-    Options {
+    InvalidOptions {
         /// Names the invalid settings and their constraints.
         message: String,
     },
     /// The process hosts no such group.
     #[error("no raft group {group} on this node")]
-    NoGroup { group: u64 },
+    GroupNotFound { group: u64 },
     /// The group is open already.
     #[error("raft group {group} is open already")]
-    Open { group: u64 },
+    AlreadyOpen { group: u64 },
     /// A message or an `open` names another replica than the one that lives here: an old life, fenced.
     #[error("raft group {group} is replica {ours} here, not {theirs}")]
     WrongReplica {
@@ -39,17 +39,17 @@ pub enum Error {
     },
     /// This node has no room for more; ask again later.
     #[error("raft group {group} takes no data here: the disk of this node is full")]
-    NoRoom { group: u64 },
+    DiskFull { group: u64 },
     /// A file or the journal failed.
     #[error("storage of raft group {group} failed: {message}")]
     Storage { group: u64, message: String },
     /// The state machine failed.
     #[error("state machine of raft group {group} failed")]
-    Machine {
+    StateMachine {
         group: u64,
         /// The machine's error.
         #[source]
-        source: MachineError,
+        source: StateMachineError,
     },
     /// The group has stopped for good; the process must end.
     #[error("raft group {group} has stopped: {message}")]
@@ -59,7 +59,7 @@ pub enum Error {
     NotLeader {
         group: u64,
         /// The current leader, if known.
-        hint: Option<Member>,
+        hint: Option<RaftMember>,
     },
     /// The membership forbids it (not a member, unknown learner, change in progress, ...).
     #[error("membership of raft group {group} does not allow this: {message}")]
@@ -83,7 +83,7 @@ pub enum ProposeError {
     NotLeader {
         group: u64,
         /// The current leader, if known.
-        hint: Option<Member>,
+        hint: Option<RaftMember>,
     },
     /// Certainly not accepted: too much is in flight, or this node's disk is full.
     #[error("raft group {group} takes no more proposals now: too many are in flight, or the disk is full")]
@@ -101,7 +101,7 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// Whether the proposal may have been, or may yet be, committed.
-    pub fn outcome_is_unknown(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, ProposeError::Unknown { .. } | ProposeError::Fatal { .. })
     }
 }
@@ -115,7 +115,7 @@ pub enum ReadError {
     NotLeader {
         group: u64,
         /// The current leader, if known.
-        hint: Option<Member>,
+        hint: Option<RaftMember>,
     },
     /// No quorum confirmed the leadership within the deadline, or the state machine did not get there.
     #[error("raft group {group} could not confirm its leadership in time")]

@@ -6,8 +6,8 @@
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::log::{self, Log};
-use crate::{Command, Group, record};
+use crate::log_store::{self, JournalLogStore};
+use crate::{CommittedCommand, RaftGroup, record};
 
 /// A replica that has more entries to apply than this is too far behind to be worth reading.
 const MAX_TAIL_ENTRIES: u64 = 1_024;
@@ -18,20 +18,20 @@ const MAX_TAIL_BYTES: usize = 16 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogTail {
     /// The entries in order, committed or not.
-    pub commands: Vec<Command>,
+    pub commands: Vec<CommittedCommand>,
     /// The ids of the voting replicas by the newest membership in the log, ascending. There is one set, or two while
     /// the voters are changing; a write then needs a majority of each.
     pub voter_sets: Vec<Vec<u64>>,
 }
 
-impl Group {
+impl RaftGroup {
     /// Reads all entries after the log index `applied`.
     ///
     /// Returns `None` if the replica cannot vouch for them: they are too many, or they are being replaced by a snapshot
     /// or by a new leader's.
     pub fn log_tail(&self, applied: u64) -> Option<LogTail> {
         let journal = self.journal();
-        let last = log::last_entry(journal)?.index;
+        let last = log_store::last_entry_id(journal)?.index;
         if last.saturating_sub(applied) > MAX_TAIL_ENTRIES {
             return None;
         }
@@ -39,7 +39,7 @@ impl Group {
         let mut bytes = 0;
         let mut newest_membership = None;
         for index in applied + 1..=last {
-            let position = Log::position(index);
+            let position = JournalLogStore::journal_index(index);
             let stored = journal.read(position..position + 1).ok()?.pop()?;
             bytes += stored.payload.len();
             if bytes > MAX_TAIL_BYTES {
@@ -47,7 +47,7 @@ impl Group {
             }
             match record::decode_entry(index, stored.term, &stored.payload).ok()?.payload {
                 EntryPayload::Normal(payload) => {
-                    commands.push(Command { index, term: stored.term, payload: Some(payload.0) })
+                    commands.push(CommittedCommand { index, term: stored.term, payload: Some(payload.0) })
                 }
                 EntryPayload::Membership(membership) => newest_membership = Some(membership),
                 EntryPayload::Blank => {}

@@ -1,4 +1,4 @@
-//! openraft's network over [`Transport`]: one link a peer replica, with every optional message implemented (a missing
+//! openraft's network over [`GroupTransport`]: one link a peer replica, with every optional message implemented (a missing
 //! `pre_vote` silently grants, a missing `transfer_leader` silently does nothing).
 
 use std::future::Future;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use docent_runtime::Threads;
-use docent_runtime::sabotage::{Bug, is};
+use docent_runtime::BlockingExecutor;
+use docent_runtime::sabotage::{Bug, is_active};
 use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
@@ -20,88 +20,90 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::group::Full;
-use crate::laggards::Sending;
-use crate::leases::{Leases, leader_of};
-use crate::meters::Meters;
-use crate::pace::{self, Pace};
-use crate::raft::{Peer, TypeConfig, Vote};
-use crate::snapshot::Snapshot;
-use crate::wire::{self, AppendRequest, AppendResponse, Ballot, BallotAnswer, SnapshotHeader};
-use crate::{Member, MessageKind, Options, Transport, TransportError, log, record};
+use crate::append_sizer::{self, AppendSizer};
+use crate::group::DiskFullReplicas;
+use crate::lagging_replicas::OutgoingSnapshots;
+use crate::raft_metrics::RaftMetrics;
+use crate::read_leases::{ReadLeases, lease_holder};
+use crate::snapshot_store::RaftSnapshotFile;
+use crate::type_config::{ReplicaAddress, TypeConfig, Vote};
+use crate::wire::{
+    self, AppendRequest, AppendResponse, SnapshotStreamHeader, VoteRequestWithLease, VoteResponseWithLease,
+};
+use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportError, log_store, record};
 
-type RaftSnapshot = openraft::Snapshot<crate::raft::LeaderId, u64, Peer, Snapshot>;
+type RaftSnapshot = openraft::Snapshot<crate::type_config::LeaderId, u64, ReplicaAddress, RaftSnapshotFile>;
 
 /// The interval for reporting a replica's progress to openraft while more entries are in flight. Commits wait for that
 /// report if the replica completes the majority.
-const TELL: Duration = Duration::from_millis(250);
+const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes links for openraft.
-pub(crate) struct Network {
+pub(crate) struct ReplicaLinkFactory {
     pub(crate) group: u64,
     pub(crate) replica: u64,
-    pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) options: Arc<Options>,
-    pub(crate) threads: Threads,
-    pub(crate) meters: Meters,
+    pub(crate) transport: Arc<dyn GroupTransport>,
+    pub(crate) options: Arc<RaftOptions>,
+    pub(crate) threads: BlockingExecutor,
+    pub(crate) metrics: RaftMetrics,
     /// Replicas whose disk is full.
-    pub(crate) full: Full,
+    pub(crate) disk_full_replicas: DiskFullReplicas,
     /// Replicas that get a snapshot.
-    pub(crate) sending: Sending,
-    pub(crate) leases: Arc<Leases>,
+    pub(crate) outgoing_snapshots: OutgoingSnapshots,
+    pub(crate) leases: Arc<ReadLeases>,
 }
 
-impl Network {
-    fn link(&self, target: u64, peer: &Peer, append: MessageKind) -> Link {
-        Link {
+impl ReplicaLinkFactory {
+    fn link(&self, target: u64, peer: &ReplicaAddress, append: RaftMessageKind) -> ReplicaLink {
+        ReplicaLink {
             group: self.group,
             replica: self.replica,
-            target: peer.member(target),
-            append,
+            target: peer.to_member(target),
+            append_kind: append,
             transport: Arc::clone(&self.transport),
             options: Arc::clone(&self.options),
             threads: self.threads,
-            meters: self.meters.clone(),
-            full: self.full.clone(),
-            sending: self.sending.clone(),
-            pace: Pace::new(self.options.append_bytes_max),
+            metrics: self.metrics.clone(),
+            disk_full_replicas: self.disk_full_replicas.clone(),
+            outgoing_snapshots: self.outgoing_snapshots.clone(),
+            append_sizer: AppendSizer::new(self.options.append_bytes_max),
             leases: Arc::clone(&self.leases),
         }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+impl RaftNetworkFactory<TypeConfig> for ReplicaLinkFactory {
+    type Network = ReplicaLink;
 
-    async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
-        self.link(target, peer, MessageKind::Append)
+    async fn new_client(&mut self, target: u64, peer: &ReplicaAddress) -> ReplicaLink {
+        self.link(target, peer, RaftMessageKind::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Link {
-        self.link(target, peer, MessageKind::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &ReplicaAddress) -> ReplicaLink {
+        self.link(target, peer, RaftMessageKind::Heartbeat)
     }
 }
 
 /// The way to one replica.
-pub(crate) struct Link {
+pub(crate) struct ReplicaLink {
     group: u64,
     replica: u64,
-    target: Member,
-    append: MessageKind,
-    transport: Arc<dyn Transport>,
-    options: Arc<Options>,
-    threads: Threads,
-    meters: Meters,
-    full: Full,
-    sending: Sending,
-    pace: Pace,
-    leases: Arc<Leases>,
+    target: RaftMember,
+    append_kind: RaftMessageKind,
+    transport: Arc<dyn GroupTransport>,
+    options: Arc<RaftOptions>,
+    threads: BlockingExecutor,
+    metrics: RaftMetrics,
+    disk_full_replicas: DiskFullReplicas,
+    outgoing_snapshots: OutgoingSnapshots,
+    append_sizer: AppendSizer,
+    leases: Arc<ReadLeases>,
 }
 
-impl Link {
+impl ReplicaLink {
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
-        kind: MessageKind,
+        kind: RaftMessageKind,
         request: &Q,
         deadline: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
@@ -111,7 +113,7 @@ impl Link {
 
     async fn send<Q: Serialize>(
         &self,
-        kind: MessageKind,
+        kind: RaftMessageKind,
         request: &Q,
         deadline: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
@@ -122,39 +124,40 @@ impl Link {
             Ok(answer) => answer,
             Err(_) => Err(TransportError::TimedOut { node: self.target.node }),
         };
-        answer.map_err(|error| self.explain(&error, kind, deadline))
+        answer.map_err(|error| self.to_rpc_error(&error, kind, deadline))
     }
 
-    async fn append(
+    async fn send_append(
         &self,
         request: &AppendRequest,
         deadline: Duration,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        let bytes = self.send(self.append, request, deadline).await?;
+        let bytes = self.send(self.append_kind, request, deadline).await?;
         let (response, is_full) =
-            wire::decode_append_answer(&bytes).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        self.full.note(self.target.replica, is_full);
+            wire::decode_append_response(&bytes).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        self.disk_full_replicas.record(self.target.replica, is_full);
         Ok(response)
     }
 
     /// Sends entries in messages that fit the line. What was acknowledged of them counts, whatever becomes of the rest.
-    async fn append_in_messages(&mut self, request: AppendRequest) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        if is(Bug::AppendsCutShort) {
-            return self.append(&request, Duration::from_millis(1_500)).await;
+    async fn send_append_in_batches(&mut self, request: AppendRequest) -> Result<AppendResponse, RPCError<TypeConfig>> {
+        if is_active(Bug::AppendsCutShort) {
+            return self.send_append(&request, Duration::from_millis(1_500)).await;
         }
         let began = Instant::now();
         let AppendRequest { vote, mut prev_log_id, mut entries, leader_commit } = request;
         let mut acked = None;
         loop {
-            let (count, bytes) = self.pace.take(entries.iter().map(log::size_of_entry));
+            let (count, bytes) =
+                self.append_sizer.next_batch_size(entries.iter().map(log_store::estimated_entry_bytes));
             let later = entries.split_off(count);
             let last = entries.last().map(|entry| entry.log_id);
             let message = AppendRequest { vote, prev_log_id, entries, leader_commit };
             let sent = Instant::now();
-            let answer = self.append(&message, pace::time_for(bytes)).await;
+            let answer = self.send_append(&message, append_sizer::transfer_timeout(bytes)).await;
             match &answer {
-                Ok(_) => self.pace.answered(bytes, sent.elapsed()),
-                Err(_) => self.pace.failed(),
+                Ok(_) => self.append_sizer.record_response(bytes, sent.elapsed()),
+                Err(_) => self.append_sizer.record_failure(),
             }
             match (answer, acked) {
                 (Ok(AppendResponse::Success), _) if !later.is_empty() => {}
@@ -164,18 +167,18 @@ impl Link {
                 }
                 (answer, _) => return answer,
             }
-            if began.elapsed() >= TELL {
+            if began.elapsed() >= PROGRESS_REPORT_INTERVAL {
                 return Ok(AppendResponse::PartialSuccess(last));
             }
             (prev_log_id, entries, acked) = (last, later, Some(last));
         }
     }
 
-    fn explain(&self, error: &TransportError, kind: MessageKind, timeout: Duration) -> RPCError<TypeConfig> {
+    fn to_rpc_error(&self, error: &TransportError, kind: RaftMessageKind, timeout: Duration) -> RPCError<TypeConfig> {
         let action = match kind {
-            MessageKind::Append | MessageKind::Heartbeat => RPCTypes::AppendEntries,
-            MessageKind::Vote | MessageKind::PreVote => RPCTypes::Vote,
-            MessageKind::TransferLeader => RPCTypes::TransferLeader,
+            RaftMessageKind::Append | RaftMessageKind::Heartbeat => RPCTypes::AppendEntries,
+            RaftMessageKind::Vote | RaftMessageKind::PreVote => RPCTypes::Vote,
+            RaftMessageKind::TransferLeader => RPCTypes::TransferLeader,
         };
         match error {
             TransportError::TimedOut { .. } => {
@@ -186,13 +189,13 @@ impl Link {
         }
     }
 
-    fn file_stream(&self, snapshot: Snapshot) -> BoxStream<'static, Result<Bytes, TransportError>> {
+    fn stream_snapshot_file(&self, snapshot: RaftSnapshotFile) -> BoxStream<'static, Result<Bytes, TransportError>> {
         let (chunk_bytes, threads, node) = (self.options.chunk_bytes, self.threads, self.target.node);
         let chunks = futures::stream::unfold(Some(0_u64), move |offset| {
             let snapshot = snapshot.clone();
             async move {
                 let offset = offset?;
-                match threads.blocking(move || snapshot.read(offset, chunk_bytes)).await.and_then(|read| read) {
+                match threads.run_blocking(move || snapshot.read(offset, chunk_bytes)).await.and_then(|read| read) {
                     Ok(Some(chunk)) => {
                         let next = offset + chunk.len() as u64;
                         Some((Ok(chunk), Some(next)))
@@ -209,8 +212,8 @@ impl Link {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Link {
-    type SnapshotData = Snapshot;
+impl RaftNetworkV2<TypeConfig> for ReplicaLink {
+    type SnapshotData = RaftSnapshotFile;
 
     async fn append_entries(
         &mut self,
@@ -219,9 +222,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         // openraft gives every append one heartbeat interval. A heartbeat must keep to that, its sender moves on. Entries wait for the line
         // and for a follower's disk, and given up too early they are only sent again.
-        match self.append {
-            MessageKind::Append => self.append_in_messages(request).await,
-            _ => self.append(&request, option.soft_ttl()).await,
+        match self.append_kind {
+            RaftMessageKind::Append => self.send_append_in_batches(request).await,
+            _ => self.send_append(&request, option.soft_ttl()).await,
         }
     }
 
@@ -230,12 +233,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let candidate = leader_of(&request.vote);
-        let released = self.leases.stand(Instant::now(), candidate);
-        let ballot = Ballot { request, released };
-        let answer: BallotAnswer = self.call(MessageKind::Vote, &ballot, option.soft_ttl()).await?;
+        let candidate = lease_holder(&request.vote);
+        let released = self.leases.campaign(Instant::now(), candidate);
+        let ballot = VoteRequestWithLease { request, released };
+        let answer: VoteResponseWithLease = self.call(RaftMessageKind::Vote, &ballot, option.soft_ttl()).await?;
         if answer.response.vote_granted {
-            self.leases.count_vote(Instant::now(), candidate.0, Duration::from_millis(answer.lease_left_ms));
+            self.leases.record_vote(Instant::now(), candidate.0, Duration::from_millis(answer.remaining_lease_ms));
         }
         Ok(answer.response)
     }
@@ -246,14 +249,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // Its own vote is one too: it must not help itself to the office while an old leader may still count on it.
-        if self.leases.is_silent(Instant::now()) {
+        if self.leases.is_in_election_blackout(Instant::now()) {
             let message = "this replica came back only now".to_owned();
             return Err(RPCError::Unreachable(Unreachable::new(&TransportError::Unreachable {
                 node: self.target.node,
                 message,
             })));
         }
-        self.call(MessageKind::PreVote, &request, option.soft_ttl()).await
+        self.call(RaftMessageKind::PreVote, &request, option.soft_ttl()).await
     }
 
     async fn transfer_leader(
@@ -261,7 +264,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(MessageKind::TransferLeader, &request, option.soft_ttl()).await
+        self.call(RaftMessageKind::TransferLeader, &request, option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -272,11 +275,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        let _sent = self.sending.begin(self.target.replica, last);
+        let _sent = self.outgoing_snapshots.start(self.target.replica, last);
         let file = snapshot.snapshot;
-        let header = record::encode(&SnapshotHeader { vote, meta: snapshot.meta, bytes: file.bytes });
-        let deadline = option.hard_ttl() + pace::time_for(file.bytes);
-        let sent = self.transport.send_snapshot(&self.target, self.group, header, self.file_stream(file), deadline);
+        let header = record::encode(&SnapshotStreamHeader { vote, meta: snapshot.meta, size_bytes: file.size_bytes });
+        let deadline = option.hard_ttl() + append_sizer::transfer_timeout(file.size_bytes);
+        let sent =
+            self.transport.send_snapshot(&self.target, self.group, header, self.stream_snapshot_file(file), deadline);
         let sent = tokio::time::timeout(deadline, sent);
         let answer = match select(Box::pin(sent), Box::pin(cancel)).await {
             Either::Left((answer, _)) => answer,
@@ -286,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let bytes = answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let response = record::decode("snapshot answer", &bytes);
         let response = response.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-        self.meters.snapshots_sent.increment(1);
+        self.metrics.snapshots_sent.increment(1);
         Ok(response)
     }
 }

@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
+use crate::GroupError;
 
 /// The journal takes records of 16 MiB, ours have a header.
-const PAYLOAD_BYTES_MOST: usize = 15 << 20;
+const MAX_PAYLOAD_BYTES: usize = 15 << 20;
 
 /// Numbers that every group of a host shares. The default suits small shared machines; see [`Options::fast`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Options {
+pub struct RaftOptions {
     /// The interval between a leader's heartbeats to its followers.
     pub heartbeat_interval_ms: u64,
     /// Shortest wait before a follower that hears nothing stands for election (after the lease below has run out).
@@ -40,7 +40,7 @@ pub struct Options {
     /// Largest snapshot that is received.
     pub snapshot_bytes_max: u64,
     /// Snapshots built at the same time in this process, and as many received.
-    pub snapshots_at_once: usize,
+    pub snapshots_in_flight_max: usize,
     /// Largest payload of one proposal.
     pub payload_bytes_max: usize,
     /// Proposals of one group that are not answered yet.
@@ -51,13 +51,13 @@ pub struct Options {
     pub append_entries_max: u64,
     /// Bytes of entries in one append message or one read of the journal (at least one entry always goes).
     pub append_bytes_max: u64,
-    /// Commands in one call of `Machine::apply`.
+    /// Commands in one call of `StateMachine::apply`.
     pub apply_batch_max: usize,
-    /// Bytes of payload in one call of `Machine::apply` (at least one command always goes).
+    /// Bytes of payload in one call of `StateMachine::apply` (at least one command always goes).
     pub apply_bytes_max: usize,
 }
 
-impl Default for Options {
+impl Default for RaftOptions {
     fn default() -> Self {
         Self {
             heartbeat_interval_ms: 250,
@@ -73,7 +73,7 @@ impl Default for Options {
             compaction_interval_ms: 1_000,
             chunk_bytes: 1 << 20,
             snapshot_bytes_max: 64 << 30,
-            snapshots_at_once: 1,
+            snapshots_in_flight_max: 1,
             payload_bytes_max: 4 << 20,
             proposals_in_flight_max: 4_096,
             proposal_bytes_in_flight_max: 32 << 20,
@@ -85,7 +85,7 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl RaftOptions {
     /// Timers for real hardware with a quiet network, and for tests.
     pub fn fast() -> Self {
         Self {
@@ -99,8 +99,8 @@ impl Options {
     }
 
     /// Refuses numbers that cannot work together.
-    pub fn validate(&self) -> Result<(), Error> {
-        let refuse = |message: &str| Err(Error::Options { message: message.to_owned() });
+    pub fn validate(&self) -> Result<(), GroupError> {
+        let refuse = |message: &str| Err(GroupError::InvalidOptions { message: message.to_owned() });
         if self.heartbeat_interval_ms == 0 || self.heartbeat_interval_ms >= self.election_timeout_min_ms {
             return refuse("heartbeat_interval_ms must be above 0 and below election_timeout_min_ms");
         }
@@ -113,7 +113,7 @@ impl Options {
         if !(1..=(16 << 20)).contains(&self.chunk_bytes) {
             return refuse("chunk_bytes must be between 1 and 16 MiB");
         }
-        if !(1..=PAYLOAD_BYTES_MOST).contains(&self.payload_bytes_max)
+        if !(1..=MAX_PAYLOAD_BYTES).contains(&self.payload_bytes_max)
             || self.payload_bytes_max > self.proposal_bytes_in_flight_max
             || u32::try_from(self.proposal_bytes_in_flight_max).is_err()
         {
@@ -126,7 +126,7 @@ impl Options {
             self.snapshot_entries,
             self.snapshot_bytes,
             self.compaction_interval_ms,
-            self.snapshots_at_once as u64,
+            self.snapshots_in_flight_max as u64,
             self.proposals_in_flight_max as u64,
             self.append_entries_max,
             self.append_bytes_max,
@@ -146,16 +146,16 @@ mod tests {
 
     #[test]
     fn both_profiles_are_valid_and_nonsense_is_refused() {
-        Options::default().validate().unwrap();
-        Options::fast().validate().unwrap();
+        RaftOptions::default().validate().unwrap();
+        RaftOptions::fast().validate().unwrap();
         let nonsense = [
-            Options { heartbeat_interval_ms: 0, ..Options::default() },
-            Options { heartbeat_interval_ms: 900, ..Options::default() },
-            Options { election_timeout_min_ms: 2_000, ..Options::default() },
-            Options { read_lease_ms: 200, ..Options::default() },
-            Options { chunk_bytes: 0, ..Options::default() },
-            Options { payload_bytes_max: 33 << 20, ..Options::default() },
-            Options { apply_batch_max: 0, ..Options::default() },
+            RaftOptions { heartbeat_interval_ms: 0, ..RaftOptions::default() },
+            RaftOptions { heartbeat_interval_ms: 900, ..RaftOptions::default() },
+            RaftOptions { election_timeout_min_ms: 2_000, ..RaftOptions::default() },
+            RaftOptions { read_lease_ms: 200, ..RaftOptions::default() },
+            RaftOptions { chunk_bytes: 0, ..RaftOptions::default() },
+            RaftOptions { payload_bytes_max: 33 << 20, ..RaftOptions::default() },
+            RaftOptions { apply_batch_max: 0, ..RaftOptions::default() },
         ];
         for options in nonsense {
             assert!(options.validate().is_err(), "{options:?}");

@@ -14,15 +14,15 @@ use openraft_rt_tokio::{TokioInstant, TokioRuntime};
 use tokio::runtime::{Handle, Id};
 
 /// The grid's step.
-const STEP: Duration = Duration::from_millis(25);
+const TICK_GRID_STEP: Duration = Duration::from_millis(25);
 
 /// tokio, with sleeps until a moment rounded up to a grid that all replicas of the runtime share.
 #[derive(Debug)]
-pub(crate) struct SharedTicks(TokioRuntime);
+pub(crate) struct AlignedTickRuntime(TokioRuntime);
 
 /// The origin of the current runtime's timer grid: the first deadline it saw. Kept per runtime, because simulated hosts
 /// share a process but not a clock.
-fn origin(first: TokioInstant) -> TokioInstant {
+fn grid_origin(first: TokioInstant) -> TokioInstant {
     static ORIGINS: Mutex<Vec<(Id, TokioInstant)>> = Mutex::new(Vec::new());
     let Ok(runtime) = Handle::try_current() else { return first };
     let mut origins = ORIGINS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -37,17 +37,17 @@ fn origin(first: TokioInstant) -> TokioInstant {
 }
 
 /// The next moment of the grid at or after `deadline`.
-fn on_grid(deadline: TokioInstant) -> TokioInstant {
-    let origin = origin(deadline);
+fn round_up_to_grid(deadline: TokioInstant) -> TokioInstant {
+    let origin = grid_origin(deadline);
     if deadline <= origin {
         return deadline;
     }
     let since = deadline - origin;
-    let past = Duration::from_nanos((since.as_nanos() % STEP.as_nanos()) as u64);
-    if past.is_zero() { deadline } else { deadline + (STEP - past) }
+    let past = Duration::from_nanos((since.as_nanos() % TICK_GRID_STEP.as_nanos()) as u64);
+    if past.is_zero() { deadline } else { deadline + (TICK_GRID_STEP - past) }
 }
 
-impl AsyncRuntime for SharedTicks {
+impl AsyncRuntime for AlignedTickRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -73,7 +73,7 @@ impl AsyncRuntime for SharedTicks {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(on_grid(deadline))
+        TokioRuntime::sleep_until(round_up_to_grid(deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -93,7 +93,7 @@ impl AsyncRuntime for SharedTicks {
     }
 
     fn new(threads: usize) -> Self {
-        SharedTicks(TokioRuntime::new(threads))
+        AlignedTickRuntime(TokioRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
@@ -112,15 +112,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_deadline_moves_up_to_the_grid_and_by_less_than_a_step() {
-        let start = on_grid(TokioInstant::now());
+        let start = round_up_to_grid(TokioInstant::now());
         for offset_ms in 0..200 {
             let deadline = start + Duration::from_millis(offset_ms);
-            let rounded = on_grid(deadline);
-            assert!(rounded >= deadline && rounded - deadline < STEP);
-            assert_eq!(on_grid(rounded), rounded, "the grid is its own");
+            let rounded = round_up_to_grid(deadline);
+            assert!(rounded >= deadline && rounded - deadline < TICK_GRID_STEP);
+            assert_eq!(round_up_to_grid(rounded), rounded, "the grid is its own");
         }
         let distinct: std::collections::BTreeSet<_> =
-            (0..200).map(|ms| on_grid(start + Duration::from_millis(ms))).collect();
+            (0..200).map(|ms| round_up_to_grid(start + Duration::from_millis(ms))).collect();
         assert!(distinct.len() <= 9, "{} wake-ups in 200 ms", distinct.len());
     }
 }

@@ -1,4 +1,4 @@
-//! The seam to the network: what `docent-rpc` implements, and what arrives at the other side's [`crate::Host`].
+//! The seam to the network: what `docent-rpc` implements, and what arrives at the other side's [`crate::MultiRaft`].
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 
 /// A replica of a group and where it lives.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-pub struct Member {
+pub struct RaftMember {
     /// The replica id: unique for the life of the cluster, never reused.
     pub replica: u64,
     /// The Docent node it lives on.
@@ -20,7 +20,7 @@ pub struct Member {
 /// The message type, so that a transport can route votes and heartbeats ahead of other traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub enum MessageKind {
+pub enum RaftMessageKind {
     /// Log entries, leader to follower. Large.
     Append = 1,
     /// An append without entries that carries the leader's lease. Small, urgent.
@@ -33,7 +33,7 @@ pub enum MessageKind {
     TransferLeader = 5,
 }
 
-impl MessageKind {
+impl RaftMessageKind {
     /// The kind of a byte on the wire; `None` for one that this binary does not know.
     pub fn from_wire(byte: u8) -> Option<Self> {
         [Self::Append, Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeader]
@@ -47,7 +47,7 @@ impl MessageKind {
     }
 
     /// Whether it must never queue behind bulk data.
-    pub fn is_urgent(self) -> bool {
+    pub fn is_high_priority(self) -> bool {
         self != Self::Append
     }
 }
@@ -71,7 +71,7 @@ pub enum TransportError {
     },
     /// The other side answered with an error (no such group, another replica id, group stopped, ...).
     #[error("node {node} refused: {message}")]
-    Refused {
+    Rejected {
         /// The Docent node.
         node: u64,
         message: String,
@@ -82,13 +82,13 @@ pub enum TransportError {
 ///
 /// Every call must end within its deadline, and as soon as the other side is known to be gone: entries have long deadlines, because a slow
 /// line is no reason to send them again. A call must not be tried again by the transport: raft does that.
-pub trait Transport: Send + Sync + 'static {
-    /// One request to [`crate::Host::handle`] of `target.node`, with `target.replica` as `to_replica`.
+pub trait GroupTransport: Send + Sync + 'static {
+    /// One request to [`crate::MultiRaft::handle`] of `target.node`, with `target.replica` as `to_replica`.
     fn call(
         &self,
-        target: &Member,
+        target: &RaftMember,
         group: u64,
-        kind: MessageKind,
+        kind: RaftMessageKind,
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
@@ -97,13 +97,13 @@ pub trait Transport: Send + Sync + 'static {
     /// A connection that merely broke, a process that hangs and a machine that vanished are no evidence; then it never ends.
     ///
     /// It may be wrong: a leader that is taken for dead loses its office, and nothing else.
-    fn ended(&self, target: &Member) -> BoxFuture<'static, ()>;
+    fn wait_for_peer_exit(&self, target: &RaftMember) -> BoxFuture<'static, ()>;
 
-    /// One stream to [`crate::Host::handle_snapshot`] of `target.node`. Chunks are at most `Options::chunk_bytes`.
+    /// One stream to [`crate::MultiRaft::handle_snapshot`] of `target.node`. Chunks are at most `Options::chunk_bytes`.
     /// An error item means that the sender gave up: the receiver must see an error too, never a clean end.
     fn send_snapshot(
         &self,
-        target: &Member,
+        target: &RaftMember,
         group: u64,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn every_kind_survives_the_wire_and_unknown_bytes_are_refused() {
         for byte in 0..=u8::MAX {
-            match MessageKind::from_wire(byte) {
+            match RaftMessageKind::from_wire(byte) {
                 Some(kind) => assert_eq!(kind.to_wire(), byte),
                 None => assert!(!(1..=5).contains(&byte)),
             }

@@ -1,7 +1,7 @@
 //! Async work that steps back: a runtime of its own, whose threads have the niceness of training. What moves bytes in bulk
 //! would keep queries waiting on the runtime that serves them.
 
-use crate::threads::Threads;
+use crate::threads::BlockingExecutor;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -9,20 +9,20 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Processors per thread for training traffic; one thread moves about 1 GB/s.
-const PROCESSORS_A_THREAD: usize = 4;
+const PROCESSORS_PER_THREAD: usize = 4;
 
 /// A runtime for low-priority async work. Clones share it; it shuts down when the last is dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Background {
+pub struct BackgroundRuntime {
     /// `None` where nothing steps back: a simulation has one thread, and a coordinator does not train.
-    runtime: Option<Arc<Owned>>,
+    runtime: Option<Arc<OwnedRuntime>>,
 }
 
 /// A runtime that may be dropped anywhere, on its own threads too.
 #[derive(Debug)]
-struct Owned(Option<Runtime>);
+struct OwnedRuntime(Option<Runtime>);
 
-impl Drop for Owned {
+impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -30,26 +30,26 @@ impl Drop for Owned {
     }
 }
 
-impl Background {
-    /// Starts threads that step back by `niceness` (see [`Threads::step_back`]), where there are threads.
+impl BackgroundRuntime {
+    /// Starts threads that step back by `niceness` (see [`BlockingExecutor::step_back`]), where there are threads.
     ///
     /// # Errors
     /// The operating system's, where there can be no more threads.
-    pub fn start(threads: Threads, niceness: u8) -> io::Result<Background> {
-        if threads == Threads::Inline {
-            return Ok(Background::default());
+    pub fn start(threads: BlockingExecutor, niceness: u8) -> io::Result<BackgroundRuntime> {
+        if threads == BlockingExecutor::Inline {
+            return Ok(BackgroundRuntime::default());
         }
         let runtime = Builder::new_multi_thread()
-            .worker_threads(threads.parallelism().div_ceil(PROCESSORS_A_THREAD))
+            .worker_threads(threads.parallelism().div_ceil(PROCESSORS_PER_THREAD))
             .thread_name("docent-bulk")
             .on_thread_start(move || {
-                if let Err(error) = threads.step_back(niceness) {
+                if let Err(error) = threads.lower_priority(niceness) {
                     tracing::warn!(%error, niceness, "bytes in bulk compete with serving for the processors");
                 }
             })
             .enable_all()
             .build()?;
-        Ok(Background { runtime: Some(Arc::new(Owned(Some(runtime)))) })
+        Ok(BackgroundRuntime { runtime: Some(Arc::new(OwnedRuntime(Some(runtime)))) })
     }
 
     /// The runtime of its own, where there is one.
@@ -78,8 +78,8 @@ mod tests {
     async fn work_is_done_on_threads_that_step_back_where_there_are_threads() {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let here = niceness();
-        for (threads, stepped) in [(Threads::Os, 5), (Threads::Inline, 0)] {
-            let background = Background::start(threads, 5).unwrap();
+        for (threads, stepped) in [(BlockingExecutor::Os, 5), (BlockingExecutor::Inline, 0)] {
+            let background = BackgroundRuntime::start(threads, 5).unwrap();
             assert_eq!(background.run(async move { niceness() }).await.unwrap(), (here + stepped).min(19));
         }
         assert_eq!(niceness(), here);
@@ -87,7 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_that_nobody_waits_for_is_given_up() {
-        let background = Background::start(Threads::Os, 0).unwrap();
+        let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
         let (alive, dropped) = oneshot::channel::<()>();
         let mut work = Box::pin(background.run(async move {
             let _alive = alive;
@@ -100,7 +100,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_to_let_go_may_be_the_background_itself() {
-        let background = Background::start(Threads::Os, 0).unwrap();
+        let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
         let (ended, end) = oneshot::channel();
         let (inside, handle) = (background.clone(), background.handle().unwrap().clone());
         let (go, gone) = oneshot::channel::<()>();

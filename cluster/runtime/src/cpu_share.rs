@@ -32,13 +32,13 @@ impl SchedulerTimes {
     }
 
     /// Returns the time for which the thread wanted a processor.
-    pub fn wanted(self) -> Duration {
+    pub fn runnable(self) -> Duration {
         self.running + self.waiting
     }
 
     /// Returns the percentage of the wanted time that the thread got; 100 if it wanted none.
     pub fn share_percent(self) -> u8 {
-        let percent = (100 * self.running.as_nanos()).checked_div(self.wanted().as_nanos());
+        let percent = (100 * self.running.as_nanos()).checked_div(self.runnable().as_nanos());
         percent.map_or(100, |percent| percent as u8)
     }
 }
@@ -52,7 +52,7 @@ impl SchedulerStats {
     ///
     /// # Errors
     /// The operating system's, if the kernel keeps no such statistics.
-    pub fn of_current_thread() -> io::Result<SchedulerStats> {
+    pub fn for_current_thread() -> io::Result<SchedulerStats> {
         File::open("/proc/thread-self/schedstat").map(SchedulerStats)
     }
 
@@ -87,7 +87,7 @@ impl YieldBudget {
 
     /// Accounts for the times since the previous call.
     pub fn record(&mut self, times: SchedulerTimes) {
-        let surplus = times.running.as_secs_f64() - self.guaranteed_share * times.wanted().as_secs_f64();
+        let surplus = times.running.as_secs_f64() - self.guaranteed_share * times.runnable().as_secs_f64();
         self.credit_seconds = (self.credit_seconds + surplus).clamp(-MAX_DEBT_SECONDS, MAX_CREDIT_SECONDS);
     }
 

@@ -1,12 +1,12 @@
 //! A caller's deadline. Propagated with every call, because no transport does it for us.
 
-use docent_types::{Error, Kind, Result};
+use docent_types::{Error, ErrorKind, Result};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The longest deadline that a caller may set: an hour.
-const LONGEST: Duration = Duration::from_secs(3_600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A moment after which nobody waits for the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +15,7 @@ pub struct Deadline(Instant);
 impl Deadline {
     /// `after` from now, an hour at most.
     pub fn after(after: Duration) -> Deadline {
-        Deadline(Instant::now() + after.min(LONGEST))
+        Deadline(Instant::now() + after.min(MAX_TIMEOUT))
     }
 
     /// The time left; zero after the deadline.
@@ -24,7 +24,7 @@ impl Deadline {
     }
 
     /// Whether nobody waits any more.
-    pub fn is_over(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.remaining().is_zero()
     }
 
@@ -35,10 +35,12 @@ impl Deadline {
     }
 
     /// Runs `future` until the deadline; then `DeadlineExceeded` naming `what`.
-    pub async fn bound<T>(&self, what: &str, future: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn run_with_timeout<T>(&self, what: &str, future: impl Future<Output = Result<T>>) -> Result<T> {
         match tokio::time::timeout_at(self.0, future).await {
             Ok(result) => result,
-            Err(_) => Err(Error::new(Kind::DeadlineExceeded, format!("{what} took longer than the deadline allows"))),
+            Err(_) => {
+                Err(Error::new(ErrorKind::DeadlineExceeded, format!("{what} took longer than the deadline allows")))
+            }
         }
     }
 }
@@ -50,10 +52,10 @@ mod tests {
     #[tokio::test]
     async fn what_outlasts_the_deadline_is_named() {
         let deadline = Deadline::after(Duration::from_millis(10));
-        let error = deadline.bound::<()>("the scan", std::future::pending()).await.unwrap_err();
-        assert_eq!(error.kind, Kind::DeadlineExceeded);
+        let error = deadline.run_with_timeout::<()>("the scan", std::future::pending()).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::DeadlineExceeded);
         assert!(error.message.contains("the scan"));
-        assert!(deadline.is_over());
+        assert!(deadline.has_passed());
     }
 
     #[tokio::test]

@@ -4,12 +4,12 @@
 //! A write is durable when [`DiskFile::sync`] has returned, a name (created, renamed, removed) when
 //! [`Disk::sync_dir`] of its directory has. Nothing else is promised, and the fake takes back all the rest.
 
+pub mod atomic_file;
 #[cfg(test)]
 mod conformance;
-mod mem;
+mod in_memory;
 mod real;
 mod reserve;
-pub mod whole;
 
 use nix::errno::Errno;
 use std::io;
@@ -17,9 +17,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use mem::{Crash, Files, MemDisk};
+pub use in_memory::{CrashKind, DiskSnapshot, MemDisk};
 pub use real::RealDisk;
-pub use reserve::{Reserve, Room};
+pub use reserve::{DiskReserve, DiskSpaceLevel};
 
 /// A place for files. All calls block; async callers go through a thread of their own.
 pub trait Disk: Send + Sync + 'static {
@@ -83,12 +83,12 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// # Errors
     /// What the operating system says.
-    fn space(&self, dir: &Path) -> io::Result<Space>;
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace>;
 }
 
 /// A file system's size and what is left of it, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// All of it.
     pub total_bytes: u64,
     /// The space available to this process.
@@ -98,7 +98,7 @@ pub struct Space {
 /// Whether an error proves that a file does not hold what was written to it. All others pass with their cause, and leave what lies there as it
 /// is: too many open files, no memory, no permission, a signal, a file system that is gone or read-only.
 #[must_use]
-pub fn is_damage(error: &io::Error) -> bool {
+pub fn is_corruption(error: &io::Error) -> bool {
     /// A device that cannot read its own sectors, or a file system whose own checksums fail (Linux; `EUCLEAN` has no name elsewhere).
     const UNREADABLE: [i32; 3] = [Errno::EIO as i32, Errno::EBADMSG as i32, 117];
     match error.raw_os_error() {
@@ -182,10 +182,10 @@ mod tests {
             Errno::EINVAL,
         ];
         for errno in passing {
-            assert!(!is_damage(&io::Error::from_raw_os_error(errno as i32)), "{errno}");
+            assert!(!is_corruption(&io::Error::from_raw_os_error(errno as i32)), "{errno}");
         }
-        assert!(is_damage(&io::Error::from_raw_os_error(Errno::EIO as i32)));
-        assert!(is_damage(&io::Error::new(io::ErrorKind::InvalidData, "checksum")));
-        assert!(!is_damage(&io::Error::other("the process ended in the crash")));
+        assert!(is_corruption(&io::Error::from_raw_os_error(Errno::EIO as i32)));
+        assert!(is_corruption(&io::Error::new(io::ErrorKind::InvalidData, "checksum")));
+        assert!(!is_corruption(&io::Error::other("the process ended in the crash")));
     }
 }

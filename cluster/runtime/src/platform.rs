@@ -4,8 +4,8 @@
 use crate::clock::{Clock, SystemClock};
 use crate::descriptors;
 use crate::disk::{Disk, RealDisk};
-use crate::net::{Net, Tcp};
-use crate::threads::Threads;
+use crate::net::{NetworkProvider, TcpNetwork};
+use crate::threads::BlockingExecutor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ pub struct Platform {
     pub clock: Arc<dyn Clock>,
     pub disk: Arc<dyn Disk>,
     /// Streams to other processes.
-    pub net: Arc<dyn Net>,
-    pub threads: Threads,
-    pub engine: Engine,
+    pub net: Arc<dyn NetworkProvider>,
+    pub threads: BlockingExecutor,
+    pub engine: StorageEngineKind,
     /// The limit on open files and connections.
-    pub descriptors: usize,
-    /// The simulated duration of the next journal sync under [`Threads::Inline`]; writes stay unsynced for that long. A
+    pub max_descriptors: usize,
+    /// The simulated duration of the next journal sync under [`BlockingExecutor::Inline`]; writes stay unsynced for that long. A
     /// real disk has its own latency.
     pub sync_latency: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
 /// The storage engines for a member's state and metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Engine {
+pub enum StorageEngineKind {
     /// fjall and sled, with files and threads of their own.
     Embedded,
     /// Ours, on one thread, in memory, and durable through [`Disk`]. They pass the same tests.
-    Twin,
+    InMemory,
 }
 
 impl std::fmt::Debug for Platform {
@@ -47,10 +47,10 @@ impl Platform {
         Platform {
             clock: Arc::new(SystemClock::default()),
             disk: Arc::new(RealDisk),
-            net: Arc::new(Tcp),
-            threads: Threads::Os,
-            engine: Engine::Embedded,
-            descriptors: descriptors::raise(),
+            net: Arc::new(TcpNetwork),
+            threads: BlockingExecutor::Os,
+            engine: StorageEngineKind::Embedded,
+            max_descriptors: descriptors::raise_limit(),
             sync_latency: Arc::new(|| Duration::ZERO),
         }
     }

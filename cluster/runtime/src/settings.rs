@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A failure to load settings; the message names the file, line and key.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum SettingsError {
     /// The file cannot be read.
     #[error("cannot read settings file {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
@@ -19,9 +19,9 @@ pub enum Error {
 }
 
 /// The settings in `path`. Keys are strict: an unknown one is an error that names it.
-pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
-    let text = std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
-    toml::from_str(&text).map_err(|error| Error::Parse { path: path.to_owned(), message: error.to_string() })
+pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, SettingsError> {
+    let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
+    toml::from_str(&text).map_err(|error| SettingsError::Parse { path: path.to_owned(), message: error.to_string() })
 }
 
 #[cfg(test)]

@@ -26,11 +26,11 @@ pub enum OnExit {
 /// Spawns, watches and ends the tasks of one process. Clones share everything.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
-    shared: Arc<Shared>,
+    shared: Arc<SupervisorInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SupervisorInner {
     tracker: TaskTracker,
     cancel: CancellationToken,
     fatal: watch::Sender<Option<String>>,
@@ -46,7 +46,7 @@ impl Default for Supervisor {
 impl Supervisor {
     /// A supervisor with no tasks yet.
     pub fn new() -> Supervisor {
-        let shared = Shared {
+        let shared = SupervisorInner {
             tracker: TaskTracker::new(),
             cancel: CancellationToken::new(),
             fatal: watch::channel(None).0,
@@ -69,11 +69,11 @@ impl Supervisor {
         task: impl Future<Output = Result<()>> + Send + 'static,
     ) {
         let supervisor = self.clone();
-        self.count(name, 1);
+        self.adjust_count(name, 1);
         let supervised = async move {
             let outcome = AssertUnwindSafe(task).catch_unwind().await;
-            supervisor.count(name, -1);
-            supervisor.ended(name, on_exit, outcome.unwrap_or_else(|panic| Err(panicked(&*panic))));
+            supervisor.adjust_count(name, -1);
+            supervisor.handle_exit(name, on_exit, outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic))));
         };
         #[allow(clippy::disallowed_methods, reason = "this is the one supervised spawn")]
         let _detached = self.shared.tracker.spawn_on(supervised, runtime);
@@ -95,7 +95,7 @@ impl Supervisor {
         });
     }
 
-    fn count(&self, name: &'static str, by: isize) {
+    fn adjust_count(&self, name: &'static str, by: isize) {
         let mut running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
         let count = running.entry(name).or_default();
         *count = count.saturating_add_signed(by);
@@ -107,7 +107,7 @@ impl Supervisor {
         running.iter().filter(|(_, count)| **count > 0).map(|(name, count)| (*name, *count)).collect()
     }
 
-    fn ended(&self, name: &'static str, on_exit: OnExit, outcome: Result<()>) {
+    fn handle_exit(&self, name: &'static str, on_exit: OnExit, outcome: Result<()>) {
         match (outcome, on_exit) {
             (Ok(()), OnExit::Log | OnExit::FatalIfFailed) => {}
             (Ok(()), OnExit::Fatal) if self.is_cancelled() => {}
@@ -158,9 +158,9 @@ impl Supervisor {
     }
 }
 
-fn panicked(panic: &(dyn std::any::Any + Send)) -> Error {
+fn panic_to_error(panic: &(dyn std::any::Any + Send)) -> Error {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    Error::new(docent_types::Kind::Internal, format!("panic: {}", text.unwrap_or("no message")))
+    Error::new(docent_types::ErrorKind::Internal, format!("panic: {}", text.unwrap_or("no message")))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! | [`described`] | the names of all metrics with their help texts |
 //! | `process` | memory, CPU time and descriptors |
 
-pub mod described;
+pub mod descriptions;
 mod process;
 
 use crate::clock::{Clock, SystemClock};
@@ -17,17 +17,17 @@ use tracing_subscriber::EnvFilter;
 /// Logging settings: filter and format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct TelemetrySettings {
     /// Filter in `tracing`'s syntax: `info`, `docent_raft=debug,info`.
     pub log: String,
     /// `text` for people, `json` for machines.
-    pub format: Format,
+    pub format: LogFormat,
 }
 
 /// The form of a log line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Format {
+pub enum LogFormat {
     /// Human-readable lines.
     #[default]
     Text,
@@ -35,48 +35,50 @@ pub enum Format {
     Json,
 }
 
-impl Default for Settings {
+impl Default for TelemetrySettings {
     fn default() -> Self {
         // openraft speaks up about every election; what matters of it is in our own metrics and logs.
-        Settings { log: "info,openraft=off".to_owned(), format: Format::Text }
+        TelemetrySettings { log: "info,openraft=off".to_owned(), format: LogFormat::Text }
     }
 }
 
 /// Latency buckets, seconds: 0.1 ms to 10 s.
-const SECONDS: [f64; 16] =
+const LATENCY_BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 /// Buckets of other histograms, by how their names end: GFLOP/s, and sizes of batches.
-const OTHERS: [(&str, &[f64]); 3] = [("_gflops", &RATES), ("_records", &SIZES), ("_commands", &SIZES)];
-const RATES: [f64; 10] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0];
-const SIZES: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 16_384.0];
+const BUCKETS_BY_SUFFIX: [(&str, &[f64]); 3] =
+    [("_gflops", &GFLOPS_BUCKETS), ("_records", &BATCH_SIZE_BUCKETS), ("_commands", &BATCH_SIZE_BUCKETS)];
+const GFLOPS_BUCKETS: [f64; 10] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0];
+const BATCH_SIZE_BUCKETS: [f64; 13] =
+    [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 16_384.0];
 /// The interval for draining histogram samples into buckets; until then every sample stays in memory.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Renders the metrics of this process in Prometheus' text form.
 #[derive(Clone)]
-pub struct Metrics {
-    recorded: PrometheusHandle,
+pub struct MetricsExporter {
+    handle: PrometheusHandle,
     started_ms: i64,
 }
 
-impl std::fmt::Debug for Metrics {
+impl std::fmt::Debug for MetricsExporter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Metrics")
     }
 }
 
-impl Metrics {
+impl MetricsExporter {
     /// The text form.
     pub fn render(&self) -> String {
-        self.recorded.run_upkeep();
-        self.recorded.render() + &process::render(self.started_ms)
+        self.handle.run_upkeep();
+        self.handle.render() + &process::render(self.started_ms)
     }
 
     /// Keeps memory bounded where nobody asks for metrics. Never ends.
     pub async fn upkeep(self) -> docent_types::Result<()> {
         loop {
-            tokio::time::sleep(UPKEEP).await; // a round of upkeep
-            self.recorded.run_upkeep();
+            tokio::time::sleep(UPKEEP_INTERVAL).await; // a round of upkeep
+            self.handle.run_upkeep();
         }
     }
 }
@@ -93,22 +95,22 @@ fn log_filter(setting: &str) -> Result<EnvFilter, String> {
 }
 
 /// Starts logs (to standard error) and metrics of this process; once per process.
-pub fn start(settings: &Settings) -> Result<Metrics, String> {
+pub fn start(settings: &TelemetrySettings) -> Result<MetricsExporter, String> {
     let filter = log_filter(&settings.log)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(true);
     let started = match settings.format {
-        Format::Text => builder.with_ansi(false).try_init(),
-        Format::Json => builder.json().try_init(),
+        LogFormat::Text => builder.with_ansi(false).try_init(),
+        LogFormat::Json => builder.json().try_init(),
     };
     started.map_err(|error| format!("logs were started twice: {error}"))?;
-    let mut builder = PrometheusBuilder::new().set_buckets(&SECONDS).map_err(|error| error.to_string())?;
-    for (suffix, buckets) in OTHERS {
+    let mut builder = PrometheusBuilder::new().set_buckets(&LATENCY_BUCKETS).map_err(|error| error.to_string())?;
+    for (suffix, buckets) in BUCKETS_BY_SUFFIX {
         let matcher = Matcher::Suffix(suffix.to_owned());
         builder = builder.set_buckets_for_metric(matcher, buckets).map_err(|error| error.to_string())?;
     }
     let recorded = builder.install_recorder().map_err(|error| format!("metrics were started twice: {error}"))?;
-    described::describe();
-    Ok(Metrics { recorded, started_ms: SystemClock::default().now_ms() })
+    descriptions::describe();
+    Ok(MetricsExporter { handle: recorded, started_ms: SystemClock::default().now_ms() })
 }
 
 #[cfg(test)]
@@ -125,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_http2_library_logs_only_when_the_setting_names_it() {
-        assert!(!logs_http2_warnings(&Settings::default().log));
+        assert!(!logs_http2_warnings(&TelemetrySettings::default().log));
         assert!(!logs_http2_warnings("debug"));
         assert!(logs_http2_warnings("info,h2=warn"));
     }

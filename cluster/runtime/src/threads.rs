@@ -15,26 +15,26 @@ pub const NICENESS_IDLE: u8 = 20;
 
 /// The executor for blocking work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Threads {
+pub enum BlockingExecutor {
     /// On threads of the operating system.
     Os,
     /// On the caller's: the process has one thread, and nothing happens at the same time as something else.
     Inline,
 }
 
-impl Threads {
+impl BlockingExecutor {
     /// Does `work` without holding up other tasks, where there are threads for that.
     ///
     /// # Errors
     /// When the work panicked or the process is ending.
-    pub fn blocking<T: Send + 'static>(
+    pub fn run_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> + Send {
         // Started or done here, so that the future carries no more than the outcome.
         let started = match self {
-            Threads::Os => Ok(tokio::task::spawn_blocking(work)),
-            Threads::Inline => Err(work()),
+            BlockingExecutor::Os => Ok(tokio::task::spawn_blocking(work)),
+            BlockingExecutor::Inline => Err(work()),
         };
         async {
             match started {
@@ -49,9 +49,9 @@ impl Threads {
     ///
     /// # Errors
     /// The operating system's.
-    pub fn step_back(self, niceness: u8) -> io::Result<()> {
+    pub fn lower_priority(self, niceness: u8) -> io::Result<()> {
         match niceness {
-            _ if self != Threads::Os => Ok(()),
+            _ if self != BlockingExecutor::Os => Ok(()),
             0 => Ok(()),
             1..NICENESS_IDLE => Ok(rustix::process::nice(niceness.into()).map(drop)?),
             _ => {
@@ -66,14 +66,14 @@ impl Threads {
     #[must_use]
     pub fn parallelism(self) -> usize {
         match self {
-            Threads::Os => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
-            Threads::Inline => 1,
+            BlockingExecutor::Os => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+            BlockingExecutor::Inline => 1,
         }
     }
 }
 
 /// Does `work`; where that `is_long`, other tasks of this thread go on elsewhere meanwhile, if there are other threads.
-pub fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
+pub fn block_in_place_if<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     let has_others = || Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::MultiThread);
     if is_long && has_others() { tokio::task::block_in_place(work) } else { work() }
 }
@@ -87,11 +87,11 @@ mod tests {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let before = niceness();
         let of_child = std::thread::spawn(move || {
-            Threads::Os.step_back(5).unwrap();
+            BlockingExecutor::Os.lower_priority(5).unwrap();
             std::thread::spawn(niceness).join().unwrap()
         });
         assert_eq!(of_child.join().unwrap(), (before + 5).min(19));
-        Threads::Inline.step_back(5).unwrap();
+        BlockingExecutor::Inline.lower_priority(5).unwrap();
         assert_eq!(niceness(), before, "the thread of a simulation is everybody's");
     }
 
@@ -101,7 +101,7 @@ mod tests {
         #[allow(clippy::disallowed_methods, reason = "a test has no supervisor")]
         let work = tokio::spawn(async move {
             let other = tokio::spawn(async move { told.send(7).unwrap() });
-            let heard = aside(true, || heard.recv().unwrap());
+            let heard = block_in_place_if(true, || heard.recv().unwrap());
             other.await.unwrap();
             heard
         });
@@ -111,8 +111,8 @@ mod tests {
     #[tokio::test]
     async fn blocking_work_stays_on_the_thread_only_where_there_is_but_one() {
         let here = std::thread::current().id();
-        for (threads, is_here) in [(Threads::Os, false), (Threads::Inline, true)] {
-            let at = threads.blocking(|| std::thread::current().id()).await.unwrap();
+        for (threads, is_here) in [(BlockingExecutor::Os, false), (BlockingExecutor::Inline, true)] {
+            let at = threads.run_blocking(|| std::thread::current().id()).await.unwrap();
             assert_eq!(at == here, is_here, "{threads:?}");
             assert!(threads.parallelism() >= 1);
         }

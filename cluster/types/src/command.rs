@@ -8,9 +8,9 @@ use crate::id::{EventId, ItemId, TenantId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
-use crate::served::Served;
+use crate::recommendation_store::StoredRecommendation;
 use crate::shard::SlotRange;
-use crate::user::{Consent, Profile, User, UserChange};
+use crate::user::{Consent, User, UserChange, UserProfile};
 use serde::{Deserialize, Serialize};
 
 /// A command of a user shard's log.
@@ -28,7 +28,7 @@ pub enum UserCommand {
     PutProfiles {
         tenant: TenantId,
         /// At most 10,000.
-        profiles: Vec<Profile>,
+        profiles: Vec<UserProfile>,
     },
     /// Set all three flags; creates the user.
     SetConsent { tenant: TenantId, user_id: UserId, consent: Consent },
@@ -42,7 +42,7 @@ pub enum UserCommand {
     /// Change parts of a user; creates the user.
     Change { tenant: TenantId, user_id: UserId, change: UserChange },
     /// Take events of a user back: they are gone, and so is their part of every count. Sent again, one is a new event.
-    TakeBack { tenant: TenantId, user_id: UserId, events: Which },
+    DeleteEvents { tenant: TenantId, user_id: UserId, events: EventSelector },
     /// Erase everything of the user, the dedupe of events included. What stays is a mark without the id: events up to the erasure are refused
     /// from then on, and an opt-out holds if the user comes back.
     DeleteUser {
@@ -59,7 +59,7 @@ pub enum UserCommand {
     /// Changes nothing: every replica takes a digest of its state as of this entry, for the replicas to be compared.
     Digest,
     /// A part of a backup, into an empty shard.
-    Restore(RestorePart),
+    Restore(RestoreChunk),
     /// The end of a backup's parts: from here on the shard is alive.
     RestoreDone(RestoreEnd),
     /// Users as an export has them. Attributes are replaced; what a user refuses there or here is refused from now on, and nothing is lifted.
@@ -80,45 +80,45 @@ pub enum UserCommand {
         events: Vec<Event>,
     },
     /// As [`UserCommand::Append`], but an event that is there with another value is replaced: a rating that was corrected. To be sent within
-    /// [`UserCommand::Once`]: a late copy would bring the old value back.
-    Correct {
+    /// [`UserCommand::Idempotent`]: a late copy would bring the old value back.
+    ReplaceEvents {
         tenant: TenantId,
         /// In the client's order.
         events: Vec<Event>,
     },
     /// Another command of a user, if the user's record still has this revision.
-    If {
+    IfRevision {
         tenant: TenantId,
         user_id: UserId,
         /// A hash of the record as the client saw it.
-        revision: u64,
+        expected_revision: u64,
         command: Box<UserCommand>,
     },
     /// Another command, once: a copy that comes later changes nothing and has the outcome of the first.
-    Once {
+    Idempotent {
         /// Drawn by the gateway, the same in every copy.
-        write: u64,
+        idempotency_key: u64,
         command: Box<UserCommand>,
     },
     /// Store answers of known users whose consent allows it. Readers ignore a second copy.
-    StoreAnswers {
+    StoreRecommendations {
         tenant: TenantId,
-        answers: Vec<(UserId, Served)>,
+        recommendations: Vec<(UserId, StoredRecommendation)>,
         /// The schema revision that the proposer knew.
-        schema: u64,
+        schema_revision: u64,
     },
     /// Remove these users' stored answers from before a time.
-    ExpireAnswers { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
+    ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
 }
 
 impl UserCommand {
-    /// Returns the command inside any [`UserCommand::Once`], [`UserCommand::If`] and [`UserCommand::Forwarded`].
+    /// Returns the command inside any [`UserCommand::Idempotent`], [`UserCommand::IfRevision`] and [`UserCommand::Forwarded`].
     pub fn innermost(&self) -> &UserCommand {
         match self {
-            UserCommand::Once { command, .. }
-            | UserCommand::If { command, .. }
+            UserCommand::Idempotent { command, .. }
+            | UserCommand::IfRevision { command, .. }
             | UserCommand::Forwarded { command, .. } => command.innermost(),
             other => other,
         }
@@ -127,7 +127,7 @@ impl UserCommand {
 
 /// Some events of one user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Which {
+pub enum EventSelector {
     /// Those with these ids, at most 10,000.
     Ids(Vec<EventId>),
     /// All with this item.
@@ -142,8 +142,8 @@ pub enum UserOutcome {
     Done,
     /// Nothing is kept about such a user.
     NotFound,
-    /// To `TakeBack` and `ExpireAnswers`: so many events or answers are gone.
-    TookBack(u64),
+    /// To `DeleteEvents` and `ExpireRecommendations`: so many events or answers are gone.
+    Deleted(u64),
     /// To `ImportUpdates`.
     Updated(UpdateOutcome),
     /// To `Restore` and `RestoreDone`.
@@ -174,7 +174,7 @@ pub enum UserOutcome {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ItemCommand {
     /// Create stubs for items that are not there and were not deleted; leaves others alone.
-    Ensure {
+    CreateStubs {
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
@@ -203,7 +203,7 @@ pub enum ItemCommand {
     /// As [`UserCommand::Digest`].
     Digest,
     /// As [`UserCommand::Restore`].
-    Restore(RestorePart),
+    Restore(RestoreChunk),
     /// As [`UserCommand::RestoreDone`].
     RestoreDone(RestoreEnd),
     /// Items as an export has them: `Put`, and what was taken down there is taken down here. Nothing is shown again by it.
@@ -226,23 +226,23 @@ pub enum ItemCommand {
     /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
     UndoImport { tenant: TenantId, import: u32, slots: SlotRange, is_dry_run: bool },
     /// Remember items as deleted that are not there; leaves others alone.
-    EnsureDeleted {
+    CreateTombstones {
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
     },
     /// Another command of an item, if the item's record still has this revision.
-    If {
+    IfRevision {
         tenant: TenantId,
         item_id: ItemId,
         /// A hash of the record as the client saw it.
-        revision: u64,
+        expected_revision: u64,
         command: Box<ItemCommand>,
     },
-    /// As [`UserCommand::Once`].
-    Once {
+    /// As [`UserCommand::Idempotent`].
+    Idempotent {
         /// Drawn by the gateway, the same in every copy.
-        write: u64,
+        idempotency_key: u64,
         command: Box<ItemCommand>,
     },
 }
@@ -258,8 +258,8 @@ pub enum ItemOutcome {
     /// The shard is being restored from a backup and takes no other writes; nothing was done.
     Restoring,
     /// To `Import` and `Change`: done, but for the items at these places, which were deleted or are not there.
-    LeftOut(Vec<u32>),
-    /// To `Change` and `If`: nothing was done, because the item at this place would not be valid, or was changed before.
+    Skipped(Vec<u32>),
+    /// To `Change` and `IfRevision`: nothing was done, because the item at this place would not be valid, or was changed before.
     Rejected(u32, Error),
     /// To `ImportUpdates`.
     Updated(UpdateOutcome),
@@ -271,9 +271,9 @@ pub enum ItemOutcome {
 pub const IF_MATCH: &str = "if-match";
 
 /// The error of a guarded write whose object has another revision.
-pub fn changed_since() -> Error {
+pub fn revision_mismatch_error() -> Error {
     let message = "it has changed since this revision: read it again";
-    Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::Kind::Conflict, message) }
+    Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::ErrorKind::Conflict, message) }
 }
 
 /// Names a backup: the first bytes of its manifest's hash.
@@ -281,10 +281,10 @@ pub type BackupId = [u8; 16];
 
 /// Records of a shard's backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestorePart {
+pub struct RestoreChunk {
     pub backup: BackupId,
     /// From 0, each once and in order; a part that was applied before does nothing.
-    pub seq: u64,
+    pub chunk_number: u64,
     /// Records in key order, as `docent-shard` frames them: at most 1 MiB, or one record. May be empty: the first part of a restore
     /// only closes the shard to every other write.
     pub records: Vec<u8>,
@@ -295,22 +295,22 @@ pub struct RestorePart {
 pub struct RestoreEnd {
     pub backup: BackupId,
     /// The number of parts.
-    pub seq: u64,
+    pub chunk_count: u64,
     /// The newest stamp that a restored record may have; what is written from now on is stamped above it.
-    pub stamp: u64,
+    pub max_sequence: u64,
     /// Expected number of content records.
-    pub records: u64,
+    pub record_count: u64,
     /// The digest of the content.
-    pub content: [u8; 32],
+    pub content_digest: [u8; 32],
 }
 
 /// The result of one restore step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreOutcome {
     /// Applied, now or before: this part is next.
-    Next(u64),
+    NextChunk(u64),
     /// The shard is whole, now or before.
-    Whole,
+    Complete,
     /// Refused: the shard has records that are not of this backup.
     NotEmpty,
     /// Refused: the shard is being restored from another backup.
@@ -318,7 +318,7 @@ pub enum RestoreOutcome {
     /// Refused: this part is next.
     OutOfOrder(u64),
     /// Refused: the record at this place in the part cannot be a record of this shard.
-    Damaged(u32),
+    CorruptRecord(u32),
     /// Refused: the content is not what the backup says; the shard stays closed.
     WrongDigest,
 }

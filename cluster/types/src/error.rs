@@ -1,15 +1,15 @@
 //! The one error that crosses process boundaries.
 //!
-//! Each component has its own enum; at its boundary that becomes an [`Error`] whose [`Kind`] decides the status code
+//! Each component has its own enum; at its boundary that becomes an [`Error`] whose [`ErrorKind`] decides the status code
 //! and what the caller may do next. The message names the thing (user-supplied field, shard, node, file) and the way out.
 
 use serde::{Deserialize, Serialize};
 
 /// The error category, which tells a caller how to react. The wire carries the name; unknown names decode as
-/// [`Kind::Internal`].
+/// [`ErrorKind::Internal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Kind {
+pub enum ErrorKind {
     /// The request can never succeed as it is (HTTP 400).
     Invalid,
     /// The named user, item, model or job does not exist (404).
@@ -38,29 +38,29 @@ pub enum Kind {
     Internal,
 }
 
-impl Kind {
+impl ErrorKind {
     /// The name on the wire and in JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Invalid => "invalid",
-            Kind::NotFound => "not_found",
-            Kind::Conflict => "conflict",
-            Kind::Unauthenticated => "unauthenticated",
-            Kind::NotLeader => "not_leader",
-            Kind::WrongShard => "wrong_shard",
-            Kind::Unavailable => "unavailable",
-            Kind::Overloaded => "overloaded",
-            Kind::DeadlineExceeded => "deadline_exceeded",
-            Kind::Unknown => "unknown",
-            Kind::Unsupported => "unsupported",
-            Kind::Corrupt => "corrupt",
-            Kind::Internal => "internal",
+            ErrorKind::Invalid => "invalid",
+            ErrorKind::NotFound => "not_found",
+            ErrorKind::Conflict => "conflict",
+            ErrorKind::Unauthenticated => "unauthenticated",
+            ErrorKind::NotLeader => "not_leader",
+            ErrorKind::WrongShard => "wrong_shard",
+            ErrorKind::Unavailable => "unavailable",
+            ErrorKind::Overloaded => "overloaded",
+            ErrorKind::DeadlineExceeded => "deadline_exceeded",
+            ErrorKind::Unknown => "unknown",
+            ErrorKind::Unsupported => "unsupported",
+            ErrorKind::Corrupt => "corrupt",
+            ErrorKind::Internal => "internal",
         }
     }
 
-    /// The inverse of [`Kind::name`].
-    pub fn from_name(name: &str) -> Kind {
-        use Kind::*;
+    /// The inverse of [`ErrorKind::name`].
+    pub fn from_name(name: &str) -> ErrorKind {
+        use ErrorKind::*;
         [
             Invalid,
             NotFound,
@@ -82,7 +82,7 @@ impl Kind {
 
     /// Whether nothing was done and another attempt, perhaps on another node, may succeed.
     pub fn is_retryable(self) -> bool {
-        matches!(self, Kind::NotLeader | Kind::WrongShard | Kind::Unavailable | Kind::Overloaded)
+        matches!(self, ErrorKind::NotLeader | ErrorKind::WrongShard | ErrorKind::Unavailable | ErrorKind::Overloaded)
     }
 }
 
@@ -90,15 +90,15 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    pub kind: Kind,
+    pub kind: ErrorKind,
     /// The failure and its remedy, for a human reader; lower case, no full stop.
     pub message: String,
     /// The user-supplied field at fault, as a path (`events[3].user_id`).
     pub field: Option<String>,
-    /// Delay before retrying. Set with [`Kind::Overloaded`], and with [`Kind::Unavailable`] if trying another node
+    /// Delay before retrying. Set with [`ErrorKind::Overloaded`], and with [`ErrorKind::Unavailable`] if trying another node
     /// would not help.
     pub retry_after_ms: Option<u32>,
-    /// The node that leads or hosts the shard, with [`Kind::NotLeader`] and [`Kind::WrongShard`].
+    /// The node that leads or hosts the shard, with [`ErrorKind::NotLeader`] and [`ErrorKind::WrongShard`].
     pub hint: Option<crate::id::NodeId>,
 }
 
@@ -107,18 +107,18 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     /// An error of `kind` that says `message`.
-    pub fn new(kind: Kind, message: impl Into<String>) -> Error {
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         Error { kind, message: message.into(), field: None, retry_after_ms: None, hint: None }
     }
 
     /// A bad user-supplied field.
     pub fn invalid(field: impl Into<String>, message: impl Into<String>) -> Error {
-        Error { field: Some(field.into()), ..Error::new(Kind::Invalid, message) }
+        Error { field: Some(field.into()), ..Error::new(ErrorKind::Invalid, message) }
     }
 
     /// Prefixes the field with where it stands (`events[3]` + `user_id`).
     #[must_use]
-    pub fn at(mut self, prefix: &str) -> Error {
+    pub fn with_field_prefix(mut self, prefix: &str) -> Error {
         self.field = Some(match self.field {
             Some(field) => format!("{prefix}.{field}"),
             None => prefix.to_owned(),
@@ -135,12 +135,12 @@ impl Error {
 
     /// Nothing was done, and no other node would do it: come back after `retry_after_ms`.
     pub fn unavailable_for(message: impl Into<String>, retry_after_ms: u32) -> Error {
-        Error { retry_after_ms: Some(retry_after_ms), ..Error::new(Kind::Unavailable, message) }
+        Error { retry_after_ms: Some(retry_after_ms), ..Error::new(ErrorKind::Unavailable, message) }
     }
 
     /// Back-pressure: nothing was done, come back after `retry_after_ms`.
     pub fn overloaded(message: impl Into<String>, retry_after_ms: u32) -> Error {
-        Error { retry_after_ms: Some(retry_after_ms), ..Error::new(Kind::Overloaded, message) }
+        Error { retry_after_ms: Some(retry_after_ms), ..Error::new(ErrorKind::Overloaded, message) }
     }
 }
 
@@ -150,9 +150,16 @@ mod tests {
 
     #[test]
     fn every_kind_survives_its_name() {
-        for kind in [Kind::Invalid, Kind::Unknown, Kind::NotLeader, Kind::Corrupt, Kind::Unsupported, Kind::Internal] {
-            assert_eq!(Kind::from_name(kind.name()), kind);
+        for kind in [
+            ErrorKind::Invalid,
+            ErrorKind::Unknown,
+            ErrorKind::NotLeader,
+            ErrorKind::Corrupt,
+            ErrorKind::Unsupported,
+            ErrorKind::Internal,
+        ] {
+            assert_eq!(ErrorKind::from_name(kind.name()), kind);
         }
-        assert_eq!(Kind::from_name("from a newer version"), Kind::Internal);
+        assert_eq!(ErrorKind::from_name("from a newer version"), ErrorKind::Internal);
     }
 }

@@ -37,7 +37,7 @@ pub struct Event {
 impl Event {
     /// Checks everything that the ids' constructors have not. `now_ms` is the receiving node's clock.
     pub fn validate(&self, now_ms: i64) -> Result<()> {
-        name("type", &self.event_type)?;
+        validate_name("type", &self.event_type)?;
         if let Some(value) = self.value
             && !value.is_finite()
         {
@@ -46,15 +46,15 @@ impl Event {
         if self.import == Some(0) {
             return Err(Error::invalid("import", "import numbers start at 1"));
         }
-        timestamp(self.timestamp_ms, now_ms)?;
+        validate_timestamp(self.timestamp_ms, now_ms)?;
         for (field, text) in [("session_id", &self.session_id), ("recommendation_id", &self.recommendation_id)] {
             if let Some(text) = text
-                && (text.is_empty() || text.len() > limits::ID_BYTES_MAX)
+                && (text.is_empty() || text.len() > limits::MAX_ID_BYTES)
             {
-                return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::ID_BYTES_MAX)));
+                return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_ID_BYTES)));
             }
         }
-        attributes("context", &self.context)
+        validate_attributes("context", &self.context)
     }
 }
 
@@ -66,7 +66,7 @@ pub enum EventOutcome {
     /// Already there under this id: counted once before.
     Duplicate,
     /// As `Duplicate`, of the same item and type, but with another value: it can be corrected.
-    Differs,
+    ValueDiffers,
     /// The user's `collect` consent is off: not kept.
     NotCollected,
     /// Refused in `apply`, nothing kept.
@@ -80,19 +80,19 @@ pub enum EventOutcome {
 }
 
 /// Checks a name: 1 to 64 bytes.
-pub fn name(field: &str, text: &str) -> Result<()> {
-    if text.is_empty() || text.len() > limits::NAME_BYTES_MAX {
-        return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::NAME_BYTES_MAX)));
+pub fn validate_name(field: &str, text: &str) -> Result<()> {
+    if text.is_empty() || text.len() > limits::MAX_NAME_BYTES {
+        return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_NAME_BYTES)));
     }
     Ok(())
 }
 
 /// Checks a timestamp against the receiving node's clock.
-pub fn timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
+pub fn validate_timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
     if timestamp_ms < 0 {
         return Err(Error::invalid("timestamp", "timestamp lies before 1970"));
     }
-    if timestamp_ms > now_ms.saturating_add(limits::FUTURE_MS_MAX) {
+    if timestamp_ms > now_ms.saturating_add(limits::MAX_FUTURE_MS) {
         return Err(Error::invalid(
             "timestamp",
             "timestamp lies more than a day in the future; is it in milliseconds?",
@@ -102,27 +102,27 @@ pub fn timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
 }
 
 /// Checks a map of short keys to text values.
-pub fn attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
-    attributes_within(field, map, |_| limits::TEXT_BYTES_MAX)
+pub fn validate_attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
+    validate_attributes_with_limit(field, map, |_| limits::MAX_TEXT_BYTES)
 }
 
 /// Checks a map of short keys to values, each against its own limit in bytes.
-pub(crate) fn attributes_within(
+pub(crate) fn validate_attributes_with_limit(
     field: &str,
     map: &BTreeMap<String, String>,
     bytes_max: fn(&str) -> usize,
 ) -> Result<()> {
-    if map.len() > limits::ATTRIBUTES_MAX {
+    if map.len() > limits::MAX_ATTRIBUTES {
         return Err(Error::invalid(
             field,
-            format!("{field} has {} entries; at most {}", map.len(), limits::ATTRIBUTES_MAX),
+            format!("{field} has {} entries; at most {}", map.len(), limits::MAX_ATTRIBUTES),
         ));
     }
     for (key, value) in map {
-        if key.is_empty() || key.len() > limits::NAME_BYTES_MAX {
+        if key.is_empty() || key.len() > limits::MAX_NAME_BYTES {
             return Err(Error::invalid(
                 field,
-                format!("a key of {field} must have 1 to {} bytes", limits::NAME_BYTES_MAX),
+                format!("a key of {field} must have 1 to {} bytes", limits::MAX_NAME_BYTES),
             ));
         }
         if value.len() > bytes_max(value) {

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 /// Kinds of problem, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Trouble {
+pub enum HealthProblemKind {
     /// A shard takes no writes.
     NoWrites,
     /// A shard or the coordinators stop at the next death.
-    Endangered,
+    UnderReplicated,
     /// A replica lacks what its leader has.
-    Behind,
+    ReplicaLagging,
     /// A member has not been heard.
-    Silent,
+    MemberDown,
     /// A move takes long.
     SlowMove,
     /// A node cannot answer with the live version.
-    VersionRefused,
+    ModelLoadFailed,
     /// A version that was to go live does not.
     HeldBack,
     /// A node refuses or cuts off clients, or takes no writes, because of one of its limits.
@@ -28,27 +28,27 @@ pub enum Trouble {
     UndeclaredTypes,
 }
 
-impl Trouble {
+impl HealthProblemKind {
     /// The name on the wire.
     pub fn name(self) -> &'static str {
         match self {
-            Trouble::NoWrites => "no_writes",
-            Trouble::Endangered => "endangered",
-            Trouble::Behind => "behind",
-            Trouble::Silent => "silent",
-            Trouble::SlowMove => "slow_move",
-            Trouble::VersionRefused => "version_refused",
-            Trouble::HeldBack => "held_back",
-            Trouble::AtLimit => "at_limit",
-            Trouble::UndeclaredTypes => "undeclared_types",
+            HealthProblemKind::NoWrites => "no_writes",
+            HealthProblemKind::UnderReplicated => "under_replicated",
+            HealthProblemKind::ReplicaLagging => "replica_lagging",
+            HealthProblemKind::MemberDown => "member_down",
+            HealthProblemKind::SlowMove => "slow_move",
+            HealthProblemKind::ModelLoadFailed => "model_load_failed",
+            HealthProblemKind::HeldBack => "held_back",
+            HealthProblemKind::AtLimit => "at_limit",
+            HealthProblemKind::UndeclaredTypes => "undeclared_types",
         }
     }
 }
 
 /// A condition that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Problem {
-    pub trouble: Trouble,
+pub struct HealthProblem {
+    pub kind: HealthProblemKind,
     /// The shard, where it is one's.
     pub shard: Option<ShardId>,
     /// The member, where it is one's.

@@ -59,7 +59,7 @@ macro_rules! text_id {
     };
 }
 
-fn length(text: &str, what: &str, bytes_max: usize) -> Result<(), String> {
+fn check_length(text: &str, what: &str, bytes_max: usize) -> Result<(), String> {
     match text.len() {
         0 => Err(format!("{what} is empty; it must have 1 to {bytes_max} bytes")),
         bytes if bytes > bytes_max => Err(format!("{what} has {bytes} bytes; at most {bytes_max} are allowed")),
@@ -69,20 +69,20 @@ fn length(text: &str, what: &str, bytes_max: usize) -> Result<(), String> {
 
 text_id!(
     /// A user's external id, 1 to 256 bytes. Never written to a log.
-    UserId, "user_id", |text| length(text, "user id", limits::ID_BYTES_MAX)
+    UserId, "user_id", |text| check_length(text, "user id", limits::MAX_ID_BYTES)
 );
 text_id!(
     /// An item's external id, 1 to 256 bytes.
-    ItemId, "item_id", |text| length(text, "item id", limits::ID_BYTES_MAX)
+    ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)
 );
 text_id!(
     /// A client's name for one event, 1 to 64 bytes: an event with the same id and user is the same event.
-    EventId, "event_id", |text| length(text, "event id", limits::EVENT_ID_BYTES_MAX)
+    EventId, "event_id", |text| check_length(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
 text_id!(
     /// A tenant, `[a-z0-9-]{1,63}`.
     TenantId, "tenant", |text| {
-        length(text, "tenant", limits::TENANT_BYTES_MAX)?;
+        check_length(text, "tenant", limits::MAX_TENANT_BYTES)?;
         match text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
             true => Ok(()),
             false => Err("tenant may contain only a-z, 0-9 and '-'".to_owned()),

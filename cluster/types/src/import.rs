@@ -8,17 +8,17 @@ use crate::user::User;
 use serde::{Deserialize, Serialize};
 
 /// Imports that a cluster remembers, the newest. Events keep the numbers of older ones, and can still be taken back by them.
-pub const IMPORTS_MAX: usize = 100;
-/// Bytes of [`Import::source`].
-pub const SOURCE_BYTES_MAX: usize = 512;
+pub const MAX_IMPORTS: usize = 100;
+/// Bytes of [`ImportEntry::source`].
+pub const MAX_SOURCE_BYTES: usize = 512;
 /// How many of the latest imports that changed an item can be undone for it. Part of the replicated behaviour.
 pub const UNDO_DEPTH: usize = 10;
 /// The most fields that one update may remove. A sparse table has more columns than one item may have attributes.
-pub const REMOVED_FIELDS_MAX: usize = 1_000;
+pub const MAX_REMOVED_FIELDS: usize = 1_000;
 
 /// An import of files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Import {
+pub struct ImportEntry {
     /// Counts from 1; 0 asks for the next one.
     pub number: u32,
     /// The command and its files, 1 to 512 bytes.
@@ -37,15 +37,15 @@ pub struct Import {
     pub undone_ms: Option<i64>,
 }
 
-impl Import {
+impl ImportEntry {
     /// Checks the source.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
         match self.source.len() {
-            1..=SOURCE_BYTES_MAX => Ok(()),
-            _ => Err(Error::invalid("source", format!("source must have 1 to {SOURCE_BYTES_MAX} bytes"))),
+            1..=MAX_SOURCE_BYTES => Ok(()),
+            _ => Err(Error::invalid("source", format!("source must have 1 to {MAX_SOURCE_BYTES} bytes"))),
         }
     }
 }
@@ -81,7 +81,7 @@ pub struct UpdateOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateOutcome {
     /// The indexes of updates whose item was deleted, or whose user was erased or could not be merged.
-    pub left_out: Vec<u32>,
+    pub skipped: Vec<u32>,
     /// The indexes of updates whose user is an alias or is being merged. The gateway forwards them to the account.
     pub redirected: Vec<u32>,
     pub rejected: Vec<RejectedUpdate>,

@@ -1,7 +1,7 @@
 //! Items: metadata, take-down, counters.
 
 use crate::error::{Error, Result};
-use crate::event::{attributes_within, name};
+use crate::event::{validate_attributes_with_limit, validate_name};
 use crate::id::ItemId;
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -49,19 +49,20 @@ impl Item {
 
     /// Whether it is shown at this time, milliseconds since 1970, as far as its own times say.
     pub fn is_available(&self, now_ms: i64) -> bool {
-        self.shown_from_ms().is_none_or(|from| from <= now_ms) && self.expires_ms.is_none_or(|until| now_ms < until)
+        self.effective_available_from_ms().is_none_or(|from| from <= now_ms)
+            && self.expires_ms.is_none_or(|until| now_ms < until)
     }
 
     /// The effective start of availability, in milliseconds since 1970.
-    pub fn shown_from_ms(&self) -> Option<i64> {
+    pub fn effective_available_from_ms(&self) -> Option<i64> {
         self.available_from_ms.or(self.published_ms)
     }
 
     /// Checks everything that the id's constructor has not.
     pub fn validate(&self) -> Result<()> {
         for (field, text, bytes_max) in [
-            ("title", &self.title, limits::TEXT_BYTES_MAX),
-            ("description", &self.description, limits::DESCRIPTION_BYTES_MAX),
+            ("title", &self.title, limits::MAX_TEXT_BYTES),
+            ("description", &self.description, limits::MAX_DESCRIPTION_BYTES),
         ] {
             if let Some(text) = text
                 && text.len() > bytes_max
@@ -69,10 +70,10 @@ impl Item {
                 return Err(Error::invalid(field, format!("{field} has {} bytes; at most {bytes_max}", text.len())));
             }
         }
-        if self.categories.len() > limits::CATEGORIES_MAX {
+        if self.categories.len() > limits::MAX_CATEGORIES {
             return Err(Error::invalid(
                 "categories",
-                format!("{} categories; at most {}", self.categories.len(), limits::CATEGORIES_MAX),
+                format!("{} categories; at most {}", self.categories.len(), limits::MAX_CATEGORIES),
             ));
         }
         if let (Some(from), Some(until)) = (self.available_from_ms, self.expires_ms)
@@ -80,25 +81,25 @@ impl Item {
         {
             return Err(Error::invalid("expires_at", "expires_at must be after available_from"));
         }
-        self.categories.iter().try_for_each(|category| name("categories", category))?;
-        attributes_within("attributes", &self.attributes, value_bytes_max)?;
+        self.categories.iter().try_for_each(|category| validate_name("categories", category))?;
+        validate_attributes_with_limit("attributes", &self.attributes, max_value_bytes)?;
         match self.attributes.values().map(String::len).sum::<usize>() {
-            ..=ATTRIBUTES_BYTES_MAX => Ok(()),
+            ..=MAX_TOTAL_ATTRIBUTE_BYTES => Ok(()),
             bytes => Err(Error::invalid(
                 "attributes",
-                format!("the values have {bytes} bytes together; at most {ATTRIBUTES_BYTES_MAX}"),
+                format!("the values have {bytes} bytes together; at most {MAX_TOTAL_ATTRIBUTE_BYTES}"),
             )),
         }
     }
 }
 
 /// Vectors take the room of other attributes, so that they do not make the largest item larger.
-const ATTRIBUTES_BYTES_MAX: usize = limits::ATTRIBUTES_MAX * limits::TEXT_BYTES_MAX;
+const MAX_TOTAL_ATTRIBUTE_BYTES: usize = limits::MAX_ATTRIBUTES * limits::MAX_TEXT_BYTES;
 
 /// A list of numbers may be longer than a text. This goes by the characters, because `apply` knows no schema.
-fn value_bytes_max(value: &str) -> usize {
+fn max_value_bytes(value: &str) -> usize {
     let is_numbers = value.contains(',') && value.bytes().all(|byte| b"0123456789,.-+eE ".contains(&byte));
-    if is_numbers { limits::VECTOR_BYTES_MAX } else { limits::TEXT_BYTES_MAX }
+    if is_numbers { limits::MAX_VECTOR_BYTES } else { limits::MAX_TEXT_BYTES }
 }
 
 /// A partial update of an [`Item`]. An outer `None` keeps the current value; an inner `None` clears it.
@@ -117,7 +118,7 @@ pub struct ItemChange {
 
 impl ItemChange {
     /// Changes an item's metadata.
-    pub fn carry_out(self, item: &mut Item) {
+    pub fn apply_to(self, item: &mut Item) {
         fn set<T>(field: &mut T, new: Option<T>) {
             if let Some(new) = new {
                 *field = new;

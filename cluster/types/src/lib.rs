@@ -30,7 +30,6 @@
 //! | [`outcomes`] | clicks and purchases per shown item, with intervals |
 //! | [`sabotage`] | known bugs for the proof of the checkers; absent from every ordinary build |
 
-pub mod catalog;
 pub mod codec;
 pub mod command;
 pub mod context;
@@ -42,20 +41,21 @@ pub mod import;
 pub mod item;
 pub mod limits;
 pub mod merge;
+pub mod metadata;
 pub mod outcomes;
 pub mod placement;
 pub mod quality;
 pub mod query;
+pub mod recommendation_store;
+pub mod rules;
 pub mod sabotage;
 pub mod schedule;
 pub mod schema;
-pub mod served;
 pub mod shard;
-pub mod steering;
 pub mod study;
 pub mod training;
 pub mod user;
 
-pub use error::{Error, Kind, Result};
+pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, TenantId, UserId};
-pub use shard::{Keyspace, Position, SLOTS, ShardId, Slot, SlotRange};
+pub use shard::{Keyspace, LogPosition, SLOTS, ShardId, Slot, SlotRange};

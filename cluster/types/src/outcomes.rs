@@ -12,83 +12,90 @@ use std::ops::AddAssign;
 const Z: f64 = 1.959_964;
 
 /// A model version and a scenario.
-pub type Group = (u64, Option<String>);
+pub type OutcomeGroupKey = (u64, Option<String>);
 /// Sums for each group that has impressions.
-pub type Outcomes = BTreeMap<Group, Sums>;
+pub type OutcomesByGroup = BTreeMap<OutcomeGroupKey, OutcomeSums>;
 
 /// Sums over users. They are integers, so shards can be added in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sums {
+pub struct OutcomeSums {
     pub users: u64,
-    pub shown: u64,
-    shown_squared: u64,
-    clicks: Moments,
-    purchases: Moments,
+    pub impressions: u64,
+    impressions_squared: u64,
+    clicks: CountMoments,
+    purchases: CountMoments,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Moments {
+struct CountMoments {
     count: u64,
     squared: u64,
-    times_shown: u64,
+    times_impressions: u64,
 }
 
 /// A share of the shown items, with its 95 % interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Rate {
+pub struct RateEstimate {
     pub count: u64,
     pub rate: f64,
     pub low: f64,
     pub high: f64,
 }
 
-impl Sums {
+impl OutcomeSums {
     /// The contribution of one user. Neither count may exceed `shown`.
-    pub fn of_user(shown: u64, clicks: u64, purchases: u64) -> Sums {
-        let moments = |count| Moments { count, squared: count * count, times_shown: count * shown };
-        Sums { users: 1, shown, shown_squared: shown * shown, clicks: moments(clicks), purchases: moments(purchases) }
+    pub fn for_user(shown: u64, clicks: u64, purchases: u64) -> OutcomeSums {
+        let moments = |count| CountMoments { count, squared: count * count, times_impressions: count * shown };
+        OutcomeSums {
+            users: 1,
+            impressions: shown,
+            impressions_squared: shown * shown,
+            clicks: moments(clicks),
+            purchases: moments(purchases),
+        }
     }
 
     /// Shown items that got a positive event.
-    pub fn clicks(&self) -> Rate {
+    pub fn clicks(&self) -> RateEstimate {
         self.rate(self.clicks)
     }
 
     /// Shown items that were bought.
-    pub fn purchases(&self) -> Rate {
+    pub fn purchases(&self) -> RateEstimate {
         self.rate(self.purchases)
     }
 
-    fn rate(&self, Moments { count, squared, times_shown }: Moments) -> Rate {
-        if self.shown == 0 {
-            return Rate { count, rate: 0.0, low: 0.0, high: 1.0 };
+    fn rate(&self, CountMoments { count, squared, times_impressions: times_shown }: CountMoments) -> RateEstimate {
+        if self.impressions == 0 {
+            return RateEstimate { count, rate: 0.0, low: 0.0, high: 1.0 };
         }
-        let (users, shown) = (self.users as f64, self.shown as f64);
+        let (users, shown) = (self.users as f64, self.impressions as f64);
         let rate = count as f64 / shown;
         let spread = rate * (1.0 - rate);
         let size = if self.users == 1 || spread == 0.0 {
             // The variance cannot be estimated, so each user counts as one observation.
             users
         } else {
-            let residuals = squared as f64 - 2.0 * rate * times_shown as f64 + rate * rate * self.shown_squared as f64;
+            let residuals =
+                squared as f64 - 2.0 * rate * times_shown as f64 + rate * rate * self.impressions_squared as f64;
             let variance = residuals / (shown * shown) * users / (users - 1.0);
             spread / variance.max(spread / shown)
         };
         let (centre, half) = (rate * size + Z * Z / 2.0, Z * (spread * size + Z * Z / 4.0).sqrt());
         let [low, high] = [centre - half, centre + half].map(|end| end / (size + Z * Z));
-        Rate { count, rate, low: low.clamp(0.0, rate), high: high.clamp(rate, 1.0) }
+        RateEstimate { count, rate, low: low.clamp(0.0, rate), high: high.clamp(rate, 1.0) }
     }
 }
 
-impl AddAssign for Sums {
-    fn add_assign(&mut self, other: Sums) {
+impl AddAssign for OutcomeSums {
+    fn add_assign(&mut self, other: OutcomeSums) {
         self.users += other.users;
-        self.shown += other.shown;
-        self.shown_squared += other.shown_squared;
+        self.impressions += other.impressions;
+        self.impressions_squared += other.impressions_squared;
         for (sum, more) in [(&mut self.clicks, other.clicks), (&mut self.purchases, other.purchases)] {
             sum.count += more.count;
             sum.squared += more.squared;
-            sum.times_shown += more.times_shown;
+            sum.times_impressions += more.times_impressions;
         }
     }
 }
@@ -99,8 +106,8 @@ mod tests {
 
     /// The interval in thousandths, for 100 users who saw 10 items each.
     fn interval(clicks: impl Fn(u64) -> u64) -> [f64; 2] {
-        let mut sums = Sums::default();
-        (0..100).for_each(|user| sums += Sums::of_user(10, clicks(user), 0));
+        let mut sums = OutcomeSums::default();
+        (0..100).for_each(|user| sums += OutcomeSums::for_user(10, clicks(user), 0));
         [sums.clicks().low, sums.clicks().high].map(|end| (end * 1_000.0).round())
     }
 

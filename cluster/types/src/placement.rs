@@ -1,7 +1,7 @@
 //! Replica placement: changes recorded in the catalog, operator requests and planned moves.
 
-use crate::catalog::Replica;
 use crate::id::{NodeId, ReplicaId};
+use crate::metadata::ReplicaPlacement;
 use crate::shard::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -21,12 +21,12 @@ pub enum NodeState {
 /// A change of a shard's replicas: one comes and, unless the shard grows, one goes. Every step of it is found again from here and
 /// from the group's own membership: whoever leads the shard goes on with it, whoever leads the coordinators sees it done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct ReplicaMove {
     /// The one that comes, opened empty and filled by the leader.
-    pub new: Replica,
+    pub new: ReplicaPlacement,
     /// The one that goes.
     pub old: Option<ReplicaId>,
-    pub cause: Cause,
+    pub cause: MoveCause,
     /// Given up: the new one goes instead, unless the group took it in meanwhile. Stands only as long as the new one's node lives and can
     /// say what became of it.
     pub is_cancelled: bool,
@@ -35,7 +35,7 @@ pub struct Change {
 /// The reason for a replica move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub enum MoveCause {
     /// An operator said so.
     Command,
     /// The old replica or its node is lost, or there are fewer than there should be.
@@ -46,21 +46,21 @@ pub enum Cause {
     Balance,
 }
 
-impl Cause {
+impl MoveCause {
     /// The name on the wire.
     pub fn name(self) -> &'static str {
         match self {
-            Cause::Command => "command",
-            Cause::Repair => "repair",
-            Cause::Drain => "drain",
-            Cause::Balance => "balance",
+            MoveCause::Command => "command",
+            MoveCause::Repair => "repair",
+            MoveCause::Drain => "drain",
+            MoveCause::Balance => "balance",
         }
     }
 }
 
 /// A replica to be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grave {
+pub struct PendingDeletion {
     pub shard: ShardId,
     pub node: NodeId,
     /// Whether its group may have given it a vote after its move was given up: its node looks before it destroys it.
@@ -100,5 +100,5 @@ pub struct PlannedMove {
     /// `None` if the move only adds a replica.
     pub from: Option<NodeId>,
     pub to: NodeId,
-    pub cause: Cause,
+    pub cause: MoveCause,
 }

@@ -1,23 +1,23 @@
 //! Queries and answers as the domain knows them; the wire forms are converted at the edge.
 
-use crate::context::Context;
+use crate::context::RequestContext;
 use crate::error::{Error, Result};
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
+use crate::rules::{BusinessRules, validate_list};
 use crate::shard::ShardId;
-use crate::steering::{Steering, each};
 use crate::{event, limits};
 use serde::{Deserialize, Serialize};
 
 /// A request for a list of items.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recommend {
-    pub subject: Subject,
+pub struct RecommendRequest {
+    pub subject: QuerySubject,
     /// The name of the scenario that `steering` builds on.
     pub scenario: Option<String>,
-    pub steering: Steering,
+    pub rules: BusinessRules,
     /// The circumstances of the request, for a model that has learned from those of events.
-    pub context: Context,
+    pub context: RequestContext,
     /// The only items to rank, at most 1,000.
     pub candidates: Option<Vec<ItemId>>,
     /// Items not to return, at most 10,000.
@@ -34,14 +34,14 @@ pub struct Recommend {
     pub session: Option<String>,
 }
 
-impl Recommend {
+impl RecommendRequest {
     /// A request with every setting at its default.
-    pub fn new(subject: Subject) -> Recommend {
-        Recommend {
+    pub fn new(subject: QuerySubject) -> RecommendRequest {
+        RecommendRequest {
             subject,
             scenario: None,
-            steering: Steering::default(),
-            context: Context::new(),
+            rules: BusinessRules::default(),
+            context: RequestContext::new(),
             candidates: None,
             exclude_ids: Vec::new(),
             cursor: None,
@@ -54,53 +54,53 @@ impl Recommend {
 
     /// The same request for `n` items.
     #[must_use]
-    pub fn top(mut self, n: u32) -> Recommend {
-        self.steering.n = Some(n);
+    pub fn with_page_size(mut self, n: u32) -> RecommendRequest {
+        self.rules.n = Some(n);
         self
     }
 }
 
 /// The basis of a ranking.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Subject {
+pub enum QuerySubject {
     /// A user's history. Unknown users get popular items.
     User(UserId),
     /// A history that comes with the query, oldest first, and is not stored. A user's blocks, seen items and consent hold.
     Basket(Vec<BasketEvent>, Option<UserId>),
     /// Nearness to an item.
     Similar(ItemId),
-    Popular(Among),
+    Popular(PopularityScope),
     /// Items to ask a new user about, without those that the user has answered.
     Onboarding(Option<UserId>),
 }
 
-impl Subject {
+impl QuerySubject {
     /// The subject of a request for recommendations, from its fields of these names.
     ///
     /// # Errors
     /// `Invalid` if there is none, both kinds of basket, or a basket that is too long or has a bad event.
-    pub fn of(
+    pub fn from_request_fields(
         user_id: Option<UserId>,
         item_ids: Option<Vec<ItemId>>,
         events: Option<Vec<BasketEvent>>,
-    ) -> Result<Subject> {
+    ) -> Result<QuerySubject> {
         let liked = |item_id| BasketEvent { item_id, event_type: None, value: None, timestamp_ms: None };
         let (field, basket) = match (item_ids, events) {
             (None, None) => {
                 let nobody =
                     || Error::invalid("user_id", "user_id is missing; without a user, send item_ids or events");
-                return user_id.map(Subject::User).ok_or_else(nobody);
+                return user_id.map(QuerySubject::User).ok_or_else(nobody);
             }
             (Some(_), Some(_)) => return Err(Error::invalid("events", "send either item_ids or events, not both")),
             (Some(ids), None) => ("item_ids", ids.into_iter().map(liked).collect()),
             (None, Some(events)) => ("events", events),
         };
-        each(field, Some(&basket), limits::BASKET_MAX, |one, _| match (one.value, one.timestamp_ms) {
+        validate_list(field, Some(&basket), limits::MAX_BASKET_SIZE, |one, _| match (one.value, one.timestamp_ms) {
             (Some(value), _) if !value.is_finite() => Err(Error::invalid("value", "value must be a finite number")),
             (_, Some(..0)) => Err(Error::invalid("timestamp", "timestamp is before 1970")),
-            _ => one.event_type.as_ref().map_or(Ok(()), |name| event::name("type", name)),
+            _ => one.event_type.as_ref().map_or(Ok(()), |name| event::validate_name("type", name)),
         })?;
-        Ok(Subject::Basket(basket, user_id))
+        Ok(QuerySubject::Basket(basket, user_id))
     }
 }
 
@@ -117,7 +117,7 @@ pub struct BasketEvent {
 
 /// Among what the most popular items are looked for. By default all that people like, newer likes counting more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Among {
+pub struct PopularityScope {
     /// Only what people liked in so many last days, today included, 1 to 3,660. Beyond 63 days the window ends at a multiple of four weeks.
     pub window_days: Option<u32>,
     /// Only items of this category.
@@ -127,7 +127,7 @@ pub struct Among {
 /// The retrieval source of a recommended item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Source {
+pub enum ItemSource {
     /// Scored by the live model for this user.
     Model,
     /// The most popular items: the user is unknown, has no usable history, opted out, or no model is live.
@@ -140,7 +140,7 @@ pub enum Source {
 
 /// One history item's part in a recommendation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Reason {
+pub struct RecommendationReason {
     /// The history item.
     pub item_id: ItemId,
     /// Its title, where known.
@@ -158,7 +158,7 @@ pub struct ScoredItem {
 }
 
 /// The total order of answers: score descending, then id bytes ascending.
-pub fn rank(a: &ScoredItem, b: &ScoredItem) -> std::cmp::Ordering {
+pub fn compare_by_rank(a: &ScoredItem, b: &ScoredItem) -> std::cmp::Ordering {
     b.score.total_cmp(&a.score).then_with(|| a.item_id.cmp(&b.item_id))
 }
 
@@ -167,19 +167,19 @@ pub fn rank(a: &ScoredItem, b: &ScoredItem) -> std::cmp::Ordering {
 pub struct RecommendedItem {
     pub item_id: ItemId,
     pub score: f32,
-    pub source: Source,
+    pub source: ItemSource,
     /// Its metadata, where the shard answered.
     pub item: Option<Item>,
     /// Explanations, strongest first; empty unless requested.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<RecommendationReason>,
     /// With exploration: the probability of this item in this position, given the items above it.
     pub probability: Option<f32>,
 }
 
 /// A reason that an answer is incomplete or stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "what")]
-pub enum Degraded {
+#[serde(rename_all = "snake_case", tag = "kind")]
+pub enum Degradation {
     /// An item shard gave no answer in time.
     MissingShard { shard: ShardId },
     /// The user's shard had no leader in time, or could not solve the user's vector: the answer is not personal.
@@ -202,7 +202,7 @@ pub struct Coverage {
     /// Items that the answering shards hold for this query (before exclusions).
     pub items: u64,
     /// Missing or stale inputs; empty for a complete answer.
-    pub degraded: Vec<Degraded>,
+    pub degraded: Vec<Degradation>,
 }
 
 /// The model an answer was made with.
@@ -214,7 +214,7 @@ pub struct ModelRef {
 
 /// A ranked list of items, with the model and coverage behind it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct RecommendResponse {
     /// Names this answer in later events.
     pub recommendation_id: String,
     /// Best first.
@@ -239,9 +239,9 @@ pub struct Answer {
 
 /// The fate of one item in a user's list.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Explanation {
+pub struct ItemExplanation {
     /// The first of the verdicts that applies.
-    pub verdict: Verdict,
+    pub verdict: ExplainVerdict,
     /// The same as a sentence.
     pub message: String,
     /// The part of the filter that the item fails, as it was written.
@@ -251,14 +251,14 @@ pub struct Explanation {
     /// Its score, source and reasons, unless it was ruled out before scoring.
     pub scored: Option<RecommendedItem>,
     /// The inputs of the ranker, if the version has one.
-    pub features: Vec<Feature>,
+    pub features: Vec<FeatureContribution>,
     pub model: ModelRef,
     pub coverage: Coverage,
 }
 
 /// An input of a ranker, for one query and one item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Feature {
+pub struct FeatureContribution {
     pub name: String,
     pub value: f32,
     /// Its part of the score before boosts; the parts add up to that score.
@@ -268,7 +268,7 @@ pub struct Feature {
 /// The reason that an item is or is not in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum ExplainVerdict {
     Recommended,
     TakenDown,
     /// Before its `available_from` or after its `expires_at`.
@@ -295,7 +295,7 @@ mod tests {
     fn equal_scores_are_ranked_by_id_bytes() {
         let item = |id: &str, score| ScoredItem { item_id: ItemId::new(id).unwrap(), score };
         let mut items = [item("b", 1.0), item("c", 2.0), item("a", 1.0)];
-        items.sort_by(rank);
+        items.sort_by(compare_by_rank);
         let ids: Vec<&str> = items.iter().map(|i| i.item_id.as_str()).collect();
         assert_eq!(ids, ["c", "a", "b"]);
     }

@@ -80,7 +80,7 @@ impl fmt::Display for Bug {
 ///
 /// # Errors
 /// A message with the names that there are.
-pub fn named(name: &str) -> Result<Bug, String> {
+pub fn find_by_name(name: &str) -> Result<Bug, String> {
     Bug::ALL.iter().copied().find(|bug| bug.name() == name).ok_or_else(|| {
         let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         format!("there is no planted bug {name:?}; there are: {}", names.join(", "))
@@ -91,7 +91,7 @@ pub fn named(name: &str) -> Result<Bug, String> {
 mod planted {
     //! The implementation for builds with the `sabotage` feature.
 
-    use super::{Bug, named};
+    use super::{Bug, find_by_name};
     use std::collections::BTreeMap;
     use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -105,27 +105,27 @@ mod planted {
     /// # Errors
     /// An unknown name; a second choice of another bug; a build without the feature.
     pub fn choose(name: &str) -> Result<Bug, String> {
-        let bug = named(name)?;
+        let bug = find_by_name(name)?;
         let chosen = *CHOSEN.get_or_init(|| bug);
         if chosen == bug { Ok(bug) } else { Err(format!("this process has the bug {chosen} already")) }
     }
 
     /// Whether this process has the bug.
-    pub fn is(bug: Bug) -> bool {
+    pub fn is_active(bug: Bug) -> bool {
         CHOSEN.get() == Some(&bug)
     }
 
     /// State that an injected bug wrongly retains.
     #[derive(Debug)]
-    pub struct Memory<K, V>(Mutex<BTreeMap<K, V>>);
+    pub struct PlantedBugState<K, V>(Mutex<BTreeMap<K, V>>);
 
-    impl<K, V> Default for Memory<K, V> {
+    impl<K, V> Default for PlantedBugState<K, V> {
         fn default() -> Self {
-            Memory(Mutex::new(BTreeMap::new()))
+            PlantedBugState(Mutex::new(BTreeMap::new()))
         }
     }
 
-    impl<K: Ord, V: Clone> Memory<K, V> {
+    impl<K: Ord, V: Clone> PlantedBugState<K, V> {
         pub fn put(&self, key: K, value: V) {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
         }
@@ -151,26 +151,26 @@ mod planted {
     /// # Errors
     /// An unknown name; a second choice of another bug; a build without the feature.
     pub fn choose(name: &str) -> Result<Bug, String> {
-        super::named(name)?;
+        super::find_by_name(name)?;
         Err("this docent has no bugs planted: build it with `make sabotage`".to_owned())
     }
 
     /// Whether this process has the bug.
-    pub const fn is(_: Bug) -> bool {
+    pub const fn is_active(_: Bug) -> bool {
         false
     }
 
     /// A stand-in for an injected bug's state; stores nothing.
     #[derive(Debug)]
-    pub struct Memory<K, V>(PhantomData<fn(K) -> V>);
+    pub struct PlantedBugState<K, V>(PhantomData<fn(K) -> V>);
 
-    impl<K, V> Default for Memory<K, V> {
+    impl<K, V> Default for PlantedBugState<K, V> {
         fn default() -> Self {
-            Memory(PhantomData)
+            PlantedBugState(PhantomData)
         }
     }
 
-    impl<K, V> Memory<K, V> {
+    impl<K, V> PlantedBugState<K, V> {
         pub fn put(&self, _: K, _: V) {}
 
         pub fn get(&self, _: &K) -> Option<V> {
@@ -179,7 +179,7 @@ mod planted {
     }
 }
 
-pub use planted::{IS_BUILT_IN, Memory, choose, is};
+pub use planted::{IS_BUILT_IN, PlantedBugState, choose, is_active};
 
 #[cfg(test)]
 mod tests {
@@ -191,9 +191,9 @@ mod tests {
         let names: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         for bug in Bug::ALL {
-            assert_eq!(named(bug.name()), Ok(*bug));
+            assert_eq!(find_by_name(bug.name()), Ok(*bug));
         }
-        assert!(named("no-such-bug").unwrap_err().contains("skipped-fsync"));
+        assert!(find_by_name("no-such-bug").unwrap_err().contains("skipped-fsync"));
     }
 
     #[cfg(not(feature = "sabotage"))]
@@ -201,6 +201,6 @@ mod tests {
     fn without_the_feature_no_bug_can_be_chosen() {
         const { assert!(!IS_BUILT_IN) };
         assert!(choose("skipped-fsync").unwrap_err().contains("make sabotage"));
-        assert!(Bug::ALL.iter().all(|bug| !is(*bug)));
+        assert!(Bug::ALL.iter().all(|bug| !is_active(*bug)));
     }
 }

@@ -5,17 +5,17 @@ use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
 /// Schedules of a cluster.
-pub const SCHEDULES_MAX: usize = 100;
+pub const MAX_SCHEDULES: usize = 100;
 /// Bytes of a schedule's name.
-const NAME_BYTES_MAX: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 /// The shortest interval.
-const EVERY_MS_MIN: u64 = 1_000;
+const MIN_INTERVAL_MS: u64 = 1_000;
 /// The longest interval: a year.
-const EVERY_MS_MAX: u64 = 366 * 24 * 3_600_000;
+const MAX_INTERVAL_MS: u64 = 366 * 24 * 3_600_000;
 
 /// A training job that is queued again and again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct TrainingSchedule {
     /// Names it: 1 to 64 bytes of `a-z`, `0-9`, `-` and `_`.
     pub name: String,
     /// Settings for each scheduled job.
@@ -28,8 +28,8 @@ pub struct Schedule {
 
 /// A schedule as the catalog has it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Scheduled {
-    pub schedule: Schedule,
+pub struct ScheduleState {
+    pub schedule: TrainingSchedule,
     /// Jobs that it has queued. The next one's number is the fence against queueing it twice.
     pub runs: u64,
     /// The time at which the last job was queued or, before the first job, the schedule was set; by the proposer's
@@ -41,7 +41,7 @@ pub struct Scheduled {
     pub last_job: Option<u64>,
 }
 
-impl Schedule {
+impl TrainingSchedule {
     /// Checks the name, the settings and when it is due.
     ///
     /// # Errors
@@ -49,11 +49,11 @@ impl Schedule {
     pub fn validate(&self) -> Result<()> {
         check_name(&self.name)?;
         self.settings.validate()?;
-        self.settings.outlast_versions()?;
+        self.settings.reject_fixed_warm_start()?;
         if self.every_ms.is_none() && self.after_events.is_none() {
             return Err(Error::invalid("every", "a schedule needs every (a duration), after_events, or both"));
         }
-        if self.every_ms.is_some_and(|ms| !(EVERY_MS_MIN..=EVERY_MS_MAX).contains(&ms)) {
+        if self.every_ms.is_some_and(|ms| !(MIN_INTERVAL_MS..=MAX_INTERVAL_MS).contains(&ms)) {
             return Err(Error::invalid("every", "every must be between 1 second and 366 days"));
         }
         match self.after_events {
@@ -69,16 +69,16 @@ impl Schedule {
 /// `Invalid` for a name that no schedule can have.
 pub fn check_name(name: &str) -> Result<()> {
     let is_known = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
-    match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_known) {
+    match (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_known) {
         true => Ok(()),
         false => Err(Error::invalid(
             "name",
-            format!("a name must have 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, - and _; this one is {name:?}"),
+            format!("a name must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _; this one is {name:?}"),
         )),
     }
 }
 
-impl Scheduled {
+impl ScheduleState {
     /// Whether the next job is due at `now_ms` with `events` events ever accepted, where that is known.
     pub fn is_due(&self, now_ms: i64, events: Option<u64>) -> bool {
         let passed = u64::try_from(now_ms.saturating_sub(self.since_ms)).unwrap_or(0);
@@ -91,10 +91,10 @@ impl Scheduled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::training::Value;
+    use crate::training::SettingValue;
 
-    fn schedule() -> Schedule {
-        Schedule {
+    fn schedule() -> TrainingSchedule {
+        TrainingSchedule {
             name: "nightly".into(),
             settings: TrainSettings::default(),
             every_ms: Some(10_000),
@@ -104,20 +104,20 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        let field = |schedule: Schedule| schedule.validate().unwrap_err().field.unwrap();
+        let field = |schedule: TrainingSchedule| schedule.validate().unwrap_err().field.unwrap();
         assert!(schedule().validate().is_ok());
         for name in ["", "Nightly", "a b", "ü", &"n".repeat(65)] {
-            assert_eq!(field(Schedule { name: name.into(), ..schedule() }), "name", "{name}");
+            assert_eq!(field(TrainingSchedule { name: name.into(), ..schedule() }), "name", "{name}");
         }
-        for every_ms in [0, 999, EVERY_MS_MAX + 1, u64::MAX] {
-            assert_eq!(field(Schedule { every_ms: Some(every_ms), ..schedule() }), "every", "{every_ms}");
+        for every_ms in [0, 999, MAX_INTERVAL_MS + 1, u64::MAX] {
+            assert_eq!(field(TrainingSchedule { every_ms: Some(every_ms), ..schedule() }), "every", "{every_ms}");
         }
-        assert_eq!(field(Schedule { every_ms: None, after_events: None, ..schedule() }), "every");
-        assert_eq!(field(Schedule { after_events: Some(0), ..schedule() }), "after_events");
+        assert_eq!(field(TrainingSchedule { every_ms: None, after_events: None, ..schedule() }), "every");
+        assert_eq!(field(TrainingSchedule { after_events: Some(0), ..schedule() }), "after_events");
         let settings = TrainSettings { holdout: 2.0, ..TrainSettings::default() };
-        assert_eq!(field(Schedule { settings, ..schedule() }), "holdout");
+        assert_eq!(field(TrainingSchedule { settings, ..schedule() }), "holdout");
         let mut warm = schedule();
-        warm.settings.algorithm.values.insert("warm_epochs".into(), Value::Whole(1));
+        warm.settings.algorithm.values.insert("warm_epochs".into(), SettingValue::Integer(1));
         assert!(warm.validate().is_ok());
         warm.settings.algorithm.set_warm_from(1);
         assert_eq!(field(warm), "warm_from");
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_job_is_due_after_the_time_or_the_events_whichever_comes_first() {
         let scheduled =
-            Scheduled { schedule: schedule(), runs: 1, since_ms: 50_000, since_events: 1_000, last_job: Some(1) };
+            ScheduleState { schedule: schedule(), runs: 1, since_ms: 50_000, since_events: 1_000, last_job: Some(1) };
         for (now_ms, events, is_due) in [
             (59_999, Some(1_499), false),
             (60_000, Some(1_000), true),

@@ -13,22 +13,22 @@
 pub mod attribute;
 pub mod defaults;
 pub mod feature;
-pub mod form;
-pub mod recording;
+pub mod recommendation_store;
+pub mod spec;
 
 use crate::error::{Error, Result};
 use crate::event;
 use attribute::AttributeType;
-use feature::Features;
-use recording::Recording;
+use feature::WindowFeatures;
+use recommendation_store::RecommendationStoreSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// Event types of a schema, declared attributes of items, and of users.
-pub const TYPES_MAX: usize = 200;
+pub const MAX_TYPES: usize = 200;
 /// The longest that an event hides its item by days: ten years.
-pub const HIDES_DAYS_MAX: u32 = 3_650;
+pub const MAX_HIDE_DAYS: u32 = 3_650;
 /// The type of imported events whose lines say nothing but who and what.
 pub const INTERACTION: &str = "interaction";
 /// The type of events whose value is an opinion.
@@ -44,16 +44,16 @@ pub struct Schema {
     /// By event type. An event of any other type says nothing and hides nothing.
     pub types: BTreeMap<String, EventType>,
     /// Declared attribute types. An undeclared attribute accepts any text.
-    pub attributes: Attributes,
+    pub attributes: AttributeSchema,
     /// Features for the ranker, beside its built-in ones.
-    pub features: Features,
+    pub features: WindowFeatures,
     /// The recommendation store; off unless declared.
-    pub recommendations: Option<Recording>,
+    pub recommendations: Option<RecommendationStoreSettings>,
 }
 
 /// Declared attributes, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attributes {
+pub struct AttributeSchema {
     pub items: BTreeMap<String, AttributeType>,
     pub users: BTreeMap<String, AttributeType>,
 }
@@ -61,17 +61,17 @@ pub struct Attributes {
 /// The declared semantics of one event type.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventType {
-    pub meaning: Meaning,
+    pub meaning: FeedbackKind,
     /// Training weight, finite and above 0. Among several events for one item, the largest weight counts.
     pub weight: f32,
     /// The range of values.
-    pub scale: Option<Scale>,
+    pub scale: Option<RatingScale>,
     /// Values from here on are likes. An event of a type with this or `dislikes_below` says nothing without a value.
     pub likes_from: Option<f32>,
     /// Values below this are dislikes. A value that is neither says nothing.
     pub dislikes_below: Option<f32>,
     /// The period for which an event hides its item from the user. An event made neutral by its value hides nothing.
-    pub hides: Hides,
+    pub hides: HidePolicy,
     /// Whether the events that are no dislikes make their item popular.
     pub counts_as_popular: bool,
 }
@@ -79,7 +79,7 @@ pub struct EventType {
 /// The feedback that an event gives on its item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Meaning {
+pub enum FeedbackKind {
     /// The user likes it.
     Positive,
     /// The user does not like it: takes back the likes before it.
@@ -92,17 +92,17 @@ pub enum Meaning {
 
 /// The period for which an event hides its item from the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hides {
+pub enum HidePolicy {
     /// Not at all.
     Never,
     Always,
-    /// So many days from the event's time on, 1 to [`HIDES_DAYS_MAX`].
+    /// So many days from the event's time on, 1 to [`MAX_HIDE_DAYS`].
     Days(u32),
 }
 
 /// The least and the greatest value.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Scale {
+pub struct RatingScale {
     /// The least value.
     pub min: f32,
     /// The greatest value, above `min`.
@@ -114,8 +114,8 @@ impl Default for Schema {
         Schema {
             revision: 1,
             types: defaults::types(),
-            attributes: Attributes::default(),
-            features: Features::new(),
+            attributes: AttributeSchema::default(),
+            features: WindowFeatures::new(),
             recommendations: None,
         }
     }
@@ -127,30 +127,33 @@ impl Schema {
     /// # Errors
     /// `Invalid`, naming the field: `types.rating.weight`.
     pub fn validate(&self) -> Result<()> {
-        if self.types.len() > TYPES_MAX {
-            return Err(Error::invalid("types", format!("there are {} types; at most {TYPES_MAX}", self.types.len())));
+        if self.types.len() > MAX_TYPES {
+            return Err(Error::invalid("types", format!("there are {} types; at most {MAX_TYPES}", self.types.len())));
         }
         self.types.iter().try_for_each(|(name, declared)| {
-            event::name("types", name)?;
-            declared.validate().map_err(|error| error.at(&format!("types.{name}")))
+            event::validate_name("types", name)?;
+            declared.validate().map_err(|error| error.with_field_prefix(&format!("types.{name}")))
         })?;
-        self.recommendations.iter().try_for_each(Recording::validate).map_err(|error| error.at("recommendations"))?;
-        let Attributes { items, users } = &self.attributes;
+        self.recommendations
+            .iter()
+            .try_for_each(RecommendationStoreSettings::validate)
+            .map_err(|error| error.with_field_prefix("recommendations"))?;
+        let AttributeSchema { items, users } = &self.attributes;
         for (field, declared) in [("item_attributes", items), ("user_attributes", users)] {
-            if declared.len() > TYPES_MAX {
+            if declared.len() > MAX_TYPES {
                 return Err(Error::invalid(
                     field,
-                    format!("{field} has {} entries; at most {TYPES_MAX}", declared.len()),
+                    format!("{field} has {} entries; at most {MAX_TYPES}", declared.len()),
                 ));
             }
-            declared.keys().try_for_each(|name| event::name(field, name))?;
+            declared.keys().try_for_each(|name| event::validate_name(field, name))?;
         }
         feature::validate(&self.features, items)
     }
 
     /// An event's signed weight: positive for a like, negative for a dislike, otherwise 0.
-    pub fn word(&self, event_type: &str, value: Option<f32>) -> f32 {
-        self.types.get(event_type).map_or(0.0, |declared| declared.word(value))
+    pub fn signal(&self, event_type: &str, value: Option<f32>) -> f32 {
+        self.types.get(event_type).map_or(0.0, |declared| declared.signal(value))
     }
 
     /// Whether an event makes its item popular.
@@ -159,7 +162,7 @@ impl Schema {
     }
 
     /// Describes the differences between this schema and `new`, one line each.
-    pub fn changes(&self, new: &Schema) -> Vec<String> {
+    pub fn describe_changes(&self, new: &Schema) -> Vec<String> {
         let names: std::collections::BTreeSet<&String> = self.types.keys().chain(new.types.keys()).collect();
         let change = |name: &String| match (self.types.get(name), new.types.get(name)) {
             (Some(old), Some(new)) if old == new => None,
@@ -169,18 +172,19 @@ impl Schema {
             (None, None) => None,
         };
         let events = names.into_iter().filter_map(change);
-        let items = changes("item attribute", &self.attributes.items, &new.attributes.items);
-        let users = changes("user attribute", &self.attributes.users, &new.attributes.users);
-        let features = changes("feature", &self.features, &new.features);
-        let recording = recording::change(self.recommendations.as_ref(), new.recommendations.as_ref());
+        let items = describe_map_changes("item attribute", &self.attributes.items, &new.attributes.items);
+        let users = describe_map_changes("user attribute", &self.attributes.users, &new.attributes.users);
+        let features = describe_map_changes("feature", &self.features, &new.features);
+        let recording =
+            recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref());
         events.chain(items).chain(users).chain(features).chain(recording).collect()
     }
 }
 
 /// Types of attributes by name.
-pub type Declared = BTreeMap<String, AttributeType>;
+pub type AttributeTypes = BTreeMap<String, AttributeType>;
 
-fn changes<T: PartialEq + fmt::Display>(
+fn describe_map_changes<T: PartialEq + fmt::Display>(
     whose: &str,
     old: &BTreeMap<String, T>,
     new: &BTreeMap<String, T>,
@@ -201,7 +205,7 @@ fn changes<T: PartialEq + fmt::Display>(
 /// # Errors
 /// `Invalid`, naming the attribute: `attributes.price`.
 pub fn check_attributes<'a>(
-    declared: &Declared,
+    declared: &AttributeTypes,
     given: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<()> {
     given.into_iter().try_for_each(|(name, value)| {
@@ -213,7 +217,7 @@ pub fn check_attributes<'a>(
 
 impl EventType {
     /// A type without a condition, of weight 1.
-    pub fn new(meaning: Meaning, hides: Hides) -> EventType {
+    pub fn new(meaning: FeedbackKind, hides: HidePolicy) -> EventType {
         EventType {
             meaning,
             weight: 1.0,
@@ -221,17 +225,17 @@ impl EventType {
             likes_from: None,
             dislikes_below: None,
             hides,
-            counts_as_popular: meaning == Meaning::Positive,
+            counts_as_popular: meaning == FeedbackKind::Positive,
         }
     }
 
     /// A type whose values are ratings of a scale.
-    pub fn rated(scale: Scale, hides: Hides) -> EventType {
+    pub fn for_rating_scale(scale: RatingScale, hides: HidePolicy) -> EventType {
         EventType {
             scale: Some(scale),
             likes_from: Some(scale.likes_from()),
             dislikes_below: Some(scale.dislikes_below()),
-            ..EventType::new(Meaning::Positive, hides)
+            ..EventType::new(FeedbackKind::Positive, hides)
         }
     }
 
@@ -241,52 +245,54 @@ impl EventType {
     }
 
     /// See [`Schema::word`].
-    pub fn word(&self, value: Option<f32>) -> f32 {
+    pub fn signal(&self, value: Option<f32>) -> f32 {
         match (self.meaning, value) {
-            (Meaning::Neutral | Meaning::Impression, _) => 0.0,
-            (Meaning::Negative, _) => -self.weight,
-            (Meaning::Positive, _) if !self.is_conditional() => self.weight,
-            (Meaning::Positive, None) => 0.0,
-            (Meaning::Positive, Some(value)) if self.likes_from.is_some_and(|from| value >= from) => self.weight,
-            (Meaning::Positive, Some(value)) if self.dislikes_below.is_some_and(|below| value < below) => -self.weight,
-            (Meaning::Positive, Some(_)) => 0.0,
+            (FeedbackKind::Neutral | FeedbackKind::Impression, _) => 0.0,
+            (FeedbackKind::Negative, _) => -self.weight,
+            (FeedbackKind::Positive, _) if !self.is_conditional() => self.weight,
+            (FeedbackKind::Positive, None) => 0.0,
+            (FeedbackKind::Positive, Some(value)) if self.likes_from.is_some_and(|from| value >= from) => self.weight,
+            (FeedbackKind::Positive, Some(value)) if self.dislikes_below.is_some_and(|below| value < below) => {
+                -self.weight
+            }
+            (FeedbackKind::Positive, Some(_)) => 0.0,
         }
     }
 
     /// The period for which an event hides its item. An event made neutral by its value hides nothing.
-    pub fn hides(&self, value: Option<f32>) -> Hides {
-        if self.is_conditional() && self.word(value) == 0.0 { Hides::Never } else { self.hides }
+    pub fn hide_policy(&self, value: Option<f32>) -> HidePolicy {
+        if self.is_conditional() && self.signal(value) == 0.0 { HidePolicy::Never } else { self.hides }
     }
 
     /// Whether an event of `timestamp_ms` hides its item at `now_ms`, and until when; `None` where it does not.
     pub fn hidden_until(&self, value: Option<f32>, timestamp_ms: i64, now_ms: i64) -> Option<i64> {
-        let until_ms = match self.hides(value) {
-            Hides::Never => return None,
-            Hides::Always => i64::MAX,
-            Hides::Days(days) => timestamp_ms.saturating_add(i64::from(days) * DAY_MS),
+        let until_ms = match self.hide_policy(value) {
+            HidePolicy::Never => return None,
+            HidePolicy::Always => i64::MAX,
+            HidePolicy::Days(days) => timestamp_ms.saturating_add(i64::from(days) * DAY_MS),
         };
         (until_ms > now_ms).then_some(until_ms)
     }
 
     fn makes_popular(&self, value: Option<f32>) -> bool {
-        self.counts_as_popular && (!self.is_conditional() || self.word(value) > 0.0)
+        self.counts_as_popular && (!self.is_conditional() || self.signal(value) > 0.0)
     }
 
     fn validate(&self) -> Result<()> {
         if !(self.weight.is_finite() && self.weight > 0.0) {
             return Err(Error::invalid("weight", "weight must be a finite number above 0"));
         }
-        if matches!(self.hides, Hides::Days(days) if !(1..=HIDES_DAYS_MAX).contains(&days)) {
-            return Err(Error::invalid("hides", format!("hides must be never, always or 1 to {HIDES_DAYS_MAX} days")));
+        if matches!(self.hides, HidePolicy::Days(days) if !(1..=MAX_HIDE_DAYS).contains(&days)) {
+            return Err(Error::invalid("hides", format!("hides must be never, always or 1 to {MAX_HIDE_DAYS} days")));
         }
-        if let Some(Scale { min, max }) = self.scale
+        if let Some(RatingScale { min, max }) = self.scale
             && !(min.is_finite() && max.is_finite() && min < max)
         {
             return Err(Error::invalid("scale", "scale must be two numbers, a minimum and a greater maximum"));
         }
         for (field, threshold) in [("likes_from", self.likes_from), ("dislikes_below", self.dislikes_below)] {
             let Some(threshold) = threshold else { continue };
-            if self.meaning != Meaning::Positive {
+            if self.meaning != FeedbackKind::Positive {
                 let message =
                     format!("{field} needs meaning = \"positive\": it divides a type's likes from its dislikes");
                 return Err(Error::invalid(field, message));
@@ -294,7 +300,7 @@ impl EventType {
             if !threshold.is_finite() {
                 return Err(Error::invalid(field, format!("{field} must be a finite number")));
             }
-            if let Some(scale) = self.scale.filter(|scale| !scale.has(threshold)) {
+            if let Some(scale) = self.scale.filter(|scale| !scale.contains(threshold)) {
                 return Err(Error::invalid(field, format!("{field} is {threshold}, outside the scale {scale}")));
             }
         }
@@ -308,9 +314,9 @@ impl EventType {
     }
 }
 
-impl Scale {
+impl RatingScale {
     /// Whether a value is one of the scale's.
-    pub fn has(&self, value: f32) -> bool {
+    pub fn contains(&self, value: f32) -> bool {
         (self.min..=self.max).contains(&value)
     }
 
@@ -320,23 +326,23 @@ impl Scale {
     }
 
     /// The value that lies a share of the scale above its beginning.
-    fn at(&self, share: f64) -> f32 {
+    fn value_at_fraction(&self, share: f64) -> f32 {
         let (min, max) = (f64::from(self.min), f64::from(self.max));
         (min + share * (max - min)) as f32
     }
 
     /// The default like threshold: the upper 30 % of the scale, or 3.5 for five stars.
     pub fn likes_from(&self) -> f32 {
-        if self.is_five_stars() { 3.5 } else { self.at(0.7) }
+        if self.is_five_stars() { 3.5 } else { self.value_at_fraction(0.7) }
     }
 
     /// The default dislike threshold: the lower 40 % of the scale, or 3.5 for five stars.
     pub fn dislikes_below(&self) -> f32 {
-        if self.is_five_stars() { 3.5 } else { self.at(0.4) }
+        if self.is_five_stars() { 3.5 } else { self.value_at_fraction(0.4) }
     }
 
     /// The scale of a sample of ratings, guessed from the least and the greatest; `None` where all are equal or there are none.
-    pub fn of_values(values: impl IntoIterator<Item = f32>) -> Option<Scale> {
+    pub fn infer_from_values(values: impl IntoIterator<Item = f32>) -> Option<RatingScale> {
         let (mut min, mut max) = (f32::INFINITY, f32::NEG_INFINITY);
         for value in values.into_iter().filter(|value| value.is_finite()) {
             (min, max) = (min.min(value), max.max(value));
@@ -350,35 +356,35 @@ impl Scale {
             _ if max <= 100.0 => (0.0, 100.0),
             _ => (min, max),
         };
-        Some(Scale { min, max })
+        Some(RatingScale { min, max })
     }
 }
 
-impl fmt::Display for Scale {
+impl fmt::Display for RatingScale {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} to {}", self.min, self.max)
     }
 }
 
-impl Meaning {
+impl FeedbackKind {
     /// The name in files and messages.
     pub fn name(self) -> &'static str {
         match self {
-            Meaning::Positive => "positive",
-            Meaning::Negative => "negative",
-            Meaning::Neutral => "neutral",
-            Meaning::Impression => "impression",
+            FeedbackKind::Positive => "positive",
+            FeedbackKind::Negative => "negative",
+            FeedbackKind::Neutral => "neutral",
+            FeedbackKind::Impression => "impression",
         }
     }
 }
 
-impl fmt::Display for Hides {
+impl fmt::Display for HidePolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Hides::Never => f.write_str("never"),
-            Hides::Always => f.write_str("always"),
-            Hides::Days(1) => f.write_str("1 day"),
-            Hides::Days(days) => write!(f, "{days} days"),
+            HidePolicy::Never => f.write_str("never"),
+            HidePolicy::Always => f.write_str("always"),
+            HidePolicy::Days(1) => f.write_str("1 day"),
+            HidePolicy::Days(days) => write!(f, "{days} days"),
         }
     }
 }
@@ -399,7 +405,7 @@ impl fmt::Display for EventType {
             write!(f, ", weight {}", self.weight)?;
         }
         write!(f, ", hides {}", self.hides)?;
-        match (self.counts_as_popular, self.meaning == Meaning::Positive) {
+        match (self.counts_as_popular, self.meaning == FeedbackKind::Positive) {
             (true, false) => f.write_str(", counts as popular"),
             (false, true) => f.write_str(", does not count as popular"),
             _ => Ok(()),

@@ -103,7 +103,7 @@ impl FromStr for ShardId {
 
 /// A place in a shard's log. The spine of the system: whatever is derived says from which positions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct Position {
+pub struct LogPosition {
     pub shard: ShardId,
     /// The log index.
     pub index: u64,

@@ -6,20 +6,20 @@ use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
 /// Studies of a cluster.
-pub const STUDIES_MAX: usize = 20;
+pub const MAX_STUDIES: usize = 20;
 /// Trials of a study.
-pub const TRIALS_MAX: u32 = 100;
+pub const MAX_TRIALS: u32 = 100;
 /// Settings that a study searches.
-const DIMENSIONS_MAX: usize = 16;
+const MAX_DIMENSIONS: usize = 16;
 /// Values of a choice.
-const CHOICES_MAX: usize = 32;
+const MAX_CHOICES: usize = 32;
 /// Metrics that a study can maximize.
 pub const METRICS: [&str; 10] =
     ["ndcg@20", "ndcg@10", "recall@20", "recall@10", "hr@20", "hr@10", "mrr@20", "mrr@10", "map@20", "map@10"];
 /// Trials with a score from which on every second one stays near the best.
-const KNOWN_MIN: usize = 4;
+const MIN_TRIALS_FOR_LOCAL_SEARCH: usize = 4;
 /// The radius of a local search step, as a fraction of the dimension's width.
-const NEAR: f64 = 0.15;
+const LOCAL_SEARCH_RADIUS: f64 = 0.15;
 
 /// A hyperparameter search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,8 +30,8 @@ pub struct Study {
     /// ends.
     pub settings: TrainSettings,
     /// The search space, one dimension per setting.
-    pub space: Vec<Dimension>,
-    /// Number of trials, 1 to [`TRIALS_MAX`].
+    pub space: Vec<SearchDimension>,
+    /// Number of trials, 1 to [`MAX_TRIALS`].
     pub trials: u32,
     /// One of [`METRICS`], on what `settings.holdout` holds out.
     pub metric: String,
@@ -39,15 +39,15 @@ pub struct Study {
 
 /// A setting that is searched.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Dimension {
+pub struct SearchDimension {
     /// The key of a numeric setting.
     pub setting: String,
-    pub values: Values,
+    pub values: SearchRange,
 }
 
 /// The candidate values of one setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Values {
+pub enum SearchRange {
     /// Uniformly from `low` to `high`; by the logarithm where `is_log`. Whole numbers are rounded.
     Between {
         low: f64,
@@ -62,10 +62,10 @@ pub enum Values {
 
 /// A study as the catalog has it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Studied {
+pub struct StudyState {
     pub study: Study,
     /// Trials so far, oldest first.
-    pub trials: Vec<Trial>,
+    pub trials: Vec<StudyTrial>,
     /// The job with the best settings, which does what `settings` says beside them.
     pub best_job: Option<u64>,
     /// Submission time, by the proposer's clock.
@@ -74,32 +74,32 @@ pub struct Studied {
 
 /// A job of a study.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct StudyTrial {
     pub job: u64,
     /// The values of the space's dimensions, in their order; empty for the settings as they were given.
     pub values: Vec<f64>,
     /// Whether its job is over.
-    pub is_over: bool,
+    pub is_finished: bool,
     /// The metric, where its job made a model.
     pub score: Option<f64>,
 }
 
 impl Study {
-    /// Checks the name, the space and the metric. The ranges of a family's settings are left to [`crate::training::Families::check_study`].
+    /// Checks the name, the space and the metric. The ranges of a family's settings are left to [`crate::training::AlgorithmRegistry::check_study`].
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
         check_name(&self.name)?;
         self.settings.validate()?;
-        if self.settings.algorithm.is_warm() {
+        if self.settings.algorithm.is_warm_start() {
             return Err(Error::invalid("warm_epochs", "trials train from scratch: leave warm_epochs out"));
         }
         if self.settings.holdout == 0.0 {
             return Err(Error::invalid("holdout", "holdout must be above 0: trials are compared on what is held out"));
         }
-        if !(1..=TRIALS_MAX).contains(&self.trials) {
-            return Err(Error::invalid("trials", format!("trials must be 1 to {TRIALS_MAX}")));
+        if !(1..=MAX_TRIALS).contains(&self.trials) {
+            return Err(Error::invalid("trials", format!("trials must be 1 to {MAX_TRIALS}")));
         }
         if !METRICS.contains(&self.metric.as_str()) {
             return Err(Error::invalid(
@@ -107,8 +107,8 @@ impl Study {
                 format!("unknown metric {:?}; known: {}", self.metric, METRICS.join(", ")),
             ));
         }
-        if !(1..=DIMENSIONS_MAX).contains(&self.space.len()) {
-            return Err(Error::invalid("space", format!("a study searches 1 to {DIMENSIONS_MAX} settings")));
+        if !(1..=MAX_DIMENSIONS).contains(&self.space.len()) {
+            return Err(Error::invalid("space", format!("a study searches 1 to {MAX_DIMENSIONS} settings")));
         }
         for (at, dimension) in self.space.iter().enumerate() {
             if self.space[..at].iter().any(|other| other.setting == dimension.setting) {
@@ -123,7 +123,7 @@ impl Study {
     ///
     /// # Errors
     /// `Invalid`, naming the setting, for values that are none of the space's.
-    pub fn settings_of(&self, values: &[f64]) -> Result<TrainSettings> {
+    pub fn trial_settings(&self, values: &[f64]) -> Result<TrainSettings> {
         let mut settings = self.settings.clone();
         for (dimension, value) in self.space.iter().zip(values) {
             settings.set_number(&dimension.setting, *value)?;
@@ -132,39 +132,39 @@ impl Study {
     }
 }
 
-impl Dimension {
+impl SearchDimension {
     fn check(&self, settings: &TrainSettings) -> Result<()> {
         let refuse = |why: &str| Err(Error::invalid("space", format!("{}: {why}", self.setting)));
         match &self.values {
-            Values::Between { low, high, .. } if !(low.is_finite() && high.is_finite() && low < high) => {
+            SearchRange::Between { low, high, .. } if !(low.is_finite() && high.is_finite() && low < high) => {
                 refuse("low must be below high")
             }
-            Values::Between { low, is_log: true, .. } if *low <= 0.0 => {
+            SearchRange::Between { low, is_log: true, .. } if *low <= 0.0 => {
                 refuse("a logarithmic range must start above 0")
             }
-            Values::OneOf(values) if !(1..=CHOICES_MAX).contains(&values.len()) => {
-                refuse(&format!("a choice must have 1 to {CHOICES_MAX} values"))
+            SearchRange::OneOf(values) if !(1..=MAX_CHOICES).contains(&values.len()) => {
+                refuse(&format!("a choice must have 1 to {MAX_CHOICES} values"))
             }
-            _ => self.ends().into_iter().try_for_each(|end| settings.clone().set_number(&self.setting, end)),
+            _ => self.boundary_values().into_iter().try_for_each(|end| settings.clone().set_number(&self.setting, end)),
         }
     }
 
     /// Both ends of a range, or every value of a choice.
-    pub(crate) fn ends(&self) -> Vec<f64> {
+    pub(crate) fn boundary_values(&self) -> Vec<f64> {
         match &self.values {
-            Values::Between { low, high, .. } => vec![*low, *high],
-            Values::OneOf(values) => values.clone(),
+            SearchRange::Between { low, high, .. } => vec![*low, *high],
+            SearchRange::OneOf(values) => values.clone(),
         }
     }
 
     /// The value at a share of the dimension, 0 to 1.
-    fn at(&self, share: f64) -> f64 {
+    fn value_at_fraction(&self, share: f64) -> f64 {
         match &self.values {
-            Values::Between { low, high, is_log: false } => low + (high - low) * share,
-            Values::Between { low, high, is_log: true } => {
+            SearchRange::Between { low, high, is_log: false } => low + (high - low) * share,
+            SearchRange::Between { low, high, is_log: true } => {
                 (low.ln() + (high / low).ln() * share).exp().clamp(*low, *high)
             }
-            Values::OneOf(values) => {
+            SearchRange::OneOf(values) => {
                 let at = (share * values.len() as f64) as usize;
                 values.get(at.min(values.len().saturating_sub(1))).copied().unwrap_or_default()
             }
@@ -172,11 +172,11 @@ impl Dimension {
     }
 
     /// Maps a value to its relative position in the dimension: 0 is the low end, 1 the high end.
-    fn share(&self, value: f64) -> f64 {
+    fn fraction_for_value(&self, value: f64) -> f64 {
         match &self.values {
-            Values::Between { low, high, is_log: false } => (value - low) / (high - low),
-            Values::Between { low, high, is_log: true } => (value / low).ln() / (high / low).ln(),
-            Values::OneOf(values) => {
+            SearchRange::Between { low, high, is_log: false } => (value - low) / (high - low),
+            SearchRange::Between { low, high, is_log: true } => (value / low).ln() / (high / low).ln(),
+            SearchRange::OneOf(values) => {
                 let at = values.iter().position(|known| *known == value).unwrap_or(0);
                 (at as f64 + 0.5) / values.len() as f64
             }
@@ -184,47 +184,50 @@ impl Dimension {
     }
 }
 
-impl Studied {
+impl StudyState {
     /// The trial with the highest score, the first of equals.
-    pub fn best(&self) -> Option<&Trial> {
+    pub fn best_trial(&self) -> Option<&StudyTrial> {
         let scored = self.trials.iter().filter(|trial| trial.score.is_some_and(f64::is_finite));
         scored.reduce(|best, trial| if trial.score > best.score { trial } else { best })
     }
 
     /// Whether every trial is over, and the job with the best settings is queued where one was wanted.
-    pub fn is_over(&self) -> bool {
-        let is_tried = self.trials.len() >= self.study.trials as usize && self.trials.iter().all(|trial| trial.is_over);
-        is_tried && (self.best_job.is_some() || !self.wants_best())
+    pub fn is_finished(&self) -> bool {
+        let is_tried =
+            self.trials.len() >= self.study.trials as usize && self.trials.iter().all(|trial| trial.is_finished);
+        is_tried && (self.best_job.is_some() || !self.should_train_best())
     }
 
     /// Whether a job with the best settings is to follow.
-    pub fn wants_best(&self) -> bool {
-        (self.study.settings.refit || self.study.settings.activate) && self.best().is_some()
+    pub fn should_train_best(&self) -> bool {
+        (self.study.settings.refit || self.study.settings.activate) && self.best_trial().is_some()
     }
 
     /// The values of the next trial: first the settings as given, then drawn at random from the space, and once some are known every
     /// second one near the best. A function of the study, its scores and its seed, but not to the last bit on every machine: whoever
     /// proposes a trial says its values.
-    pub fn draw(&self) -> Vec<f64> {
+    pub fn sample_next_trial(&self) -> Vec<f64> {
         let trial = self.trials.len() as u64;
         if trial == 0 {
             return Vec::new();
         }
         let scored = self.trials.iter().filter(|trial| trial.score.is_some()).count();
-        let near = self.best().filter(|best| trial % 2 == 1 && scored >= KNOWN_MIN && !best.values.is_empty());
-        let value = |(at, dimension): (u64, &Dimension)| {
-            let random = unit(self.study.settings.seed, trial, at);
-            let share = near
-                .and_then(|best| best.values.get(at as usize))
-                .map_or(random, |value| (dimension.share(*value) + (2.0 * random - 1.0) * NEAR).clamp(0.0, 1.0));
-            dimension.at(share)
+        let near = self
+            .best_trial()
+            .filter(|best| trial % 2 == 1 && scored >= MIN_TRIALS_FOR_LOCAL_SEARCH && !best.values.is_empty());
+        let value = |(at, dimension): (u64, &SearchDimension)| {
+            let random = hash_to_unit_interval(self.study.settings.seed, trial, at);
+            let share = near.and_then(|best| best.values.get(at as usize)).map_or(random, |value| {
+                (dimension.fraction_for_value(*value) + (2.0 * random - 1.0) * LOCAL_SEARCH_RADIUS).clamp(0.0, 1.0)
+            });
+            dimension.value_at_fraction(share)
         };
         (0..).zip(&self.study.space).map(value).collect()
     }
 }
 
 /// A number of [0, 1) that depends on its three coordinates alone.
-fn unit(seed: u64, trial: u64, dimension: u64) -> f64 {
+fn hash_to_unit_interval(seed: u64, trial: u64, dimension: u64) -> f64 {
     let mix = |x: u64| {
         // The finaliser of SplitMix64 (Steele, Lea, Flood 2014).
         let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -240,50 +243,53 @@ fn unit(seed: u64, trial: u64, dimension: u64) -> f64 {
 mod tests {
     use super::*;
 
-    use crate::training::Unset::{Absent, Fitted, Is};
-    use crate::training::{Declared, Families, GivenSettings, Range, Setting, Table, Unset, Value, positive, whole};
+    use crate::training::SettingDefault::{Fixed, FromData, Unset};
+    use crate::training::{
+        AlgorithmRegistry, AlgorithmSpec, RawSettings, SettingDefault, SettingRange, SettingSpec, SettingValue,
+        SettingsTable, integer, positive,
+    };
 
-    struct Plain;
+    struct FakeAlgorithm;
 
-    const fn row(key: &'static str, range: Range, unset: Unset) -> Setting {
-        Setting { key, range, unset, help: "" }
+    const fn row(key: &'static str, range: SettingRange, unset: SettingDefault) -> SettingSpec {
+        SettingSpec { key, range, default: unset, help: "" }
     }
 
-    impl Declared for Plain {
+    impl AlgorithmSpec for FakeAlgorithm {
         fn name(&self) -> &'static str {
             "plain"
         }
-        fn about(&self) -> &'static str {
+        fn description(&self) -> &'static str {
             ""
         }
-        fn tables(&self) -> &'static [Table] {
-            const TABLE: Table = &[
-                row("dim", whole(1, 512), Is("64")),
-                row("epochs", whole(1, 100), Is("10")),
-                row("hidden", Range::Whole { min: 0, max: 64, step: 16 }, Is("16")),
-                row("regularization", positive(1.0), Fitted("", |_| 0.5)),
-                row("warm_epochs", whole(1, 100), Absent("")),
+        fn tables(&self) -> &'static [SettingsTable] {
+            const TABLE: SettingsTable = &[
+                row("dim", integer(1, 512), Fixed("64")),
+                row("epochs", integer(1, 100), Fixed("10")),
+                row("hidden", SettingRange::Integer { min: 0, max: 64, step: 16 }, Fixed("16")),
+                row("regularization", positive(1.0), FromData("", |_| 0.5)),
+                row("warm_epochs", integer(1, 100), Unset("")),
             ];
             &[TABLE]
         }
     }
 
-    fn families() -> Families {
-        Families::from_iter([&Plain as _])
+    fn families() -> AlgorithmRegistry {
+        AlgorithmRegistry::from_iter([&FakeAlgorithm as _])
     }
 
     fn study() -> Study {
-        let between = |setting: &str, low, high, is_log| Dimension {
+        let between = |setting: &str, low, high, is_log| SearchDimension {
             setting: setting.into(),
-            values: Values::Between { low, high, is_log },
+            values: SearchRange::Between { low, high, is_log },
         };
         Study {
             name: "s".into(),
-            settings: families().settings(GivenSettings::default()).unwrap(),
+            settings: families().parse_settings(RawSettings::default()).unwrap(),
             space: vec![
                 between("regularization", 1e-4, 1e-1, true),
                 between("epochs", 2.0, 9.0, false),
-                Dimension { setting: "dim".into(), values: Values::OneOf(vec![16.0, 32.0]) },
+                SearchDimension { setting: "dim".into(), values: SearchRange::OneOf(vec![16.0, 32.0]) },
             ],
             trials: 60,
             metric: "ndcg@20".into(),
@@ -301,20 +307,24 @@ mod tests {
         assert_eq!(field(Study { space: Vec::new(), ..study() }), "space");
         let unmeasured = TrainSettings { holdout: 0.0, ..TrainSettings::default() };
         assert_eq!(field(Study { settings: unmeasured, ..study() }), "holdout");
-        let warm = families().settings(GivenSettings::default().with("warm_epochs", Value::Whole(1))).unwrap();
+        let warm =
+            families().parse_settings(RawSettings::default().with("warm_epochs", SettingValue::Integer(1))).unwrap();
         assert_eq!(field(Study { settings: warm, ..study() }), "warm_epochs");
-        let with = |setting: &str, values: Values| Study {
-            space: vec![Dimension { setting: setting.into(), values }],
+        let with = |setting: &str, values: SearchRange| Study {
+            space: vec![SearchDimension { setting: setting.into(), values }],
             ..study()
         };
-        let between = |low, high, is_log| Values::Between { low, high, is_log };
+        let between = |low, high, is_log| SearchRange::Between { low, high, is_log };
         assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "an end out of the setting's range");
         assert_eq!(field(with("batch", between(100.0, 900.0, false))), "batch", "of another family");
-        assert_eq!(field(with("algorithm", Values::OneOf(vec![1.0]))), "algorithm");
-        assert_eq!(field(with("warm_epochs", Values::OneOf(vec![1.0]))), "warm_epochs");
-        for values in
-            [between(1.0, 1.0, false), between(0.0, 1.0, true), between(f64::NAN, 1.0, false), Values::OneOf(vec![])]
-        {
+        assert_eq!(field(with("algorithm", SearchRange::OneOf(vec![1.0]))), "algorithm");
+        assert_eq!(field(with("warm_epochs", SearchRange::OneOf(vec![1.0]))), "warm_epochs");
+        for values in [
+            between(1.0, 1.0, false),
+            between(0.0, 1.0, true),
+            between(f64::NAN, 1.0, false),
+            SearchRange::OneOf(vec![]),
+        ] {
             assert_eq!(field(with("regularization", values.clone())), "space", "{values:?}");
         }
         assert_eq!(field(with("hidden", between(0.0, 32.0, false))), "space", "not every number is allowed");
@@ -331,13 +341,13 @@ mod tests {
             }
             _ => 0.0,
         };
-        let mut studied = Studied { study: study(), trials: Vec::new(), best_job: None, created_ms: 0 };
-        assert!(studied.draw().is_empty());
+        let mut studied = StudyState { study: study(), trials: Vec::new(), best_job: None, created_ms: 0 };
+        assert!(studied.sample_next_trial().is_empty());
         for job in 0..60 {
-            assert!(!studied.is_over());
-            let values = studied.draw();
-            assert!(studied.study.settings_of(&values).is_ok(), "{values:?}");
-            studied.trials.push(Trial { job, score: Some(score(&values)), values, is_over: true });
+            assert!(!studied.is_finished());
+            let values = studied.sample_next_trial();
+            assert!(studied.study.trial_settings(&values).is_ok(), "{values:?}");
+            studied.trials.push(StudyTrial { job, score: Some(score(&values)), values, is_finished: true });
         }
         let share = |at: usize, below: f64| {
             let random = studied.trials.iter().skip(2).step_by(2);
@@ -348,18 +358,18 @@ mod tests {
             "half of the draws lie below the middle of the logarithms"
         );
         assert!((0.3..0.7).contains(&share(1, 5.5)) && (0.3..0.7).contains(&share(2, 20.0)));
-        let best = studied.best().unwrap();
+        let best = studied.best_trial().unwrap();
         assert!(best.score.unwrap() > 0.9, "{best:?}");
-        assert!(studied.wants_best() && !studied.is_over());
+        assert!(studied.should_train_best() && !studied.is_finished());
         studied.best_job = Some(60);
-        assert!(studied.is_over());
+        assert!(studied.is_finished());
     }
 
     #[test]
     fn a_trial_that_failed_counts_as_tried_and_is_never_the_best() {
-        let failed = Trial { job: 1, values: Vec::new(), is_over: true, score: None };
+        let failed = StudyTrial { job: 1, values: Vec::new(), is_finished: true, score: None };
         let study = Study { trials: 1, ..study() };
-        let studied = Studied { study, trials: vec![failed], best_job: None, created_ms: 0 };
-        assert!(studied.best().is_none() && !studied.wants_best() && studied.is_over());
+        let studied = StudyState { study, trials: vec![failed], best_job: None, created_ms: 0 };
+        assert!(studied.best_trial().is_none() && !studied.should_train_best() && studied.is_finished());
     }
 }

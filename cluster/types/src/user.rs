@@ -1,7 +1,7 @@
 //! Users: profile, consent, blocks.
 
 use crate::error::{Error, Result};
-use crate::event::attributes;
+use crate::event::validate_attributes;
 use crate::id::{ItemId, UserId};
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ impl Default for Consent {
 
 impl Consent {
     /// Allows only what both allow.
-    pub fn and(self, other: Consent) -> Consent {
+    pub fn intersect(self, other: Consent) -> Consent {
         Consent {
             collect: self.collect && other.collect,
             recommend: self.recommend && other.recommend,
@@ -60,23 +60,23 @@ pub struct User {
 impl User {
     /// Checks the attributes and the number of blocks.
     pub fn validate(&self) -> Result<()> {
-        attributes("attributes", &self.attributes)?;
+        validate_attributes("attributes", &self.attributes)?;
         validate_blocks(&self.blocks)
     }
 }
 
 /// A profile to put: replaces the attributes, leaves consent, blocks and events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Profile {
+pub struct UserProfile {
     pub user_id: UserId,
     /// Application-defined attributes, by name.
     pub attributes: BTreeMap<String, String>,
 }
 
-impl Profile {
+impl UserProfile {
     /// Checks the attributes.
     pub fn validate(&self) -> Result<()> {
-        attributes("attributes", &self.attributes)
+        validate_attributes("attributes", &self.attributes)
     }
 }
 
@@ -101,7 +101,7 @@ impl UserChange {
     /// `Invalid`, with the field.
     pub fn validate(&self) -> Result<()> {
         let texts = self.attributes.iter().map(|(key, value)| (key.clone(), value.clone().unwrap_or_default()));
-        attributes("attributes", &texts.collect())?;
+        validate_attributes("attributes", &texts.collect())?;
         for (field, items) in [("block", &self.block), ("unblock", &self.unblock)] {
             validate_blocks(items).map_err(|error| Error { field: Some(field.to_owned()), ..error })?;
         }
@@ -109,7 +109,7 @@ impl UserChange {
     }
 
     /// The attributes and flags after the change.
-    pub fn carry_out(&self, attributes: &mut BTreeMap<String, String>, consent: &mut Consent) {
+    pub fn apply_to(&self, attributes: &mut BTreeMap<String, String>, consent: &mut Consent) {
         for (key, value) in &self.attributes {
             match value {
                 Some(value) => drop(attributes.insert(key.clone(), value.clone())),
@@ -127,10 +127,10 @@ impl UserChange {
 
 /// Checks the size of a block list.
 pub fn validate_blocks(blocks: &[ItemId]) -> Result<()> {
-    if blocks.len() > limits::BLOCKS_MAX {
+    if blocks.len() > limits::MAX_BLOCKS {
         return Err(Error::invalid(
             "blocks",
-            format!("{} blocked items; at most {}", blocks.len(), limits::BLOCKS_MAX),
+            format!("{} blocked items; at most {}", blocks.len(), limits::MAX_BLOCKS),
         ));
     }
     Ok(())

@@ -1,17 +1,17 @@
 //! Coordinators whose directories are gone, or are older than they were.
 
-use crate::cluster::Cluster;
-use docent_coordinator::{Coordinator, Settings};
-use docent_proto::internal::coordinator::{Request, Response};
+use crate::cluster::CoordinatorTestCluster;
+use docent_coordinator::{Coordinator, CoordinatorSettings};
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::{Platform, Supervisor};
 use docent_types::NodeId;
 use std::path::Path;
 use std::time::Duration;
 
-fn as_given(_: &mut Settings) {}
+fn default_settings(_: &mut CoordinatorSettings) {}
 
 /// Far more than an election takes.
-const ELECTIONS: Duration = Duration::from_secs(4);
+const ELECTION_WAIT: Duration = Duration::from_secs(4);
 
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
@@ -24,26 +24,26 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-impl Cluster {
+impl CoordinatorTestCluster {
     fn wipe(&self, at: usize) {
         std::fs::remove_dir_all(&self.settings[at].data_dir).unwrap();
     }
 
     fn replica(&self, at: usize) -> u64 {
-        self.processes[at].as_ref().unwrap().coordinator.group().replica()
+        self.processes[at].as_ref().unwrap().coordinator.group().replica_id()
     }
 
     /// Waits until the coordinators that run are all that vote. While a change of voters is half done, those of before are needed too.
     fn wait_voters(&self) {
         let mut running: Vec<u64> =
-            self.processes.iter().flatten().map(|process| process.coordinator.group().replica()).collect();
+            self.processes.iter().flatten().map(|process| process.coordinator.group().replica_id()).collect();
         running.sort_unstable();
         self.poll("every coordinator's vote", || {
             let mut statuses = self.processes.iter().flatten().map(|process| process.coordinator.group().status());
-            let is_settled = |status: docent_raft::Status| {
+            let is_settled = |status: docent_raft::GroupStatus| {
                 let mut voters = status.voters.to_vec();
                 voters.sort_unstable();
-                voters == running && !status.is_joint && status.membership_index <= status.committed
+                voters == running && !status.is_joint && status.membership_index <= status.commit_index
             };
             statuses.all(is_settled).then_some(())
         });
@@ -52,7 +52,7 @@ impl Cluster {
 
 #[test]
 fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_down() {
-    let mut cluster = Cluster::start(3, as_given);
+    let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     assert_eq!(cluster.join(1), NodeId(101));
     cluster.wait("the node", |catalog| catalog.nodes.len() == 1);
     // What comes now, the first coordinator does not hear of.
@@ -65,8 +65,8 @@ fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_d
     cluster.restart(0);
     cluster.restart(2);
     // The two would be a majority, if the empty one were what it was.
-    std::thread::sleep(ELECTIONS);
-    let outcome = cluster.ask(0, &Request::Join(cluster.joining(3)));
+    std::thread::sleep(ELECTION_WAIT);
+    let outcome = cluster.call_coordinator(0, &CoordinatorRequest::Join(cluster.join_request(3)));
     assert!(outcome.is_err(), "nobody knows of node 102, and {outcome:?} was admitted");
     cluster.restart(1);
     cluster.wait_voters();
@@ -77,7 +77,7 @@ fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_d
 
 #[test]
 fn a_coordinator_is_replaced_by_one_on_an_empty_directory() {
-    let mut cluster = Cluster::start(3, as_given);
+    let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.join(1);
     cluster.wait_voters();
     let leader = cluster.leader();
@@ -95,7 +95,7 @@ fn a_coordinator_is_replaced_by_one_on_an_empty_directory() {
 
 #[test]
 fn a_coordinator_on_an_old_copy_of_its_directory_begins_anew() {
-    let mut cluster = Cluster::start(3, as_given);
+    let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.join(1);
     cluster.wait("the node", |catalog| catalog.nodes.len() == 1);
     let (follower, saved) = ((cluster.leader() + 1) % 3, cluster.dir.path().join("saved"));
@@ -124,11 +124,11 @@ fn a_coordinator_on_an_old_copy_of_its_directory_begins_anew() {
 
 #[test]
 fn the_last_coordinator_with_a_catalog_can_go_on_alone_and_fills_the_others() {
-    let mut cluster = Cluster::start(3, as_given);
+    let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     let node = cluster.join(1);
     cluster.wait("the node", |catalog| catalog.nodes.contains_key(&node));
     cluster.wait_voters();
-    let recover = |cluster: &Cluster, at: usize| {
+    let recover = |cluster: &CoordinatorTestCluster, at: usize| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let settings = cluster.settings[at].clone();
         runtime.block_on(Coordinator::recover(settings, Platform::real(), Supervisor::new()))
@@ -145,13 +145,15 @@ fn the_last_coordinator_with_a_catalog_can_go_on_alone_and_fills_the_others() {
     cluster.wait_voters();
     cluster.wait("the catalog", |catalog| catalog.nodes.contains_key(&node));
     assert_ne!(cluster.join(2), node);
-    let Ok(Response::Problems(problems)) = cluster.request(&Request::Problems) else { panic!("no answer") };
+    let Ok(CoordinatorResponse::Problems(problems)) = cluster.request(&CoordinatorRequest::ListProblems) else {
+        panic!("no answer")
+    };
     assert!(problems.iter().all(|problem| problem.shard.is_none()), "{problems:?}");
 }
 
 #[test]
 fn one_coordinator_becomes_three() {
-    let mut cluster = Cluster::start(3, as_given);
+    let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     let all = cluster.settings[0].coordinators.clone();
     for at in 0..3 {
         cluster.kill(at);

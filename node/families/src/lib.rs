@@ -20,10 +20,10 @@ pub mod part;
 pub mod transitions;
 mod vectors;
 
-use docent_serving::family::Servable;
-use docent_train::family::Trainable;
+use docent_serving::algorithm::ServableAlgorithm;
+use docent_train::algorithm::TrainableAlgorithm;
 
 /// A family of models: its name and settings, how it is trained, and how it is served. The node's `start.rs` lists them.
-pub trait Family: Trainable + Servable {}
+pub trait Algorithm: TrainableAlgorithm + ServableAlgorithm {}
 
-impl<F: Trainable + Servable> Family for F {}
+impl<F: TrainableAlgorithm + ServableAlgorithm> Algorithm for F {}

@@ -1,43 +1,45 @@
 //! Whole shards out, as one position of their logs each, and into the empty shards of another cluster.
 
 use crate::gateway::Gateway;
-use crate::route::Repeat;
+use crate::router::RetryPolicy;
 use crate::snapshot::UserSnapshot;
-use crate::verify::unfitting;
-use docent_proto::internal::shard::{ExportPage, ExportWhat, Request, Response, Standing, StateEnd};
-use docent_runtime::Deadline;
-use docent_types::catalog::Catalog;
-use docent_types::command::{
-    BackupId, ItemCommand, ItemOutcome, RestoreEnd, RestoreOutcome, RestorePart, UserCommand, UserOutcome,
+use crate::verify::unexpected_shard_response;
+use docent_proto::internal::shard::{
+    BackupTrailer, ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse,
 };
-use docent_types::{Error, Keyspace, Kind, Result, ShardId, codec};
+use docent_runtime::Deadline;
+use docent_types::command::{
+    BackupId, ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
+};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Framed records of a part at most: one block list may have 2.5 MiB, and a proposal takes 4.
-const PART_BYTES_MAX: usize = 3 << 20;
+const MAX_RESTORE_CHUNK_BYTES: usize = 3 << 20;
 
 /// A page of a shard's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StatePage {
+pub enum ShardStatePage {
     /// Framed records, in key order.
     Records(Vec<u8>),
     /// The last page.
-    End(StateEnd),
+    End(BackupTrailer),
 }
 
 /// One step of a shard's restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    Part(RestorePart),
+pub enum ShardRestoreStep {
+    Chunk(RestoreChunk),
     /// All parts are in.
     End(RestoreEnd),
 }
 
 /// Tells whether two clusters have the same placement key, without giving it away.
-pub fn placement_proof(placement_key: &[u8; 16]) -> [u8; 32] {
+pub fn placement_key_fingerprint(placement_key: &[u8; 16]) -> [u8; 32] {
     blake3::derive_key("docent 2026-11 proof of a placement key", placement_key)
 }
 
@@ -46,8 +48,8 @@ impl Gateway {
     ///
     /// # Errors
     /// `Unavailable` while the cluster has no shards.
-    pub async fn placement(&self) -> Result<Arc<Catalog>> {
-        self.admit("describe_placement", async { Ok(self.view()?.catalog) }).await
+    pub async fn describe_placement(&self) -> Result<Arc<ClusterMetadata>> {
+        self.admit_query("describe_placement", async { Ok(self.metadata_view()?.cluster_metadata) }).await
     }
 
     /// The whole state of a shard: a user shard as of `snapshot`, an item shard as it is now.
@@ -59,10 +61,10 @@ impl Gateway {
         &self,
         shard: ShardId,
         snapshot: Option<UserSnapshot>,
-    ) -> Result<BoxStream<'static, Result<StatePage>>> {
+    ) -> Result<BoxStream<'static, Result<ShardStatePage>>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
         let open = async {
-            self.known(shard)?;
+            self.check_shard_exists(shard)?;
             if shard.keyspace == Keyspace::Users && snapshot.is_none() {
                 return Err(Error::invalid(
                     "snapshot",
@@ -70,19 +72,19 @@ impl Gateway {
                 ));
             }
             let opening = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-            self.open_export(shard, ExportWhat::State, snapshot.as_ref(), opening).await
+            self.open_export(shard, ExportKind::State, snapshot.as_ref(), opening).await
         };
         let (chunks, permit) = self.admit_export("backup_shard", open).await?;
         // A stream that stalls is ours to bound.
         let stall = Duration::from_millis(self.settings().write_deadline_ms);
         let pages = futures::stream::try_unfold(chunks, move |mut chunks| async move {
             let next = async { chunks.next().await.transpose() };
-            let bytes = deadline.at_most(stall).bound("the next page of a backup", next).await?;
+            let bytes = deadline.at_most(stall).run_with_timeout("the next page of a backup", next).await?;
             Ok::<_, Error>(bytes.map(|bytes| (bytes, chunks)))
         });
         let pages = pages.and_then(move |bytes| {
             let _held = &permit;
-            std::future::ready(page(shard, &bytes))
+            std::future::ready(decode_state_page(shard, &bytes))
         });
         Ok(pages.boxed())
     }
@@ -91,20 +93,20 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` for a shard that is not there; `Unavailable` without a leader.
-    pub async fn standing(&self, shard: ShardId) -> Result<Standing> {
+    pub async fn restore_status(&self, shard: ShardId) -> Result<RestoreStatus> {
         let work = async {
-            self.known(shard)?;
+            self.check_shard_exists(shard)?;
             match self
-                .shared
-                .route
-                .leader(shard, &Request::Standing { shard }, Repeat::Read, self.write_deadline())
+                .inner
+                .router
+                .call_leader(shard, &ShardRequest::GetRestoreStatus { shard }, RetryPolicy::Read, self.write_deadline())
                 .await?
             {
-                Response::Standing(standing) => Ok(standing),
-                _ => Err(unfitting(shard)),
+                ShardResponse::RestoreStatus(standing) => Ok(standing),
+                _ => Err(unexpected_shard_response(shard)),
             }
         };
-        self.admit("get_standing", work).await
+        self.admit_query("get_restore_status", work).await
     }
 
     /// One step of a shard's restore. A repeat does nothing, so it may be sent until it is answered.
@@ -112,75 +114,92 @@ impl Gateway {
     /// # Errors
     /// `Conflict` where the shard is not empty, is restored from another backup, or wants another part; `Corrupt` where the part cannot be
     /// of this shard, or the whole is not what the backup says.
-    pub async fn restore_shard(&self, shard: ShardId, step: Step) -> Result<Standing> {
+    pub async fn restore_shard(&self, shard: ShardId, step: ShardRestoreStep) -> Result<RestoreStatus> {
         let work = async {
-            self.known(shard)?;
+            self.check_shard_exists(shard)?;
             let backup = match &step {
-                Step::Part(part) if part.records.len() > PART_BYTES_MAX => {
-                    return Err(Error::invalid("records", format!("a part has at most {PART_BYTES_MAX} bytes")));
+                ShardRestoreStep::Chunk(part) if part.records.len() > MAX_RESTORE_CHUNK_BYTES => {
+                    return Err(Error::invalid(
+                        "records",
+                        format!("a part has at most {MAX_RESTORE_CHUNK_BYTES} bytes"),
+                    ));
                 }
-                Step::Part(part) => part.backup,
-                Step::End(end) => end.backup,
+                ShardRestoreStep::Chunk(part) => part.backup,
+                ShardRestoreStep::End(end) => end.backup,
             };
-            let request = request(shard, step);
-            let outcome =
-                match self.shared.route.leader(shard, &request, Repeat::Deduplicated, self.write_deadline()).await? {
-                    Response::WroteUsers { outcome: UserOutcome::Restore(outcome), .. }
-                    | Response::WroteItems { outcome: ItemOutcome::Restore(outcome), .. } => outcome,
-                    _ => return Err(unfitting(shard)),
-                };
-            answer(shard, backup, outcome)
+            let request = build_restore_request(shard, step);
+            let outcome = match self
+                .inner
+                .router
+                .call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline())
+                .await?
+            {
+                ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. }
+                | ShardResponse::WroteItems { outcome: ItemOutcome::Restore(outcome), .. } => outcome,
+                _ => return Err(unexpected_shard_response(shard)),
+            };
+            to_restore_status(shard, backup, outcome)
         };
         self.admit_write("restore_shard", work).await
     }
 
-    fn known(&self, shard: ShardId) -> Result<()> {
-        match self.view()?.catalog.shards.contains_key(&shard) {
+    fn check_shard_exists(&self, shard: ShardId) -> Result<()> {
+        match self.metadata_view()?.cluster_metadata.shards.contains_key(&shard) {
             true => Ok(()),
             false => Err(Error::invalid("shard", format!("there is no shard {shard}"))),
         }
     }
 }
 
-fn page(shard: ShardId, bytes: &[u8]) -> Result<StatePage> {
+fn decode_state_page(shard: ShardId, bytes: &[u8]) -> Result<ShardStatePage> {
     match codec::decode("a page of a backup", bytes)? {
-        ExportPage::State(records) => Ok(StatePage::Records(records)),
-        ExportPage::StateEnd(end) => Ok(StatePage::End(end)),
-        _ => Err(unfitting(shard)),
+        ExportPage::State(records) => Ok(ShardStatePage::Records(records)),
+        ExportPage::BackupTrailer(end) => Ok(ShardStatePage::End(end)),
+        _ => Err(unexpected_shard_response(shard)),
     }
 }
 
-fn request(shard: ShardId, step: Step) -> Request {
+fn build_restore_request(shard: ShardId, step: ShardRestoreStep) -> ShardRequest {
     match (shard.keyspace, step) {
-        (Keyspace::Users, Step::Part(part)) => Request::WriteUsers { shard, command: UserCommand::Restore(part) },
-        (Keyspace::Users, Step::End(end)) => Request::WriteUsers { shard, command: UserCommand::RestoreDone(end) },
-        (Keyspace::Items, Step::Part(part)) => Request::WriteItems { shard, command: ItemCommand::Restore(part) },
-        (Keyspace::Items, Step::End(end)) => Request::WriteItems { shard, command: ItemCommand::RestoreDone(end) },
+        (Keyspace::Users, ShardRestoreStep::Chunk(part)) => {
+            ShardRequest::WriteUsers { shard, command: UserCommand::Restore(part) }
+        }
+        (Keyspace::Users, ShardRestoreStep::End(end)) => {
+            ShardRequest::WriteUsers { shard, command: UserCommand::RestoreDone(end) }
+        }
+        (Keyspace::Items, ShardRestoreStep::Chunk(part)) => {
+            ShardRequest::WriteItems { shard, command: ItemCommand::Restore(part) }
+        }
+        (Keyspace::Items, ShardRestoreStep::End(end)) => {
+            ShardRequest::WriteItems { shard, command: ItemCommand::RestoreDone(end) }
+        }
     }
 }
 
-fn answer(shard: ShardId, backup: BackupId, outcome: RestoreOutcome) -> Result<Standing> {
+fn to_restore_status(shard: ShardId, backup: BackupId, outcome: RestoreOutcome) -> Result<RestoreStatus> {
     let refuse = |kind, message: String| Err(Error::new(kind, format!("shard {shard} {message}")));
     match outcome {
-        RestoreOutcome::Next(next) => Ok(Standing::Restoring(backup, next)),
-        RestoreOutcome::Whole => Ok(Standing::Restored(backup)),
+        RestoreOutcome::NextChunk(next) => Ok(RestoreStatus::Restoring(backup, next)),
+        RestoreOutcome::Complete => Ok(RestoreStatus::Restored(backup)),
         RestoreOutcome::NotEmpty => refuse(
-            Kind::Conflict,
+            ErrorKind::Conflict,
             "has data of its own, and a restore never overwrites: restore into a new, empty cluster".to_owned(),
         ),
         RestoreOutcome::OtherBackup => refuse(
-            Kind::Conflict,
+            ErrorKind::Conflict,
             "is being restored from another backup: finish that one, or start a new, empty cluster".to_owned(),
         ),
-        RestoreOutcome::OutOfOrder(next) => refuse(Kind::Conflict, format!("expects part {next} of the backup next")),
-        RestoreOutcome::Damaged(place) => refuse(
-            Kind::Corrupt,
+        RestoreOutcome::OutOfOrder(next) => {
+            refuse(ErrorKind::Conflict, format!("expects part {next} of the backup next"))
+        }
+        RestoreOutcome::CorruptRecord(place) => refuse(
+            ErrorKind::Corrupt,
             format!(
                 "refused a part: its record {place} is damaged or does not belong to this shard under this placement key"
             ),
         ),
         RestoreOutcome::WrongDigest => refuse(
-            Kind::Corrupt,
+            ErrorKind::Corrupt,
             "does not match the backup after receiving all its parts, and stays closed: start a new, empty cluster"
                 .to_owned(),
         ),

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use docent_types::{Error, Result};
 
 /// The calls that are open to pages; `*` is one segment. None may write or administer.
-const QUERIES: &[(&str, &str)] = &[
+const ALLOWED_ROUTES: &[(&str, &str)] = &[
     ("GET", "/v1/users/*/recommendations"),
     ("GET", "/v1/items/*/similar"),
     ("GET", "/v1/popular"),
@@ -23,18 +23,19 @@ pub(crate) fn allowed_origin(origins: &[String], request: &Request) -> Option<He
         &Method::OPTIONS => request.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD)?.to_str().ok()?,
         method => method.as_str(),
     };
-    let is_query = QUERIES.iter().any(|(open, pattern)| *open == method && fits(pattern, request.uri().path()));
+    let is_query =
+        ALLOWED_ROUTES.iter().any(|(open, pattern)| *open == method && path_matches(pattern, request.uri().path()));
     is_query.then(|| origin.clone())
 }
 
-fn fits(pattern: &str, path: &str) -> bool {
+fn path_matches(pattern: &str, path: &str) -> bool {
     let mut segments = path.split('/');
     pattern.split('/').all(|wanted| segments.next().is_some_and(|segment| wanted == "*" || wanted == segment))
         && segments.next().is_none()
 }
 
-/// The answer to an allowed preflight. `GET` and `POST` need no `Access-Control-Allow-Methods`.
-pub(crate) fn preflight() -> Response {
+/// The answer to an allowed preflight. `GET` and `POST` need no `RegisterAccess-Control-Allow-Methods`.
+pub(crate) fn preflight_response() -> Response {
     let headers = [
         (header::ACCESS_CONTROL_ALLOW_HEADERS, "content-type, content-encoding"),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
@@ -43,7 +44,7 @@ pub(crate) fn preflight() -> Response {
 }
 
 /// Lets the allowed origin read an answer, and keeps caches from giving one origin's answer to another.
-pub(crate) fn mark(headers: &mut HeaderMap, allowed: Option<HeaderValue>) {
+pub(crate) fn add_response_headers(headers: &mut HeaderMap, allowed: Option<HeaderValue>) {
     headers.append(header::VARY, header::ORIGIN.into());
     if let Some(origin) = allowed {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -52,7 +53,7 @@ pub(crate) fn mark(headers: &mut HeaderMap, allowed: Option<HeaderValue>) {
 }
 
 /// Refuses entries that no browser sends, and `*` and `null`, which stand for any page.
-pub(crate) fn validate(origin: &str) -> Result<()> {
+pub(crate) fn validate_origin(origin: &str) -> Result<()> {
     let as_sent = origin.parse::<Uri>().ok().and_then(|uri| {
         let (scheme, host) = (uri.scheme_str()?, uri.host()?.to_ascii_lowercase());
         Some(match (scheme, uri.port_u16()) {

@@ -4,17 +4,17 @@
 //! about a hundred in a map. Counting only the bytes that arrive would let a few small compressed requests take
 //! gigabytes. The fuzz target `request` checks these estimates against what decoding really allocates.
 
-use crate::exchange::Turn;
+use crate::connection_handler::RequestResources;
 use crate::gzip::messages::{PREFIX_BYTES, message_bytes};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::BytesMut;
-use docent_proto::convert::error::status;
+use docent_proto::convert::error::to_status;
 use docent_proto::decoded_size::RequestLayout;
-use docent_runtime::threads::aside;
-use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_runtime::threads::block_in_place_if;
+use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
@@ -34,12 +34,12 @@ const EXPONENT_BYTES: usize = 12;
 
 /// The largest decoded gRPC request. 10,000 items with 64 attributes and 64 categories each take about 90 MiB. JSON
 /// needs no such limit, because its lists are cut off while they are read.
-const GRPC_DECODED_BYTES_MAX: usize = 128 << 20;
+const MAX_GRPC_DECODED_BYTES: usize = 128 << 20;
 /// Walking a longer message takes long enough for other requests to notice.
 const LONG_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Estimates the bytes that a JSON body takes once it is decoded, in one pass and without allocating.
-pub fn of_json(body: &[u8]) -> usize {
+pub fn estimate_json(body: &[u8]) -> usize {
     let mut bytes = body.len();
     let mut longest_string = 0;
     let mut rest = body;
@@ -73,15 +73,15 @@ fn string_length(text: &[u8]) -> usize {
 
 /// Middleware that holds back a call of `docent.v1` until there is memory to decode its request.
 pub(crate) async fn reserve_for_grpc(request: Request, next: Next) -> Response {
-    let layout = RequestLayout::of_method(request.uri().path());
-    let (Some(layout), Some(turn)) = (layout, request.extensions().get::<Arc<Turn>>().cloned()) else {
+    let layout = RequestLayout::for_method(request.uri().path());
+    let (Some(layout), Some(turn)) = (layout, request.extensions().get::<Arc<RequestResources>>().cloned()) else {
         return next.run(request).await;
     };
     let (head, body) = request.into_parts();
     let body = match read_messages(body).await {
         Ok(messages) => {
-            if let Err(error) = reserve(&turn, layout, &messages).await {
-                return status(error).into_http();
+            if let Err(error) = reserve_for_messages(&turn, layout, &messages).await {
+                return to_status(error).into_http();
             }
             Body::from(messages.freeze())
         }
@@ -94,7 +94,7 @@ pub(crate) async fn reserve_for_grpc(request: Request, next: Next) -> Response {
 /// Reads a body to its end: no method takes a stream. Reading stops early at a message that is announced as too large,
 /// which the gRPC library then refuses.
 async fn read_messages(body: Body) -> Result<BytesMut, axum::Error> {
-    let bytes_max = PREFIX_BYTES + REQUEST_BYTES_MAX;
+    let bytes_max = PREFIX_BYTES + MAX_REQUEST_BYTES;
     let mut chunks = body.into_data_stream();
     let mut messages = BytesMut::new();
     while let Some(chunk) = chunks.next().await {
@@ -103,24 +103,24 @@ async fn read_messages(body: Body) -> Result<BytesMut, axum::Error> {
             break;
         }
         if messages.len() > bytes_max {
-            return Err(axum::Error::new(status(Error::invalid("message", "this method takes one message"))));
+            return Err(axum::Error::new(to_status(Error::invalid("message", "this method takes one message"))));
         }
     }
     Ok(messages)
 }
 
-async fn reserve(turn: &Turn, layout: RequestLayout, mut messages: &[u8]) -> Result<()> {
+async fn reserve_for_messages(turn: &RequestResources, layout: RequestLayout, mut messages: &[u8]) -> Result<()> {
     // The gRPC library decodes and drops any message after the first, so those count too.
-    let decoded_bytes = aside(messages.len() > LONG_MESSAGE_BYTES, || {
+    let decoded_bytes = block_in_place_if(messages.len() > LONG_MESSAGE_BYTES, || {
         let mut bytes = 0;
         while let Some(message) = message_bytes(messages).and_then(|length| messages.split_off(..length)) {
             bytes += layout.decoded_bytes(&message[PREFIX_BYTES..]);
         }
         bytes
     });
-    if decoded_bytes > GRPC_DECODED_BYTES_MAX {
+    if decoded_bytes > MAX_GRPC_DECODED_BYTES {
         let message = format!(
-            "the message has so many entries that it would take more than {GRPC_DECODED_BYTES_MAX} bytes once decoded; \
+            "the message has so many entries that it would take more than {MAX_GRPC_DECODED_BYTES} bytes once decoded; \
              send smaller batches"
         );
         return Err(Error::invalid("message", message));
@@ -136,6 +136,6 @@ mod tests {
     fn only_structure_outside_of_strings_adds_to_the_estimate() {
         let body = br#"{"a\":{e":1e9}"#;
         let structure = OBJECT_BYTES + STRING_BYTES + ENTRY_BYTES + EXPONENT_BYTES;
-        assert_eq!(of_json(body), body.len() + structure + 6 * QUOTED_STRING_FACTOR);
+        assert_eq!(estimate_json(body), body.len() + structure + 6 * QUOTED_STRING_FACTOR);
     }
 }

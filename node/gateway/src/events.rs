@@ -2,29 +2,29 @@
 //! them. Each event has its own outcome; one that is not kept leaves nothing behind.
 
 use crate::batch;
-use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
-use crate::ids::Ids;
-use crate::merge::protocol::{self, CONCURRENT_OPERATIONS, REDIRECTS_MAX, too_many_redirects, waiting_for_merge};
-use crate::route::Repeat;
-use crate::warnings::{Doubts, Warning};
-use docent_proto::internal::shard::{Request, Response};
+use crate::id_generator::IdGenerator;
+use crate::merge::protocol::{self, CONCURRENT_OPERATIONS, MAX_REDIRECTS, too_many_redirects, waiting_for_merge};
+use crate::metadata_view::MetadataView;
+use crate::router::RetryPolicy;
+use crate::warnings::{EventWarning, FlaggedEvents};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::MergeLink;
-use docent_types::sabotage::{Bug, is};
-use docent_types::{Error, EventId, ItemId, Kind, Position, Result, ShardId, TenantId, UserId};
+use docent_types::sabotage::{Bug, is_active};
+use docent_types::{Error, ErrorKind, EventId, ItemId, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum time a response waits for the stubs of new items.
-const ENSURE_WAIT_MAX: Duration = Duration::from_secs(1);
+const MAX_STUB_CREATION_WAIT: Duration = Duration::from_secs(1);
 
 /// An event as a client sends it: what may be left out is `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Draft {
+pub struct EventInput {
     /// Made by the gateway when absent; a repeat cannot be recognised then.
     pub event_id: Option<String>,
     pub user_id: String,
@@ -50,22 +50,22 @@ pub struct Draft {
 /// The result of ingesting one event, as reported to the client.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventResult {
-    pub outcome: Outcome,
+    pub outcome: IngestOutcome,
     /// The shard and log index at which the outcome was decided.
-    pub position: Option<Position>,
+    pub log_position: Option<LogPosition>,
 }
 
 /// The result of ingesting a batch.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ingested {
+pub struct IngestResponse {
     /// One an event, in order.
     pub results: Vec<EventResult>,
     /// Warnings about events that were stored.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<EventWarning>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub enum IngestOutcome {
     /// Durable on a quorum, counted once.
     Accepted,
     /// Was there already under its id.
@@ -80,51 +80,51 @@ pub enum Outcome {
     Unknown(Error),
 }
 
-impl Outcome {
+impl IngestOutcome {
     /// The name on the wire and in JSON.
     pub fn name(&self) -> &'static str {
         match self {
-            Outcome::Accepted => "accepted",
-            Outcome::Duplicate => "duplicate",
-            Outcome::NotCollected => "not_collected",
-            Outcome::Erased => "erased",
-            Outcome::Rejected(_) => "rejected",
-            Outcome::Unknown(_) => "unknown",
+            IngestOutcome::Accepted => "accepted",
+            IngestOutcome::Duplicate => "duplicate",
+            IngestOutcome::NotCollected => "not_collected",
+            IngestOutcome::Erased => "erased",
+            IngestOutcome::Rejected(_) => "rejected",
+            IngestOutcome::Unknown(_) => "unknown",
         }
     }
 
     /// The error of a rejected or unknown outcome.
     pub fn error(&self) -> Option<&Error> {
         match self {
-            Outcome::Rejected(error) | Outcome::Unknown(error) => Some(error),
+            IngestOutcome::Rejected(error) | IngestOutcome::Unknown(error) => Some(error),
             _ => None,
         }
     }
 
-    fn of(error: Error) -> Outcome {
-        if error.kind == Kind::Unknown { Outcome::Unknown(error) } else { Outcome::Rejected(error) }
+    fn from_error(error: Error) -> IngestOutcome {
+        if error.kind == ErrorKind::Unknown { IngestOutcome::Unknown(error) } else { IngestOutcome::Rejected(error) }
     }
 }
 
-impl From<EventOutcome> for Outcome {
-    fn from(outcome: EventOutcome) -> Outcome {
+impl From<EventOutcome> for IngestOutcome {
+    fn from(outcome: EventOutcome) -> IngestOutcome {
         match outcome {
-            EventOutcome::Accepted => Outcome::Accepted,
-            EventOutcome::Duplicate | EventOutcome::Differs => Outcome::Duplicate,
-            EventOutcome::NotCollected => Outcome::NotCollected,
-            EventOutcome::Erased => Outcome::Erased,
+            EventOutcome::Accepted => IngestOutcome::Accepted,
+            EventOutcome::Duplicate | EventOutcome::ValueDiffers => IngestOutcome::Duplicate,
+            EventOutcome::NotCollected => IngestOutcome::NotCollected,
+            EventOutcome::Erased => IngestOutcome::Erased,
             // `Gateway::append` sends these again.
-            EventOutcome::Alias(_) | EventOutcome::MergePending => Outcome::Rejected(too_many_redirects()),
-            EventOutcome::Rejected(error) => Outcome::Rejected(error),
+            EventOutcome::Alias(_) | EventOutcome::MergePending => IngestOutcome::Rejected(too_many_redirects()),
+            EventOutcome::Rejected(error) => IngestOutcome::Rejected(error),
         }
     }
 }
 
-impl Draft {
+impl EventInput {
     /// The event, checked. `now_ms` is this node's clock.
-    fn complete(self, ids: &Ids, now_ms: i64) -> Result<Event> {
+    fn into_event(self, ids: &IdGenerator, now_ms: i64) -> Result<Event> {
         let event = Event {
-            event_id: EventId::new(self.event_id.unwrap_or_else(|| ids.next()))?,
+            event_id: EventId::new(self.event_id.unwrap_or_else(|| ids.next_id()))?,
             user_id: UserId::new(self.user_id)?,
             item_id: ItemId::new(self.item_id)?,
             event_type: self.event_type.map_or_else(|| "view".into(), Into::into),
@@ -143,49 +143,49 @@ impl Draft {
 
 /// The ingestion mode of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Intake {
-    New,
+enum IngestMode {
+    Append,
     /// New, or with a corrected value.
-    Correcting,
+    Replace,
     /// Of an export.
-    Export,
+    FromExport,
 }
 
 /// Parameters shared by all writes of a batch.
 #[derive(Clone, Copy)]
-struct Writing {
-    intake: Intake,
+struct IngestParams {
+    mode: IngestMode,
     /// This node's clock.
     received_ms: i64,
 }
 
 /// Events of a batch on their way, each with its place in the client's order.
-type Placed = Vec<(usize, Event)>;
+type IndexedEvents = Vec<(usize, Event)>;
 /// Outcomes by place.
-type Settled = Vec<(usize, EventResult)>;
+type IndexedResults = Vec<(usize, EventResult)>;
 
 /// The same error for each of `places`, each naming its own.
-fn all_as(places: &[usize], error: &Error) -> Settled {
+fn fail_all(places: &[usize], error: &Error) -> IndexedResults {
     let result = |place: usize| EventResult {
-        outcome: Outcome::of(error.clone().at(&format!("events[{place}]"))),
-        position: None,
+        outcome: IngestOutcome::from_error(error.clone().with_field_prefix(&format!("events[{place}]"))),
+        log_position: None,
     };
     places.iter().map(|place| (*place, result(*place))).collect()
 }
 
 /// Converts the outcome that a shard gave the event at `place`.
-fn settled(place: usize, outcome: EventOutcome, position: Position) -> (usize, EventResult) {
-    let outcome = match Outcome::from(outcome) {
-        Outcome::Rejected(error) => Outcome::Rejected(error.at(&format!("events[{place}]"))),
+fn to_indexed_result(place: usize, outcome: EventOutcome, position: LogPosition) -> (usize, EventResult) {
+    let outcome = match IngestOutcome::from(outcome) {
+        IngestOutcome::Rejected(error) => IngestOutcome::Rejected(error.with_field_prefix(&format!("events[{place}]"))),
         other => other,
     };
-    (place, EventResult { outcome, position: Some(position) })
+    (place, EventResult { outcome, log_position: Some(position) })
 }
 
 /// An event that has no final outcome yet.
-struct UnsettledEvent {
+struct PendingEvent {
     /// Its index in the client's batch.
-    place: usize,
+    batch_index: usize,
     /// The event as the client sent it.
     event: Event,
     route: EventRoute,
@@ -205,15 +205,15 @@ enum EventRoute {
 
 /// The result of sending events to their shards once.
 #[derive(Default)]
-struct RoundResult {
-    settled: Settled,
-    unsettled: Vec<UnsettledEvent>,
+struct AppendRoundResult {
+    finished: IndexedResults,
+    pending: Vec<PendingEvent>,
 }
 
-impl RoundResult {
-    fn extend(&mut self, other: RoundResult) {
-        self.settled.extend(other.settled);
-        self.unsettled.extend(other.unsettled);
+impl AppendRoundResult {
+    fn extend(&mut self, other: AppendRoundResult) {
+        self.finished.extend(other.finished);
+        self.pending.extend(other.pending);
     }
 }
 
@@ -222,8 +222,8 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` for more than 10,000 events. `Overloaded` or `Unavailable` when that is what happened to every event: nothing was done.
-    pub async fn ingest(&self, drafts: Vec<Draft>, replaces: bool) -> Result<Ingested> {
-        let intake = if replaces { Intake::Correcting } else { Intake::New };
+    pub async fn ingest_events(&self, drafts: Vec<EventInput>, replaces: bool) -> Result<IngestResponse> {
+        let intake = if replaces { IngestMode::Replace } else { IngestMode::Append };
         self.admit_write("ingest_events", self.ingest_admitted(drafts, intake)).await
     }
 
@@ -231,33 +231,33 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::ingest`].
-    pub async fn import_events(&self, drafts: Vec<Draft>) -> Result<Ingested> {
-        self.admit_write("import_events", self.ingest_admitted(drafts, Intake::Export)).await
+    pub async fn import_events(&self, drafts: Vec<EventInput>) -> Result<IngestResponse> {
+        self.admit_write("import_events", self.ingest_admitted(drafts, IngestMode::FromExport)).await
     }
 
-    async fn ingest_admitted(&self, drafts: Vec<Draft>, intake: Intake) -> Result<Ingested> {
-        batch::check("events", drafts.len())?;
-        let view = self.view()?;
+    async fn ingest_admitted(&self, drafts: Vec<EventInput>, intake: IngestMode) -> Result<IngestResponse> {
+        batch::check_size("events", drafts.len())?;
+        let view = self.metadata_view()?;
         let deadline = self.write_deadline();
         let mut results: Vec<Option<EventResult>> = vec![None; drafts.len()];
-        let now_ms = self.shared.clock.now_ms();
-        let mut valid: Placed = Vec::with_capacity(drafts.len());
+        let now_ms = self.inner.clock.now_ms();
+        let mut valid: IndexedEvents = Vec::with_capacity(drafts.len());
         for (place, draft) in drafts.into_iter().enumerate() {
-            match draft.complete(&self.shared.ids, now_ms) {
+            match draft.into_event(&self.inner.id_generator, now_ms) {
                 Ok(event) => valid.push((place, event)),
                 Err(error) => {
-                    let outcome = Outcome::Rejected(error.at(&format!("events[{place}]")));
-                    results[place] = Some(EventResult { outcome, position: None });
+                    let outcome = IngestOutcome::Rejected(error.with_field_prefix(&format!("events[{place}]")));
+                    results[place] = Some(EventResult { outcome, log_position: None });
                 }
             }
         }
-        let doubts = Doubts::of(&view.catalog.schema, &valid);
-        doubts.undeclared().for_each(|name| self.shared.hits.note_type(name));
-        let unknown = self.new_items(&valid);
-        if intake == Intake::Export && !unknown.is_empty() {
+        let doubts = FlaggedEvents::from_events(&view.cluster_metadata.schema, &valid);
+        doubts.undeclared_types().for_each(|name| self.inner.recent_alerts.record_undeclared_type(name));
+        let unknown = self.find_new_items(&valid);
+        if intake == IngestMode::FromExport && !unknown.is_empty() {
             // An item that the export does not have was deleted there. Remembered before its first count can make it a stub.
             let item_ids = unknown.values().cloned().collect();
-            self.ensure_items(&view, item_ids, deadline, |tenant, item_ids| ItemCommand::EnsureDeleted {
+            self.register_items(&view, item_ids, deadline, |tenant, item_ids| ItemCommand::CreateTombstones {
                 tenant,
                 item_ids,
             })
@@ -265,57 +265,63 @@ impl Gateway {
         }
         let sample = valid.last().map(|(place, event)| (*place, event.user_id.clone()));
         let mut new = BTreeSet::new();
-        for (place, result) in self.append(&view, valid, Writing { intake, received_ms: now_ms }, deadline).await? {
-            if result.outcome == Outcome::Accepted && intake != Intake::Export {
+        for (place, result) in
+            self.append_events(&view, valid, IngestParams { mode: intake, received_ms: now_ms }, deadline).await?
+        {
+            if result.outcome == IngestOutcome::Accepted && intake != IngestMode::FromExport {
                 new.extend(unknown.get(&place).cloned());
             }
             results[place] = Some(result);
         }
         if !new.is_empty() {
-            let by = deadline.at_most(ENSURE_WAIT_MAX);
-            let ensured =
-                self.ensure_items(&view, new, by, |tenant, item_ids| ItemCommand::Ensure { tenant, item_ids }).await;
+            let by = deadline.at_most(MAX_STUB_CREATION_WAIT);
+            let ensured = self
+                .register_items(&view, new, by, |tenant, item_ids| ItemCommand::CreateStubs { tenant, item_ids })
+                .await;
             // No event waits for an item shard without a leader: the item comes with its first count.
             ensured.unwrap_or_else(|error| tracing::debug!(%error, "new items wait for their first count"));
         }
         let results: Vec<EventResult> = results
             .into_iter()
-            .map(|result| result.ok_or_else(|| Error::new(Kind::Internal, "an event of the batch was lost on its way")))
+            .map(|result| {
+                result.ok_or_else(|| Error::new(ErrorKind::Internal, "an event of the batch was lost on its way"))
+            })
             .collect::<Result<_>>()?;
         results.iter().for_each(|result| {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1)
         });
-        if let Some((_, user_id)) = sample.filter(|(place, _)| results[*place].outcome == Outcome::Accepted) {
-            self.shared.freshness.events.offer(user_id);
+        if let Some((_, user_id)) = sample.filter(|(place, _)| results[*place].outcome == IngestOutcome::Accepted) {
+            self.inner.freshness.events.offer(user_id);
         }
-        let warnings = doubts.warnings(&view.catalog.schema, &results);
-        refused_as_a_whole(&results).map_or(Ok(Ingested { results, warnings }), Err)
+        let warnings = doubts.to_warnings(&view.cluster_metadata.schema, &results);
+        whole_batch_error(&results).map_or(Ok(IngestResponse { results, warnings }), Err)
     }
 
     /// Items that this node has not seen before, by the places of their events.
-    fn new_items(&self, events: &Placed) -> BTreeMap<usize, ItemId> {
+    fn find_new_items(&self, events: &IndexedEvents) -> BTreeMap<usize, ItemId> {
         let items = events.iter().map(|(_, event)| &event.item_id);
-        let unknown = self.shared.known.unknown(items);
+        let unknown = self.inner.known_items.filter_unknown(items);
         let new = events.iter().filter(|(_, event)| unknown.contains(&event.item_id));
         new.map(|(place, event)| (*place, event.item_id.clone())).collect()
     }
 
     /// Has the item shards know these items, as `command` says.
-    async fn ensure_items(
+    async fn register_items(
         &self,
-        view: &CatalogView,
+        view: &MetadataView,
         item_ids: BTreeSet<ItemId>,
         deadline: Deadline,
         command: fn(TenantId, Vec<ItemId>) -> ItemCommand,
     ) -> Result<()> {
         let tenant = self.tenant();
-        let writes = view.by_item_shard(&tenant, item_ids, |id| id)?.into_iter().map(|(shard, item_ids)| {
+        let writes = view.group_by_item_shard(&tenant, item_ids, |id| id)?.into_iter().map(|(shard, item_ids)| {
             let tenant = tenant.clone();
             async move {
-                for item_ids in batch::split(item_ids) {
-                    let request = Request::WriteItems { shard, command: command(tenant.clone(), item_ids.clone()) };
-                    self.shared.route.leader(shard, &request, Repeat::Deduplicated, deadline).await?;
-                    self.shared.known.insert(&item_ids);
+                for item_ids in batch::split_into_proposals(item_ids) {
+                    let request =
+                        ShardRequest::WriteItems { shard, command: command(tenant.clone(), item_ids.clone()) };
+                    self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+                    self.inner.known_items.insert(&item_ids);
                 }
                 Ok(())
             }
@@ -325,42 +331,42 @@ impl Gateway {
 
     /// Writes events to their users' shards. Most events need one round. Those of aliases, of users who are being
     /// merged, and those that correct a stored value need more.
-    async fn append(
+    async fn append_events(
         &self,
-        view: &CatalogView,
-        events: Placed,
-        writing: Writing,
+        view: &MetadataView,
+        events: IndexedEvents,
+        writing: IngestParams,
         deadline: Deadline,
-    ) -> Result<Settled> {
-        let mut settled = Settled::with_capacity(events.len());
+    ) -> Result<IndexedResults> {
+        let mut settled = IndexedResults::with_capacity(events.len());
         let mut round_result = self.append_round(view, events, Vec::new(), writing, 0, deadline).await?;
-        for round in 1..=REDIRECTS_MAX {
-            settled.append(&mut round_result.settled);
-            if round_result.unsettled.is_empty() {
+        for round in 1..=MAX_REDIRECTS {
+            settled.append(&mut round_result.finished);
+            if round_result.pending.is_empty() {
                 return Ok(settled);
             }
-            let blocked_users = self.finish_blocking_merges(&round_result.unsettled, deadline).await;
-            let mut direct = Placed::new();
+            let blocked_users = self.finish_blocking_merges(&round_result.pending, deadline).await;
+            let mut direct = IndexedEvents::new();
             let mut forwarded = Vec::new();
-            for unsettled in round_result.unsettled {
+            for unsettled in round_result.pending {
                 if let Some(error) = blocked_users.get(&unsettled.event.user_id) {
-                    settled.extend(all_as(&[unsettled.place], error));
+                    settled.extend(fail_all(&[unsettled.batch_index], error));
                 } else if matches!(unsettled.route, EventRoute::Forwarded(_)) {
                     forwarded.push(unsettled);
                 } else {
-                    direct.push((unsettled.place, unsettled.event));
+                    direct.push((unsettled.batch_index, unsettled.event));
                 }
             }
             round_result = self.append_round(view, direct, forwarded, writing, round, deadline).await?;
         }
-        settled.append(&mut round_result.settled);
-        let places: Vec<usize> = round_result.unsettled.iter().map(|unsettled| unsettled.place).collect();
-        settled.extend(all_as(&places, &too_many_redirects()));
+        settled.append(&mut round_result.finished);
+        let places: Vec<usize> = round_result.pending.iter().map(|unsettled| unsettled.batch_index).collect();
+        settled.extend(fail_all(&places, &too_many_redirects()));
         Ok(settled)
     }
 
     /// Finishes the merges and erasures that events wait for. Returns the users for whom that failed.
-    async fn finish_blocking_merges(&self, events: &[UnsettledEvent], deadline: Deadline) -> BTreeMap<UserId, Error> {
+    async fn finish_blocking_merges(&self, events: &[PendingEvent], deadline: Deadline) -> BTreeMap<UserId, Error> {
         let mut waiting: BTreeMap<&UserId, Option<&MergeLink>> = BTreeMap::new();
         for unsettled in events {
             match &unsettled.route {
@@ -401,24 +407,29 @@ impl Gateway {
     /// Writes to all user shards at once.
     async fn append_round(
         &self,
-        view: &CatalogView,
-        direct: Placed,
-        forwarded: Vec<UnsettledEvent>,
-        writing: Writing,
+        view: &MetadataView,
+        direct: IndexedEvents,
+        forwarded: Vec<PendingEvent>,
+        writing: IngestParams,
         round: usize,
         deadline: Deadline,
-    ) -> Result<RoundResult> {
+    ) -> Result<AppendRoundResult> {
         let tenant = self.tenant();
-        let mut direct_by_shard: BTreeMap<ShardId, Placed> = BTreeMap::new();
+        let mut direct_by_shard: BTreeMap<ShardId, IndexedEvents> = BTreeMap::new();
         for (place, event) in direct {
             direct_by_shard.entry(view.user_shard(&tenant, &event.user_id)?).or_default().push((place, event));
         }
         let mut forwarded_by_shard: BTreeMap<ShardId, Vec<ForwardedEvent>> = BTreeMap::new();
-        for UnsettledEvent { place, event, route } in forwarded {
+        for PendingEvent { batch_index: place, event, route } in forwarded {
             let EventRoute::Forwarded(link) = route else { continue };
             let moved = protocol::moved_event(event.clone(), &link.account)?;
             let shard = view.user_shard(&tenant, &link.account)?;
-            forwarded_by_shard.entry(shard).or_default().push(ForwardedEvent { place, original: event, moved, link });
+            forwarded_by_shard.entry(shard).or_default().push(ForwardedEvent {
+                batch_index: place,
+                original: event,
+                moved,
+                link,
+            });
         }
 
         let direct_writes = direct_by_shard
@@ -428,7 +439,7 @@ impl Gateway {
             .into_iter()
             .map(|(shard, events)| self.append_forwarded(shard, events, writing, deadline));
         let (direct_results, forwarded_results) = futures::join!(join_all(direct_writes), join_all(forwarded_writes));
-        let mut result = RoundResult::default();
+        let mut result = AppendRoundResult::default();
         for shard_result in direct_results.into_iter().chain(forwarded_results) {
             result.extend(shard_result);
         }
@@ -440,41 +451,41 @@ impl Gateway {
     async fn append_direct(
         &self,
         shard: ShardId,
-        events: Placed,
-        writing: Writing,
+        events: IndexedEvents,
+        writing: IngestParams,
         round: usize,
         deadline: Deadline,
-    ) -> RoundResult {
+    ) -> AppendRoundResult {
         let (places, events): (Vec<usize>, Vec<Event>) = events.into_iter().unzip();
         let mut remaining_places = places.as_slice();
-        let mut result = RoundResult::default();
-        for events in batch::split(events) {
+        let mut result = AppendRoundResult::default();
+        for events in batch::split_into_proposals(events) {
             let (places, rest) = remaining_places.split_at(events.len());
             remaining_places = rest;
             let command = self.append_command(writing, round == 0, events, Vec::new());
-            let request = Request::WriteUsers { shard, command };
+            let request = ShardRequest::WriteUsers { shard, command };
             let (position, outcomes) = match self.write_events(shard, &request, deadline).await {
-                Ok(Response::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
+                Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
                     if outcomes.len() == places.len() =>
                 {
                     (position, outcomes)
                 }
                 other => {
-                    result.settled.extend(all_as(places, &append_error(shard, other)));
+                    result.finished.extend(fail_all(places, &append_error(shard, other)));
                     continue;
                 }
             };
-            for ((&place, event), outcome) in places.iter().zip(events_of(&request)).zip(outcomes) {
+            for ((&place, event), outcome) in places.iter().zip(proposed_events(&request)).zip(outcomes) {
                 let route = match outcome {
                     EventOutcome::Alias(link) => EventRoute::Forwarded(Box::new(link)),
                     EventOutcome::MergePending => EventRoute::AfterMerge,
-                    EventOutcome::Differs if writing.intake == Intake::Correcting => EventRoute::Direct,
+                    EventOutcome::ValueDiffers if writing.mode == IngestMode::Replace => EventRoute::Direct,
                     outcome => {
-                        result.settled.push(settled(place, outcome, position));
+                        result.finished.push(to_indexed_result(place, outcome, position));
                         continue;
                     }
                 };
-                result.unsettled.push(UnsettledEvent { place, event: event.clone(), route });
+                result.pending.push(PendingEvent { batch_index: place, event: event.clone(), route });
             }
         }
         result
@@ -485,35 +496,38 @@ impl Gateway {
         &self,
         shard: ShardId,
         events: Vec<ForwardedEvent>,
-        writing: Writing,
+        writing: IngestParams,
         deadline: Deadline,
-    ) -> RoundResult {
-        let mut result = RoundResult::default();
-        for events in batch::split(events) {
-            let places: Vec<usize> = events.iter().map(|event| event.place).collect();
+    ) -> AppendRoundResult {
+        let mut result = AppendRoundResult::default();
+        for events in batch::split_into_proposals(events) {
+            let places: Vec<usize> = events.iter().map(|event| event.batch_index).collect();
             let moved = events.iter().map(|event| event.moved.clone()).collect();
             let links_by_id: BTreeMap<u64, &MergeLink> =
                 events.iter().map(|event| (event.link.merge_id, &*event.link)).collect();
             let links: Vec<MergeLink> = links_by_id.into_values().cloned().collect();
             let command = self.append_command(writing, false, moved, links.clone());
 
-            match self.write_events(shard, &Request::WriteUsers { shard, command }, deadline).await {
-                Ok(Response::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
+            match self.write_events(shard, &ShardRequest::WriteUsers { shard, command }, deadline).await {
+                Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
                     if outcomes.len() == places.len() =>
                 {
                     let outcomes = places.into_iter().zip(outcomes);
-                    result.settled.extend(outcomes.map(|(place, outcome)| settled(place, outcome, position)));
+                    result
+                        .finished
+                        .extend(outcomes.map(|(place, outcome)| to_indexed_result(place, outcome, position)));
                 }
-                Ok(Response::WroteUsers { outcome: UserOutcome::LinksEnded(ended), .. }) => {
-                    let ended: BTreeSet<u64> = batch::at(&links, &ended).iter().map(|link| link.merge_id).collect();
-                    for ForwardedEvent { place, original, link, .. } in events {
+                Ok(ShardResponse::WroteUsers { outcome: UserOutcome::LinksEnded(ended), .. }) => {
+                    let ended: BTreeSet<u64> =
+                        batch::select_by_index(&links, &ended).iter().map(|link| link.merge_id).collect();
+                    for ForwardedEvent { batch_index: place, original, link, .. } in events {
                         let has_ended = ended.contains(&link.merge_id);
                         let route =
                             if has_ended { EventRoute::AfterLinkEnds(link) } else { EventRoute::Forwarded(link) };
-                        result.unsettled.push(UnsettledEvent { place, event: original, route });
+                        result.pending.push(PendingEvent { batch_index: place, event: original, route });
                     }
                 }
-                other => result.settled.extend(all_as(&places, &append_error(shard, other))),
+                other => result.finished.extend(fail_all(&places, &append_error(shard, other))),
             }
         }
         result
@@ -524,16 +538,16 @@ impl Gateway {
     /// A correcting batch is first sent as a plain append, because few of its events need the more expensive command.
     fn append_command(
         &self,
-        writing: Writing,
+        writing: IngestParams,
         is_first_round: bool,
         events: Vec<Event>,
         links: Vec<MergeLink>,
     ) -> UserCommand {
         let tenant = self.tenant();
-        let is_correction = writing.intake == Intake::Correcting && !is_first_round;
+        let is_correction = writing.mode == IngestMode::Replace && !is_first_round;
         let mut command = if is_correction {
-            UserCommand::Correct { tenant, events }
-        } else if writing.intake == Intake::Export {
+            UserCommand::ReplaceEvents { tenant, events }
+        } else if writing.mode == IngestMode::FromExport {
             UserCommand::ImportEvents { tenant, events }
         } else {
             UserCommand::Append { tenant, events, received_ms: writing.received_ms }
@@ -542,21 +556,29 @@ impl Gateway {
             command = UserCommand::Forwarded { tenant: self.tenant(), links, command: Box::new(command) };
         }
         if is_correction {
-            command = UserCommand::Once { write: self.shared.ids.salt(), command: Box::new(command) };
+            command = UserCommand::Idempotent {
+                idempotency_key: self.inner.id_generator.next_u64(),
+                command: Box::new(command),
+            };
         }
         command
     }
 
     /// One proposal, which may be repeated because events are known by their ids.
-    async fn write_events(&self, shard: ShardId, request: &Request, deadline: Deadline) -> Result<Response> {
-        let renewed = is(Bug::UnknownRetriedWithNewId).then(|| renewed(request, &self.shared.ids));
+    async fn write_events(&self, shard: ShardId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let renewed =
+            is_active(Bug::UnknownRetriedWithNewId).then(|| with_new_event_ids(request, &self.inner.id_generator));
         let Some(renewed) = renewed else {
-            return self.shared.route.leader(shard, request, Repeat::Deduplicated, deadline).await;
+            return self.inner.router.call_leader(shard, request, RetryPolicy::Deduplicated, deadline).await;
         };
-        match self.shared.route.leader(shard, request, Repeat::Never, deadline.at_most(deadline.remaining() / 2)).await
+        match self
+            .inner
+            .router
+            .call_leader(shard, request, RetryPolicy::Never, deadline.at_most(deadline.remaining() / 2))
+            .await
         {
-            Err(error) if error.kind == Kind::Unknown => {
-                self.shared.route.leader(shard, &renewed, Repeat::Deduplicated, deadline).await
+            Err(error) if error.kind == ErrorKind::Unknown => {
+                self.inner.router.call_leader(shard, &renewed, RetryPolicy::Deduplicated, deadline).await
             }
             outcome => outcome,
         }
@@ -566,7 +588,7 @@ impl Gateway {
 /// An event that came under an alias. It is serializable so that [`batch::split`] can measure it.
 #[derive(serde::Serialize)]
 struct ForwardedEvent {
-    place: usize,
+    batch_index: usize,
     /// The event as the client sent it.
     #[serde(skip)]
     original: Event,
@@ -576,38 +598,42 @@ struct ForwardedEvent {
 }
 
 /// Returns the error for events whose proposal did not give each of them an outcome.
-fn append_error(shard: ShardId, response: Result<Response>) -> Error {
+fn append_error(shard: ShardId, response: Result<ShardResponse>) -> Error {
     match response {
-        Ok(_) => Error::new(Kind::Unknown, format!("shard {shard} gave an answer that does not match its events")),
+        Ok(_) => Error::new(ErrorKind::Unknown, format!("shard {shard} gave an answer that does not match its events")),
         Err(error) => error,
     }
 }
 
 /// Returns the events of a proposal.
-fn events_of(request: &Request) -> &[Event] {
-    let Request::WriteUsers { command, .. } = request else { return &[] };
+fn proposed_events(request: &ShardRequest) -> &[Event] {
+    let ShardRequest::WriteUsers { command, .. } = request else { return &[] };
     match command.innermost() {
         UserCommand::Append { events, .. }
-        | UserCommand::Correct { events, .. }
+        | UserCommand::ReplaceEvents { events, .. }
         | UserCommand::ImportEvents { events, .. } => events,
         _ => &[],
     }
 }
 
 /// The same events under new ids, for [`Bug::UnknownRetriedWithNewId`].
-fn renewed(request: &Request, ids: &Ids) -> Request {
+fn with_new_event_ids(request: &ShardRequest, ids: &IdGenerator) -> ShardRequest {
     let mut renewed = request.clone();
-    if let Request::WriteUsers { command: UserCommand::Append { events, .. }, .. } = &mut renewed {
-        events.iter_mut().for_each(|event| event.event_id = EventId::new(ids.next()).unwrap_or(event.event_id.clone()));
+    if let ShardRequest::WriteUsers { command: UserCommand::Append { events, .. }, .. } = &mut renewed {
+        events
+            .iter_mut()
+            .for_each(|event| event.event_id = EventId::new(ids.next_id()).unwrap_or(event.event_id.clone()));
     }
     renewed
 }
 
 /// Returns an error for the whole request if every event met the same overload or missing leader, so that the client
 /// backs off.
-fn refused_as_a_whole(results: &[EventResult]) -> Option<Error> {
+fn whole_batch_error(results: &[EventResult]) -> Option<Error> {
     let kind = |result: &EventResult| match &result.outcome {
-        Outcome::Rejected(error) if matches!(error.kind, Kind::Overloaded | Kind::Unavailable) => Some(error.kind),
+        IngestOutcome::Rejected(error) if matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable) => {
+            Some(error.kind)
+        }
         _ => None,
     };
     let first = results.first()?;

@@ -3,14 +3,14 @@
 
 use crate::gateway::Gateway;
 use crate::snapshot::UserSnapshot;
-use docent_proto::internal::shard::{ExportPage, ExportWhat, SnapshotStep};
+use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
-use docent_types::query::{Answer, Degraded, Recommend, Source, Subject};
+use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::user::User;
-use docent_types::{Error, ItemId, Keyspace, Kind, Result, ShardId, UserId, codec};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A stream of pages.
-pub type Pages<T> = BoxStream<'static, Result<T>>;
+pub type PageStream<T> = BoxStream<'static, Result<T>>;
 
 /// The state of the user shards that an export reads. Item shards are always read as they are now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadAt {
+pub enum ExportReadPoint {
     /// Each shard as it is when its turn comes. A visitor who is merged meanwhile may be missed or seen twice.
     Latest,
     /// A snapshot that the export takes for itself.
@@ -49,20 +49,24 @@ pub struct RecommendationPage {
 }
 
 /// Users of one page of recommendations.
-const USERS_A_PAGE: usize = 256;
+const USERS_PER_PAGE: usize = 256;
 /// An answer inside an export may take this long: nobody waits for it in person.
-const ANSWER_DEADLINE_MS: u32 = 30_000;
+const RECOMMEND_DEADLINE_MS: u32 = 30_000;
 
 impl Gateway {
     /// Every kept event, or those of one import.
     ///
     /// # Errors
     /// `Overloaded` when too many exports are at work; in the stream, the shard's.
-    pub async fn export_events(&self, import: Option<u32>, at: ReadAt) -> Result<Pages<Vec<Event>>> {
-        let pages = self.export("export_events", Keyspace::Users, ExportWhat::Events { import }, at).await?;
+    pub async fn export_events(&self, import: Option<u32>, at: ExportReadPoint) -> Result<PageStream<Vec<Event>>> {
+        let pages = self.export_keyspace("export_events", Keyspace::Users, ExportKind::Events { import }, at).await?;
         Ok(pages
             .and_then(|page| {
-                std::future::ready(if let ExportPage::Events(events) = page { Ok(events) } else { Err(wrong_page()) })
+                std::future::ready(if let ExportPage::Events(events) = page {
+                    Ok(events)
+                } else {
+                    Err(unexpected_page_error())
+                })
             })
             .boxed())
     }
@@ -71,11 +75,15 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::export_events`].
-    pub async fn export_users(&self, at: ReadAt) -> Result<Pages<Vec<User>>> {
-        let pages = self.export("export_users", Keyspace::Users, ExportWhat::Users, at).await?;
+    pub async fn export_users(&self, at: ExportReadPoint) -> Result<PageStream<Vec<User>>> {
+        let pages = self.export_keyspace("export_users", Keyspace::Users, ExportKind::Users, at).await?;
         Ok(pages
             .and_then(|page| {
-                std::future::ready(if let ExportPage::Users(users) = page { Ok(users) } else { Err(wrong_page()) })
+                std::future::ready(if let ExportPage::Users(users) = page {
+                    Ok(users)
+                } else {
+                    Err(unexpected_page_error())
+                })
             })
             .boxed())
     }
@@ -84,11 +92,11 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::export_events`].
-    pub async fn export_erasures(&self, at: ReadAt) -> Result<Pages<Vec<ErasureMark>>> {
-        let pages = self.export("export_erasures", Keyspace::Users, ExportWhat::Erasures, at).await?;
+    pub async fn export_erasures(&self, at: ExportReadPoint) -> Result<PageStream<Vec<ErasureMark>>> {
+        let pages = self.export_keyspace("export_erasures", Keyspace::Users, ExportKind::Erasures, at).await?;
         let marks = pages.map(|page| match page? {
             ExportPage::Erasures(marks) => Ok(marks),
-            _ => Err(wrong_page()),
+            _ => Err(unexpected_page_error()),
         });
         Ok(marks.boxed())
     }
@@ -97,11 +105,16 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::export_events`].
-    pub async fn export_items(&self) -> Result<Pages<Vec<ItemState>>> {
-        let pages = self.export("export_items", Keyspace::Items, ExportWhat::Items, ReadAt::Latest).await?;
+    pub async fn export_items(&self) -> Result<PageStream<Vec<ItemState>>> {
+        let pages =
+            self.export_keyspace("export_items", Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest).await?;
         Ok(pages
             .and_then(|page| {
-                std::future::ready(if let ExportPage::Items(items) = page { Ok(items) } else { Err(wrong_page()) })
+                std::future::ready(if let ExportPage::Items(items) = page {
+                    Ok(items)
+                } else {
+                    Err(unexpected_page_error())
+                })
             })
             .boxed())
     }
@@ -110,13 +123,15 @@ impl Gateway {
     ///
     /// # Errors
     /// `NotFound` where no model is live; else as [`Gateway::export_events`].
-    pub async fn export_vectors(&self, keyspace: Keyspace, version: u64) -> Result<Pages<VectorPage>> {
+    pub async fn export_vectors(&self, keyspace: Keyspace, version: u64) -> Result<PageStream<VectorPage>> {
         let version = if version == 0 { self.live_version()? } else { version };
-        let pages = self.export("export_vectors", keyspace, ExportWhat::Vectors { version }, ReadAt::Latest).await?;
+        let pages = self
+            .export_keyspace("export_vectors", keyspace, ExportKind::Vectors { version }, ExportReadPoint::Latest)
+            .await?;
         let page = move |page| {
             std::future::ready(match page {
                 ExportPage::Vectors(vectors) => Ok(VectorPage { version, vectors }),
-                _ => Err(wrong_page()),
+                _ => Err(unexpected_page_error()),
             })
         };
         Ok(pages.and_then(page).boxed())
@@ -128,63 +143,70 @@ impl Gateway {
     /// # Errors
     /// `NotFound` where no model is live. In the stream: `Unavailable` for an answer that is less than whole, `Conflict` when another
     /// version went live meanwhile.
-    pub async fn export_recommendations(&self, n: u32) -> Result<Pages<RecommendationPage>> {
+    pub async fn export_recommendations(&self, n: u32) -> Result<PageStream<RecommendationPage>> {
         let version = self.live_version()?;
-        let pages = self.export("export_recommendations", Keyspace::Users, ExportWhat::UserIds, ReadAt::Latest).await?;
+        let pages = self
+            .export_keyspace("export_recommendations", Keyspace::Users, ExportKind::UserIds, ExportReadPoint::Latest)
+            .await?;
         let users = pages.map_ok(|page| match page {
             ExportPage::UserIds(users) => futures::stream::iter(users.into_iter().map(Ok)).boxed(),
-            _ => futures::stream::iter([Err(wrong_page())]).boxed(),
+            _ => futures::stream::iter([Err(unexpected_page_error())]).boxed(),
         });
         let gateway = self.clone();
         let answers = users.try_flatten().map(move |user| {
             let gateway = gateway.clone();
-            async move { gateway.export_answer(user?, n, version).await }
+            async move { gateway.recommend_for_export(user?, n, version).await }
         });
         let answers = answers.buffered(self.settings().export_concurrency.clamp(1, 256));
         let known = answers.try_filter_map(|answer| std::future::ready(Ok(answer)));
-        let pages = known.try_chunks(USERS_A_PAGE).map_err(|chunk| chunk.1);
+        let pages = known.try_chunks(USERS_PER_PAGE).map_err(|chunk| chunk.1);
         Ok(pages.map_ok(move |users| RecommendationPage { version, users }).boxed())
     }
 
-    async fn export_answer(&self, user_id: UserId, n: u32, version: u64) -> Result<Option<(UserId, Vec<ItemId>)>> {
-        let request = Recommend::new(Subject::User(user_id.clone())).top(n);
-        let answer = self.recommend_ids(&Recommend { deadline_ms: ANSWER_DEADLINE_MS, ..request }).await?;
+    async fn recommend_for_export(
+        &self,
+        user_id: UserId,
+        n: u32,
+        version: u64,
+    ) -> Result<Option<(UserId, Vec<ItemId>)>> {
+        let request = RecommendRequest::new(QuerySubject::User(user_id.clone())).with_page_size(n);
+        let answer = self.recommend_ids(&RecommendRequest { deadline_ms: RECOMMEND_DEADLINE_MS, ..request }).await?;
         if answer.model.version != version {
             let message = format!(
                 "version {} went live during the export of version {version}; export again",
                 answer.model.version
             );
-            return Err(Error::new(Kind::Conflict, message));
+            return Err(Error::new(ErrorKind::Conflict, message));
         }
-        is_whole(&answer)?;
-        let is_known = answer.items.iter().any(|item| item.source == Source::Model);
+        check_complete(&answer)?;
+        let is_known = answer.items.iter().any(|item| item.source == ItemSource::Model);
         let ids = answer.items.into_iter().map(|item| item.item_id).collect();
         Ok(is_known.then_some((user_id, ids)))
     }
 
     fn live_version(&self) -> Result<u64> {
-        match self.view()?.version() {
-            0 => Err(Error::new(Kind::NotFound, "no model is live; train one first")),
+        match self.metadata_view()?.model_version() {
+            0 => Err(Error::new(ErrorKind::NotFound, "no model is live; train one first")),
             version => Ok(version),
         }
     }
 
     /// The pages of every shard of a keyspace, in the shards' order.
-    async fn export(
+    async fn export_keyspace(
         &self,
         method: &'static str,
         keyspace: Keyspace,
-        what: ExportWhat,
-        at: ReadAt,
-    ) -> Result<Pages<ExportPage>> {
+        what: ExportKind,
+        at: ExportReadPoint,
+    ) -> Result<PageStream<ExportPage>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
-        let needs_own_snapshot = at == ReadAt::OwnSnapshot;
+        let needs_own_snapshot = at == ExportReadPoint::OwnSnapshot;
         let open = async {
-            let shards = self.view()?.shards(keyspace);
+            let shards = self.metadata_view()?.shards(keyspace);
             let snapshot = match at {
-                ReadAt::Latest => None,
-                ReadAt::OwnSnapshot => Some(self.take_snapshot().await?),
-                ReadAt::Snapshot(snapshot) => Some(snapshot),
+                ExportReadPoint::Latest => None,
+                ExportReadPoint::OwnSnapshot => Some(self.take_snapshot().await?),
+                ExportReadPoint::Snapshot(snapshot) => Some(snapshot),
             };
             Ok((shards, snapshot.map(Arc::new)))
         };
@@ -201,16 +223,16 @@ impl Gateway {
         let gateway = self.clone();
         let shard_streams = futures::stream::iter(shards)
             .then(move |shard| gateway.clone().export_shard(shard, what, snapshot.clone(), deadline));
-        Ok(holding(permit, shard_streams.chain(release).try_flatten().boxed()))
+        Ok(attach_permit(permit, shard_streams.chain(release).try_flatten().boxed()))
     }
 
     async fn export_shard(
         self,
         shard: ShardId,
-        what: ExportWhat,
+        what: ExportKind,
         snapshot: Option<Arc<UserSnapshot>>,
         deadline: Deadline,
-    ) -> Result<Pages<ExportPage>> {
+    ) -> Result<PageStream<ExportPage>> {
         let opening = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
         let chunks = self.open_export(shard, what, snapshot.as_deref(), opening).await?;
         let pages =
@@ -219,7 +241,11 @@ impl Gateway {
         let stall = Duration::from_millis(self.settings().write_deadline_ms);
         let bounded = futures::stream::unfold(Some(pages.boxed()), move |pages| async move {
             let mut pages = pages?;
-            match deadline.at_most(stall).bound("the next page of an export", async { Ok(pages.next().await) }).await {
+            match deadline
+                .at_most(stall)
+                .run_with_timeout("the next page of an export", async { Ok(pages.next().await) })
+                .await
+            {
                 Ok(None) => None,
                 Ok(Some(Ok(page))) => Some((Ok(page), Some(pages))),
                 Ok(Some(Err(error))) | Err(error) => {
@@ -233,7 +259,7 @@ impl Gateway {
 }
 
 /// Keeps the permit until the stream is dropped.
-fn holding<T: Send + 'static>(permit: OwnedSemaphorePermit, pages: Pages<T>) -> Pages<T> {
+fn attach_permit<T: Send + 'static>(permit: OwnedSemaphorePermit, pages: PageStream<T>) -> PageStream<T> {
     pages
         .map(move |page| {
             let _held = &permit;
@@ -243,16 +269,16 @@ fn holding<T: Send + 'static>(permit: OwnedSemaphorePermit, pages: Pages<T>) -> 
 }
 
 /// An export must not pass off a partial answer as a whole one.
-fn is_whole(answer: &Answer) -> Result<()> {
-    let lacks = answer.coverage.degraded.iter().find(|degraded| !matches!(degraded, Degraded::StaleItems { .. }));
+fn check_complete(answer: &RecommendResponse) -> Result<()> {
+    let lacks = answer.coverage.degraded.iter().find(|degraded| !matches!(degraded, Degradation::StaleItems { .. }));
     lacks.map_or(Ok(()), |degraded| {
         Err(Error::new(
-            Kind::Unavailable,
+            ErrorKind::Unavailable,
             format!("the export stopped at an incomplete answer ({degraded:?}); export again"),
         ))
     })
 }
 
-fn wrong_page() -> Error {
-    Error::new(Kind::Internal, "a shard sent a page of the wrong export")
+fn unexpected_page_error() -> Error {
+    Error::new(ErrorKind::Internal, "a shard sent a page of the wrong export")
 }

@@ -13,14 +13,14 @@
 //! | [`schema`], [`scenario`], [`schedule`], [`study`] | handlers of these |
 
 mod admin;
-mod ask;
 pub(crate) mod body;
 mod data;
+pub(crate) mod error;
 mod experiments;
-mod guard;
 mod json;
-pub(crate) mod problem;
+mod preconditions;
 mod query;
+mod recommend;
 mod scenario;
 mod schedule;
 mod schema;
@@ -36,8 +36,8 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
-use docent_types::{Error, Kind};
-use problem::Problem;
+use docent_types::{Error, ErrorKind};
+use error::HttpError;
 use std::sync::Arc;
 
 /// Gives the process's metrics in Prometheus' text form.
@@ -45,13 +45,13 @@ pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// State shared by the handlers.
 #[derive(Clone)]
-struct App {
+struct HttpState {
     gateway: Gateway,
     render_metrics: RenderMetrics,
 }
 
-type Answer<T> = Result<axum::Json<T>, Problem>;
-type Segment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
+type JsonResult<T> = Result<axum::Json<T>, HttpError>;
+type PathSegment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
 
 const GET: MethodFilter = MethodFilter::GET;
 const PUT: MethodFilter = MethodFilter::PUT;
@@ -60,23 +60,23 @@ const PATCH: MethodFilter = MethodFilter::PATCH;
 const DELETE: MethodFilter = MethodFilter::DELETE;
 
 /// A method of a path, and its handler.
-type Route = (MethodFilter, &'static str, MethodRouter<App>);
+type HttpRoute = (MethodFilter, &'static str, MethodRouter<HttpState>);
 
-fn route<H: Handler<T, App>, T: 'static>(method: MethodFilter, path: &'static str, handler: H) -> Route {
+fn route<H: Handler<T, HttpState>, T: 'static>(method: MethodFilter, path: &'static str, handler: H) -> HttpRoute {
     (method, path, on(method, handler))
 }
 
 /// Routes whose handlers read a query string.
-fn asking() -> Vec<Route> {
+fn routes_with_query_string() -> Vec<HttpRoute> {
     vec![
-        route(GET, "/v1/users/{id}/recommendations", ask::recommendations),
+        route(GET, "/v1/users/{id}/recommendations", recommend::recommendations),
         route(GET, "/v1/users/{id}/recommendations/history", experiments::history),
         route(GET, "/v1/users/{id}/events", data::get_events),
         route(DELETE, "/v1/users/{id}/events", data::delete_events_of_item),
-        route(GET, "/v1/items/{id}/similar", ask::similar),
-        route(GET, "/v1/popular", ask::popular),
-        route(GET, "/v1/onboarding", ask::onboarding),
-        route(GET, "/v1/explain/{user}/{item}", ask::explain),
+        route(GET, "/v1/items/{id}/similar", recommend::similar),
+        route(GET, "/v1/popular", recommend::popular),
+        route(GET, "/v1/onboarding", recommend::onboarding),
+        route(GET, "/v1/explain/{user}/{item}", recommend::explain),
         route(POST, "/v1/models/{version}", admin::model_action),
         route(GET, "/healthz", admin::healthz),
         route(GET, "/readyz", admin::readyz),
@@ -85,7 +85,7 @@ fn asking() -> Vec<Route> {
 }
 
 /// All others. `?dry_run=true` where nobody looks would be a real run, so a query string is refused.
-fn plain() -> Vec<Route> {
+fn routes_without_query_string() -> Vec<HttpRoute> {
     vec![
         route(POST, "/v1/events", data::post_events),
         route(PUT, "/v1/users", data::put_users),
@@ -108,8 +108,8 @@ fn plain() -> Vec<Route> {
         route(GET, "/v1/items/{id}", data::get_item),
         route(DELETE, "/v1/items/{id}", data::delete_item),
         route(POST, "/v1/items/{id}", data::item_action),
-        route(POST, "/v1/recommend", ask::recommend),
-        route(POST, "/v1/recommend:batch", ask::batch),
+        route(POST, "/v1/recommend", recommend::recommend),
+        route(POST, "/v1/recommend:batch", recommend::recommend_batch),
         route(GET, "/v1/scenarios", scenario::list),
         route(GET, "/v1/scenarios/{name}", scenario::get),
         route(PUT, "/v1/scenarios/{name}", scenario::set),
@@ -138,20 +138,20 @@ fn plain() -> Vec<Route> {
 }
 
 pub(crate) fn router(gateway: Gateway, render_metrics: RenderMetrics) -> Router {
-    let of = |routes: Vec<Route>| {
+    let of = |routes: Vec<HttpRoute>| {
         routes.into_iter().fold(Router::new(), |router, (_, path, methods)| router.route(path, methods))
     };
-    of(plain())
-        .route_layer(middleware::from_fn(no_parameters))
-        .merge(of(asking()))
-        .route_layer(middleware::from_fn(guard::no_guard))
+    of(routes_without_query_string())
+        .route_layer(middleware::from_fn(reject_query_string))
+        .merge(of(routes_with_query_string()))
+        .route_layer(middleware::from_fn(preconditions::reject_unsupported_if_match))
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
-        .with_state(App { gateway, render_metrics })
+        .with_state(HttpState { gateway, render_metrics })
 }
 
 /// Refuses a query string where none is read.
-async fn no_parameters(request: Request, next: Next) -> Result<Response, Problem> {
+async fn reject_query_string(request: Request, next: Next) -> Result<Response, HttpError> {
     match request.uri().query().filter(|query| !query.is_empty()) {
         None => Ok(next.run(request).await),
         Some(query) => {
@@ -162,10 +162,10 @@ async fn no_parameters(request: Request, next: Next) -> Result<Response, Problem
 }
 
 /// A path segment's text, percent-decoded.
-fn segment<T>(segment: Segment<T>) -> Result<T, Problem> {
+fn decode_segment<T>(segment: PathSegment<T>) -> Result<T, HttpError> {
     match segment {
         Ok(axum::extract::Path(text)) => Ok(text),
-        Err(_) => Err(Problem::from(Error::invalid("path", "the path is not percent-encoded UTF-8"))),
+        Err(_) => Err(HttpError::from(Error::invalid("path", "the path is not percent-encoded UTF-8"))),
     }
 }
 
@@ -174,12 +174,12 @@ async fn not_found(request: Request) -> Response {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("docent.v1.Docent has no such method").into_http::<axum::body::Body>();
     }
-    Problem::from(Error::new(Kind::NotFound, "there is no such path; see the routes under /v1")).into_response()
+    HttpError::from(Error::new(ErrorKind::NotFound, "there is no such path; see the routes under /v1")).into_response()
 }
 
-async fn method_not_allowed() -> Problem {
+async fn method_not_allowed() -> HttpError {
     let error = Error::invalid("method", "this path does not take this method");
-    Problem::with_status(error, StatusCode::METHOD_NOT_ALLOWED)
+    HttpError::with_status(error, StatusCode::METHOD_NOT_ALLOWED)
 }
 
 #[cfg(test)]
@@ -190,7 +190,7 @@ mod tests {
     const METHODS: [(&str, MethodFilter); 5] =
         [("get", GET), ("put", PUT), ("post", POST), ("patch", PATCH), ("delete", DELETE)];
 
-    fn names(routes: Vec<Route>) -> BTreeSet<(&'static str, String)> {
+    fn names(routes: Vec<HttpRoute>) -> BTreeSet<(&'static str, String)> {
         let name = |method| METHODS.iter().find(|(_, known)| *known == method).unwrap().0;
         routes.into_iter().map(|(method, path, _)| (name(method), path.to_owned())).collect()
     }
@@ -217,7 +217,7 @@ mod tests {
                 there.insert((*method, without_action(path)));
             }
         }
-        assert_eq!(names(plain()), plain_there);
-        assert_eq!(names(asking()), asking_there);
+        assert_eq!(names(routes_without_query_string()), plain_there);
+        assert_eq!(names(routes_with_query_string()), asking_there);
     }
 }

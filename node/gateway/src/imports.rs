@@ -1,16 +1,16 @@
 //! Imports: their register, which is read from the catalog and written through the coordinator; their partial updates
 //! of items and users; and undoing their changes to items.
 
-use crate::admin::{SEEN, unfitting};
+use crate::admin::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use crate::gateway::Gateway;
 use crate::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::{batch, users};
-use docent_proto::internal::coordinator::{Request as Ask, Response as Told};
+use docent_proto::internal::coordinator::{CoordinatorRequest as Ask, CoordinatorResponse as Told};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{
-    Import, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
+    ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
-use docent_types::{Error, Keyspace, Kind, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
 use futures::future::{join_all, try_join_all};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,22 +20,25 @@ impl Gateway {
     ///
     /// # Errors
     /// `Overloaded` when too many requests are at work.
-    pub async fn imports(&self) -> Result<Vec<Import>> {
-        let work = async { Ok(self.shared.route.catalog.borrow().imports.values().cloned().collect()) };
-        self.admit("list_imports", work).await
+    pub async fn list_imports(&self) -> Result<Vec<ImportEntry>> {
+        let work = async { Ok(self.inner.router.cluster_metadata.borrow().imports.values().cloned().collect()) };
+        self.admit_query("list_imports", work).await
     }
 
     /// Enters an import; number 0 asks for the next one. Gives the entry with its number.
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Unknown` where a new one may have been entered.
-    pub async fn record_import(&self, import: Import) -> Result<Import> {
+    pub async fn record_import(&self, import: ImportEntry) -> Result<ImportEntry> {
         let work = async {
             import.validate()?;
-            let asked = self.shared.coordinators.call(Ask::RecordImport(import.clone()), self.write_deadline()).await?;
-            let Told::Import(number) = asked else { return Err(unfitting()) };
-            let import = Import { number, ..import };
-            self.wait_catalog(SEEN, |catalog| catalog.imports.get(&number) == Some(&import)).await;
+            let asked = self.inner.coordinators.call(Ask::RecordImport(import.clone()), self.write_deadline()).await?;
+            let Told::ImportNumber(number) = asked else { return Err(unexpected_coordinator_response()) };
+            let import = ImportEntry { number, ..import };
+            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |catalog| {
+                catalog.imports.get(&number) == Some(&import)
+            })
+            .await;
             Ok(import)
         };
         self.admit_write("record_import", work).await
@@ -53,18 +56,20 @@ impl Gateway {
         import: Option<u32>,
     ) -> Result<UpdateOutcome> {
         let work = async {
-            batch::check("updates", updates.len())?;
-            let view = &self.view()?;
+            batch::check_size("updates", updates.len())?;
+            let view = &self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
             let shard_of = |update: &ItemUpdate| view.item_shard(tenant, &update.item_id);
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
                 let command = ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import };
-                let (position, outcome, holders) = self.write_items_once(shard, command, deadline).await?;
-                let ItemOutcome::Updated(outcome) = outcome else { return Err(users::unfitting(shard)) };
+                let (position, outcome, holders) = self.write_items_idempotently(shard, command, deadline).await?;
+                let ItemOutcome::Updated(outcome) = outcome else {
+                    return Err(users::unexpected_shard_response(shard));
+                };
                 if has_take_down {
-                    self.wait_everywhere(view, position, holders, deadline).await?;
+                    self.wait_for_all_replicas(view, position, holders, deadline).await?;
                 }
                 Ok(outcome)
             };
@@ -79,11 +84,11 @@ impl Gateway {
     /// `Invalid`, naming the update; otherwise as [`Gateway::import_item_updates`].
     pub async fn import_user_updates(&self, updates: Vec<UserUpdate>, options: UpdateOptions) -> Result<UpdateOutcome> {
         let work = async {
-            batch::check("updates", updates.len())?;
+            batch::check_size("updates", updates.len())?;
             for (index, update) in updates.iter().enumerate() {
-                update.user.validate().map_err(|error| error.at(&format!("updates[{index}]")))?;
+                update.user.validate().map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
-            let view = self.view()?;
+            let view = self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
             let shard_of = |update: &UserUpdate| view.user_shard(tenant, &update.user.user_id);
@@ -91,7 +96,7 @@ impl Gateway {
                 let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
                 match self.write_user_shard(shard, command, deadline).await? {
                     UserOutcome::Updated(outcome) => Ok(outcome),
-                    _ => Err(users::unfitting(shard)),
+                    _ => Err(users::unexpected_shard_response(shard)),
                 }
             };
             let mut outcome = write_by_shard(updates.clone(), shard_of, write).await?;
@@ -125,7 +130,7 @@ impl Gateway {
                     UserOutcome::Rejected(error) => outcome.rejected.push(RejectedUpdate { index, error }),
                     // The merge was refused or the link has ended, so the id's own shard applied the update.
                     UserOutcome::Updated(own) => {
-                        outcome.left_out.extend(own.left_out.iter().map(|_| index));
+                        outcome.skipped.extend(own.skipped.iter().map(|_| index));
                         outcome
                             .rejected
                             .extend(own.rejected.into_iter().map(|rejected| RejectedUpdate { index, ..rejected }));
@@ -151,7 +156,7 @@ impl Gateway {
     /// Merges the imported users that name an account, and adds those whose merge is refused to the left-out ones.
     async fn link_imported_aliases(&self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
         let mut not_applied: BTreeSet<u32> = outcome.rejected.iter().map(|rejected| rejected.index).collect();
-        not_applied.extend(&outcome.left_out);
+        not_applied.extend(&outcome.skipped);
         let mut accounts_by_alias = BTreeMap::new();
         let mut indexes_by_alias = BTreeMap::new();
         for (index, UserUpdate { user, .. }) in (0..).zip(updates) {
@@ -163,7 +168,7 @@ impl Gateway {
             }
         }
         for alias in self.import_links(accounts_by_alias).await? {
-            outcome.left_out.extend(indexes_by_alias.get(&alias));
+            outcome.skipped.extend(indexes_by_alias.get(&alias));
         }
         Ok(())
     }
@@ -175,17 +180,17 @@ impl Gateway {
     /// `Invalid` for a slot that does not exist; the shard's.
     pub async fn undo_item_import(&self, import: u32, first_slot: u32, is_dry_run: bool) -> Result<UndoProgress> {
         let work = async {
-            let view = self.view()?;
+            let view = self.metadata_view()?;
             let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
             let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
-            let shard = view.catalog.shard_of(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
+            let shard = view.cluster_metadata.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
             let slots = SlotRange { first, end: shard.slots.end };
             let command = ItemCommand::UndoImport { tenant: self.tenant(), import, slots, is_dry_run };
             let deadline = self.write_deadline();
-            let (position, outcome, holders) = self.write_items_once(shard.id, command, deadline).await?;
-            let ItemOutcome::Undone(progress) = outcome else { return Err(users::unfitting(shard.id)) };
+            let (position, outcome, holders) = self.write_items_idempotently(shard.id, command, deadline).await?;
+            let ItemOutcome::Undone(progress) = outcome else { return Err(users::unexpected_shard_response(shard.id)) };
             if progress.deleted > 0 && !is_dry_run {
-                self.wait_everywhere(&view, position, holders, deadline).await?;
+                self.wait_for_all_replicas(&view, position, holders, deadline).await?;
             }
             Ok(progress)
         };
@@ -217,7 +222,7 @@ async fn write_by_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOu
     let mut total = UpdateOutcome::default();
     for outcome in join_all(writes).await {
         let outcome = outcome?;
-        total.left_out.extend(outcome.left_out);
+        total.skipped.extend(outcome.skipped);
         total.redirected.extend(outcome.redirected);
         total.rejected.extend(outcome.rejected);
         total.removals += outcome.removals;
@@ -232,19 +237,20 @@ async fn write_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOutco
 ) -> Result<UpdateOutcome> {
     let mut total = UpdateOutcome::default();
     let mut remaining = share.indexes.as_slice();
-    for mut updates in batch::split(share.updates) {
+    for mut updates in batch::split_into_proposals(share.updates) {
         while !updates.is_empty() {
             let mut outcome = write(shard, updates.clone()).await?;
             // A shard that has read too many bytes stops, and marks the first update that it has not looked at.
-            let stop = outcome.rejected.pop_if(|last| last.error.kind == Kind::Overloaded);
+            let stop = outcome.rejected.pop_if(|last| last.error.kind == ErrorKind::Overloaded);
             let done = stop.map_or(updates.len(), |stop| stop.index as usize);
             if !(1..=updates.len()).contains(&done) {
-                return Err(users::unfitting(shard));
+                return Err(users::unexpected_shard_response(shard));
             }
-            total.left_out.extend(batch::at(remaining, &outcome.left_out));
-            total.redirected.extend(batch::at(remaining, &outcome.redirected));
+            total.skipped.extend(batch::select_by_index(remaining, &outcome.skipped));
+            total.redirected.extend(batch::select_by_index(remaining, &outcome.redirected));
             for rejected in outcome.rejected {
-                let index = *remaining.get(rejected.index as usize).ok_or_else(|| users::unfitting(shard))?;
+                let index =
+                    *remaining.get(rejected.index as usize).ok_or_else(|| users::unexpected_shard_response(shard))?;
                 total.rejected.push(RejectedUpdate { index, error: rejected.error });
             }
             total.removals += outcome.removals;

@@ -5,9 +5,9 @@ mod model_check;
 pub(crate) mod protocol;
 
 use crate::gateway::Gateway;
-use crate::route::Repeat;
-use crate::users::{EventsPage, unfitting};
-use docent_proto::internal::shard::{Request, Response, SnapshotStep};
+use crate::router::RetryPolicy;
+use crate::users::{EventsPage, unexpected_shard_response};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::merge::{MergeActivity, MergeCounts, MergeLink, MergeState};
@@ -18,7 +18,7 @@ use protocol::UserShards;
 const COPY_PAGE_EVENTS: u32 = 2_000;
 
 /// The cluster's user shards, for one request.
-pub(crate) struct ClusterShards<'a> {
+pub(crate) struct ClusterUserShards<'a> {
     gateway: &'a Gateway,
     /// Covers all steps. A gateway that was suspended must not send a step that rests on what it read long ago,
     /// because shards remember their decisions only for a limited number of log entries.
@@ -50,49 +50,49 @@ impl Gateway {
         protocol::finish_pending(&self.user_shards(self.write_deadline()), user_id).await
     }
 
-    pub(crate) fn user_shards(&self, deadline: Deadline) -> ClusterShards<'_> {
-        ClusterShards { gateway: self, deadline }
+    pub(crate) fn user_shards(&self, deadline: Deadline) -> ClusterUserShards<'_> {
+        ClusterUserShards { gateway: self, deadline }
     }
 }
 
-impl ClusterShards<'_> {
-    fn shard_of(&self, user_id: &UserId) -> Result<ShardId> {
-        self.gateway.view()?.user_shard(&self.tenant(), user_id)
+impl ClusterUserShards<'_> {
+    fn shard_for_user(&self, user_id: &UserId) -> Result<ShardId> {
+        self.gateway.metadata_view()?.user_shard(&self.tenant(), user_id)
     }
 
-    async fn ask_leader(&self, shard: ShardId, request: Request, repeat: Repeat) -> Result<Response> {
-        self.gateway.shared.route.leader(shard, &request, repeat, self.deadline).await
+    async fn call_leader(&self, shard: ShardId, request: ShardRequest, repeat: RetryPolicy) -> Result<ShardResponse> {
+        self.gateway.inner.router.call_leader(shard, &request, repeat, self.deadline).await
     }
 }
 
-impl UserShards for ClusterShards<'_> {
+impl UserShards for ClusterUserShards<'_> {
     fn tenant(&self) -> TenantId {
         self.gateway.tenant()
     }
 
     fn all_shards(&self) -> Result<Vec<ShardId>> {
-        Ok(self.gateway.view()?.shards(Keyspace::Users))
+        Ok(self.gateway.metadata_view()?.shards(Keyspace::Users))
     }
 
     fn unique_number(&self) -> u64 {
-        self.gateway.shared.ids.salt()
+        self.gateway.inner.id_generator.next_u64()
     }
 
     async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome> {
-        let shard = self.shard_of(user_id)?;
-        let command = UserCommand::Once { write: number, command: Box::new(command) };
-        match self.ask_leader(shard, Request::WriteUsers { shard, command }, Repeat::Deduplicated).await? {
-            Response::WroteUsers { outcome, .. } => Ok(outcome),
-            _ => Err(unfitting(shard)),
+        let shard = self.shard_for_user(user_id)?;
+        let command = UserCommand::Idempotent { idempotency_key: number, command: Box::new(command) };
+        match self.call_leader(shard, ShardRequest::WriteUsers { shard, command }, RetryPolicy::Deduplicated).await? {
+            ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 
     async fn merge_state(&self, user_id: &UserId) -> Result<MergeState> {
-        let shard = self.shard_of(user_id)?;
-        let request = Request::MergeState { shard, tenant: self.tenant(), user_id: user_id.clone() };
-        match self.ask_leader(shard, request, Repeat::Read).await? {
-            Response::MergeState(state) => Ok(state),
-            _ => Err(unfitting(shard)),
+        let shard = self.shard_for_user(user_id)?;
+        let request = ShardRequest::MergeState { shard, tenant: self.tenant(), user_id: user_id.clone() };
+        match self.call_leader(shard, request, RetryPolicy::Read).await? {
+            ShardResponse::MergeState(state) => Ok(state),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 
@@ -100,14 +100,14 @@ impl UserShards for ClusterShards<'_> {
         self.gateway.read_events(user_id, after, COPY_PAGE_EVENTS, self.deadline).await
     }
 
-    async fn copy_answers(&self, link: &MergeLink) -> Result<()> {
-        self.gateway.copy_answers(link, self.deadline).await
+    async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()> {
+        self.gateway.copy_stored_recommendations(link, self.deadline).await
     }
 
     async fn snapshot_step(&self, shard: ShardId, snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity> {
-        match self.ask_leader(shard, Request::Snapshot { shard, snapshot_id, step }, Repeat::Read).await? {
-            Response::MergeActivity(activity) => Ok(activity),
-            _ => Err(unfitting(shard)),
+        match self.call_leader(shard, ShardRequest::Snapshot { shard, snapshot_id, step }, RetryPolicy::Read).await? {
+            ShardResponse::MergeActivity(activity) => Ok(activity),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 }

@@ -1,24 +1,24 @@
 //! Pages on the web must not use a browser to write here: everything listens without a password, and a browser on the same machine reaches a loopback port.
 //!
-//! - A browser says where a request comes from: `Origin` is in every cross-site request that is not a `GET`, and newer ones add `Sec-Fetch-Site`.
+//! - A browser says where a request comes from: `EventFileContext` is in every cross-site request that is not a `GET`, and newer ones add `Sec-Fetch-MemberSandbox`.
 //! - Forms of browsers too old for that can send three content types. `text/plain` and `multipart/form-data` are refused; the third cannot carry JSON, as
 //!   forms escape its braces, and is what `curl -d` says when it is not told otherwise.
 //! - A page whose name was made to point to this machine (DNS rebinding) counts as our own for the browser. It calls us by that name.
 
 use crate::cors;
-use crate::http::problem::Problem;
+use crate::http::error::HttpError;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use docent_proto::convert::error::status;
-use docent_runtime::net::is_own_name;
-use docent_types::{Error, Kind};
+use docent_proto::convert::error::to_status;
+use docent_runtime::net::is_local_host_name;
+use docent_types::{Error, ErrorKind};
 use std::sync::Arc;
 
 /// By which names clients may call.
 #[derive(Clone, Debug)]
-pub enum Hosts {
+pub enum AllowedHosts {
     /// The port is for this machine alone: an address, `localhost`, and these.
     Local(Arc<[String]>),
     /// Others reach the port too, by whatever name.
@@ -26,20 +26,20 @@ pub enum Hosts {
 }
 
 /// Lets through what no foreign page can have sent, and the queries of pages of `origins`.
-pub(crate) async fn check(
-    State((hosts, origins)): State<(Hosts, Option<Arc<[String]>>)>,
+pub(crate) async fn check_origin(
+    State((hosts, origins)): State<(AllowedHosts, Option<Arc<[String]>>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let allowed = origins.as_ref().and_then(|origins| cors::allowed_origin(origins, &request));
-    let mut response = match refusal(&hosts, &request, allowed.is_some()) {
-        None if allowed.is_some() && request.method() == Method::OPTIONS => cors::preflight(),
+    let mut response = match rejection_for(&hosts, &request, allowed.is_some()) {
+        None if allowed.is_some() && request.method() == Method::OPTIONS => cors::preflight_response(),
         None => next.run(request).await,
-        Some((error, _)) if is_grpc(request.headers()) => status(error).into_http(),
-        Some((error, status)) => Problem::with_status(error, status).into_response(),
+        Some((error, _)) if is_grpc(request.headers()) => to_status(error).into_http(),
+        Some((error, status)) => HttpError::with_status(error, status).into_response(),
     };
     if origins.is_some() && !is_grpc(response.headers()) {
-        cors::mark(response.headers_mut(), allowed);
+        cors::add_response_headers(response.headers_mut(), allowed);
     }
     response
 }
@@ -49,16 +49,20 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn refusal<B>(hosts: &Hosts, request: &axum::http::Request<B>, is_allowed_page: bool) -> Option<(Error, StatusCode)> {
+fn rejection_for<B>(
+    hosts: &AllowedHosts,
+    request: &axum::http::Request<B>,
+    is_allowed_page: bool,
+) -> Option<(Error, StatusCode)> {
     let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(|authority| authority.as_str()).or_else(|| text("host"));
-    if let (Hosts::Local(more), Some(host)) = (hosts, host)
-        && !is_own_name(host)
+    if let (AllowedHosts::Local(more), Some(host)) = (hosts, host)
+        && !is_local_host_name(host)
         && !more.iter().any(|known| host == known || host.rsplit_once(':').is_some_and(|(name, _)| name == known))
     {
-        let message = "this port is for clients on its own machine, and was called by a foreign name; call 127.0.0.1, or add the name to gateway.hosts";
+        let message = "this port is for clients on its own machine, and was called by a foreign name; call 127.0.0.1, or add the name to gateway.allowed_hosts";
         return Some((
-            Error { field: Some("host".to_owned()), ..Error::new(Kind::Unauthenticated, message) },
+            Error { field: Some("host".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) },
             StatusCode::MISDIRECTED_REQUEST,
         ));
     }
@@ -71,7 +75,7 @@ fn refusal<B>(hosts: &Hosts, request: &axum::http::Request<B>, is_allowed_page: 
     if is_foreign && !is_allowed_page {
         let message = "pages of other sites may only ask for recommendations, and only if gateway.cors_origins names them; let your own server make the call";
         return Some((
-            Error { field: Some("origin".to_owned()), ..Error::new(Kind::Unauthenticated, message) },
+            Error { field: Some("origin".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) },
             StatusCode::FORBIDDEN,
         ));
     }
@@ -94,8 +98,8 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let hosts = Hosts::Local(["docent.example".to_owned()].into());
-        refusal(&hosts, &request.body(()).unwrap(), false).map_or(200, |(_, status)| status.as_u16())
+        let hosts = AllowedHosts::Local(["docent.example".to_owned()].into());
+        rejection_for(&hosts, &request.body(()).unwrap(), false).map_or(200, |(_, status)| status.as_u16())
     }
 
     #[test]

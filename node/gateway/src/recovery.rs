@@ -1,20 +1,20 @@
 //! Inspection and recovery of shards that lost their majority.
 
-use crate::caller::Right;
 use crate::gateway::Gateway;
-use docent_proto::internal::Service;
-use docent_proto::internal::shard::{ReplicaLog, Request, Response};
+use crate::principal::Permission;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_types::{Error, Kind, NodeId, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, codec};
 use futures::future::join_all;
 use std::time::Duration;
 
 /// Timeout for one replica to report the end of its log.
-const LOOK: Duration = Duration::from_secs(2);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica of the catalog, with what it says of its log.
 #[derive(Clone, Debug)]
-pub struct SurveyedReplica {
+pub struct ReplicaLogStatus {
     /// Of which shard.
     pub shard: ShardId,
     /// On which node.
@@ -28,21 +28,23 @@ impl Gateway {
     ///
     /// # Errors
     /// `Unavailable` while there are no shards.
-    pub async fn survey(&self) -> Result<Vec<SurveyedReplica>> {
-        self.caller.check(Right::Read)?;
-        let view = self.view()?;
+    pub async fn inspect_replicas(&self) -> Result<Vec<ReplicaLogStatus>> {
+        self.principal.require_permission(Permission::Read)?;
+        let view = self.metadata_view()?;
         let replicas = view
-            .catalog
+            .cluster_metadata
             .shards
             .values()
             .flat_map(|shard| shard.replicas.iter().map(|replica| (shard.id, replica.node)));
         let looks = replicas.map(|(shard, node)| async move {
-            let log = match self.ask(node, &Request::ReplicaLog { shard }, Deadline::after(LOOK)).await {
-                Ok(Response::ReplicaLog(log)) => Ok(log),
-                Ok(_) => Err(unfitting()),
-                Err(error) => Err(error),
-            };
-            SurveyedReplica { shard, node, log }
+            let log =
+                match self.call_node(node, &ShardRequest::ReplicaLog { shard }, Deadline::after(INSPECT_TIMEOUT)).await
+                {
+                    Ok(ShardResponse::ReplicaLog(log)) => Ok(log),
+                    Ok(_) => Err(unexpected_node_response()),
+                    Err(error) => Err(error),
+                };
+            ReplicaLogStatus { shard, node, log }
         });
         Ok(join_all(looks).await)
     }
@@ -53,24 +55,27 @@ impl Gateway {
     /// # Errors
     /// `Conflict` where the shard has a living majority or the log ends elsewhere; the node's.
     pub async fn recover_shard(&self, shard: ShardId, node: NodeId, last: u64) -> Result<u64> {
-        self.caller.check(Right::Write)?;
+        self.principal.require_permission(Permission::Write)?;
         let deadline = self.write_deadline();
-        let log = match self.ask(node, &Request::ReplicaLog { shard }, deadline).await? {
-            Response::ReplicaLog(log) => log,
-            _ => return Err(unfitting()),
+        let log = match self.call_node(node, &ShardRequest::ReplicaLog { shard }, deadline).await? {
+            ShardResponse::ReplicaLog(log) => log,
+            _ => return Err(unexpected_node_response()),
         };
-        match self.ask(node, &Request::Recover { shard, replica: log.replica, last }, deadline).await? {
-            Response::Recovered(index) => Ok(index),
-            _ => Err(unfitting()),
+        match self
+            .call_node(node, &ShardRequest::Recover { shard, replica: log.replica, last_index: last }, deadline)
+            .await?
+        {
+            ShardResponse::Recovered(index) => Ok(index),
+            _ => Err(unexpected_node_response()),
         }
     }
 
-    async fn ask(&self, node: NodeId, request: &Request, deadline: Deadline) -> Result<Response> {
-        let call = self.shared.route.caller.call(node, Service::Shard, codec::encode(request), deadline);
-        codec::decode("the shard's answer", &deadline.bound("the replica", call).await?)
+    async fn call_node(&self, node: NodeId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, codec::encode(request), deadline);
+        codec::decode("the shard's answer", &deadline.run_with_timeout("the replica", call).await?)
     }
 }
 
-fn unfitting() -> Error {
-    Error::new(Kind::Internal, "the node sent an unexpected response")
+fn unexpected_node_response() -> Error {
+    Error::new(ErrorKind::Internal, "the node sent an unexpected response")
 }

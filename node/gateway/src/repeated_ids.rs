@@ -4,12 +4,12 @@
 //! that named one user 10,000 times would hold the shard for seconds.
 
 use docent_types::UserId;
-use docent_types::user::{Profile, User};
+use docent_types::user::{User, UserProfile};
 use std::collections::BTreeMap;
 
 /// Keeps only the last profile of each user, since it replaces the others.
-pub(crate) fn last_profiles(profiles: Vec<Profile>) -> Vec<Profile> {
-    let by_user: BTreeMap<UserId, Profile> =
+pub(crate) fn last_profiles(profiles: Vec<UserProfile>) -> Vec<UserProfile> {
+    let by_user: BTreeMap<UserId, UserProfile> =
         profiles.into_iter().map(|profile| (profile.user_id.clone(), profile)).collect();
     by_user.into_values().collect()
 }
@@ -25,7 +25,7 @@ pub(crate) fn combined_users(users: Vec<User>) -> Vec<User> {
             continue;
         };
         earlier.attributes = user.attributes;
-        earlier.consent = earlier.consent.and(user.consent);
+        earlier.consent = earlier.consent.intersect(user.consent);
         earlier.blocks.extend(user.blocks);
         // The combined entry is newer than an erasure only if all of its parts are.
         earlier.last_erased_ms = earlier.last_erased_ms.min(user.last_erased_ms);
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn only_the_last_profile_of_a_user_is_written() {
-        let profile = |id: &str, version: &str| Profile {
+        let profile = |id: &str, version: &str| UserProfile {
             user_id: UserId::new(id).unwrap(),
             attributes: [("version".to_owned(), version.to_owned())].into(),
         };

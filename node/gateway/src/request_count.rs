@@ -5,7 +5,7 @@
 
 use axum::response::Response;
 use docent_proto::convert::error::KIND_KEY;
-use docent_types::Kind;
+use docent_types::ErrorKind;
 use std::cell::Cell;
 
 const UNPARSED_METHOD: &str = "unparsed";
@@ -16,19 +16,19 @@ tokio::task_local! {
 }
 
 /// Counts a request of an operation. `code` is `ok` or the name of an error's kind.
-pub(crate) fn count(method: &'static str, code: &'static str) {
+pub(crate) fn count_request(method: &'static str, code: &'static str) {
     metrics::counter!("docent_requests_total", "method" => method, "code" => code).increment(1);
     // The node's own calls have no client's request around them.
     let _outside_of_request = IS_COUNTED.try_with(|is_counted| is_counted.set(true));
 }
 
 /// Counts a request that reached no operation.
-pub(crate) fn count_unparsed(kind: Kind) {
-    count(UNPARSED_METHOD, kind.name());
+pub(crate) fn count_unparsed(kind: ErrorKind) {
+    count_request(UNPARSED_METHOD, kind.name());
 }
 
 /// Serves a request, and counts it if it was refused without being counted.
-pub(crate) async fn counting_refusals(serve: impl Future<Output = Response>) -> Response {
+pub(crate) async fn serve_and_count_rejections(serve: impl Future<Output = Response>) -> Response {
     let counted = async {
         let response = serve.await;
         if !IS_COUNTED.with(Cell::get)
@@ -42,10 +42,10 @@ pub(crate) async fn counting_refusals(serve: impl Future<Output = Response>) -> 
 }
 
 /// JSON errors carry their kind as an extension of the response, and gRPC errors in a header.
-fn error_kind(response: &Response) -> Option<Kind> {
-    if let Some(kind) = response.extensions().get::<Kind>() {
+fn error_kind(response: &Response) -> Option<ErrorKind> {
+    if let Some(kind) = response.extensions().get::<ErrorKind>() {
         return Some(*kind);
     }
     let name = response.headers().get(KIND_KEY)?.to_str().ok()?;
-    Some(Kind::from_name(name))
+    Some(ErrorKind::from_name(name))
 }

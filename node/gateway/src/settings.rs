@@ -1,11 +1,11 @@
 //! The gateway's settings: the `[gateway]` table of a node.
 
-use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 /// A request of the largest size, its decoded form, and as much for others.
-const MEMORY_BYTES_MIN: usize = 4 * REQUEST_BYTES_MAX;
+const MIN_MEMORY_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
 /// Numbers of a gateway. Units are in the keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct GatewaySettings {
     pub in_flight_max: usize,
     /// Lists of more than 64 items that are made at once; more wait for their turn, so that short ones do not wait for them. 0: one for every two
     /// processors, and two at least.
-    pub long_lists_max: usize,
+    pub large_queries_in_flight_max: usize,
     /// Writes at work at once, counted apart from queries; one more is refused with a retry hint.
     pub writes_in_flight_max: usize,
     /// Exports at work at once.
@@ -31,11 +31,11 @@ pub struct GatewaySettings {
     /// The retry hint of a refused request.
     pub retry_after_ms: u32,
     /// Calls that one request makes in a row, without a pause, to find a shard's leader; within its deadline it pauses and goes on.
-    pub tries_max: u32,
+    pub leader_attempts_max: u32,
     /// After this, a slow read is asked of another replica too, within a budget of 5 % of the calls.
     pub hedge_after_ms: u64,
     /// After this, it is asked of another replica whatever the budget, and the slow node is avoided for a while.
-    pub late_after_ms: u64,
+    pub force_hedge_after_ms: u64,
     /// Period during which a slow or unreachable node is tried last.
     pub suspect_ms: u64,
     /// After this much time a replica that cannot be reached refuses to show its items by itself: a take-down waits no longer for it.
@@ -44,7 +44,7 @@ pub struct GatewaySettings {
     /// Items remembered as existing or deleted, so that their events need no stub; each takes 9 to 18 bytes.
     pub known_items_max: usize,
     /// Reasons of each item of an explained answer.
-    pub reasons: u32,
+    pub reasons_per_item: u32,
     /// Users answered at once by an export of recommendations.
     pub export_concurrency: usize,
     /// Connections of clients, fewer where the limit of open files is low; with one more, that which is idle for longest is closed.
@@ -53,13 +53,13 @@ pub struct GatewaySettings {
     /// refused with a retry hint.
     pub memory_bytes_max: usize,
     /// Timeout for the first request on a new connection.
-    pub begin_ms: u64,
+    pub first_request_timeout_ms: u64,
     /// Timeout for a connection without requests.
-    pub idle_ms: u64,
+    pub idle_timeout_ms: u64,
     /// Maximum time a client may stall while sending a body or reading an answer.
-    pub patience_ms: u64,
+    pub stall_timeout_ms: u64,
     /// Names by which clients call a loopback port, besides addresses and `localhost`: those that a proxy on this machine hands on.
-    pub hosts: Vec<String>,
+    pub allowed_hosts: Vec<String>,
     /// Origins whose pages may ask for recommendations, such as `https://shop.example`.
     pub cors_origins: Vec<String>,
 }
@@ -72,24 +72,24 @@ impl Default for GatewaySettings {
             write_deadline_ms: 10_000,
             export_deadline_ms: 3_600_000,
             in_flight_max: 256,
-            long_lists_max: 0,
+            large_queries_in_flight_max: 0,
             writes_in_flight_max: 256,
             exports_max: 4,
             retry_after_ms: 100,
-            tries_max: 64,
+            leader_attempts_max: 64,
             hedge_after_ms: 50,
-            late_after_ms: 300,
+            force_hedge_after_ms: 300,
             suspect_ms: 2_000,
             staleness_ms_max: 6_000,
             known_items_max: 4_000_000,
-            reasons: 3,
+            reasons_per_item: 3,
             export_concurrency: 16,
             connections_max: 4_096,
             memory_bytes_max: 256 << 20,
-            begin_ms: 10_000,
-            idle_ms: 90_000,
-            patience_ms: 60_000,
-            hosts: Vec::new(),
+            first_request_timeout_ms: 10_000,
+            idle_timeout_ms: 90_000,
+            stall_timeout_ms: 60_000,
+            allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
         }
     }
@@ -109,12 +109,12 @@ impl GatewaySettings {
             );
             return Err(Error::invalid("gateway.staleness_ms_max", message));
         }
-        if self.memory_bytes_max < MEMORY_BYTES_MIN {
+        if self.memory_bytes_max < MIN_MEMORY_BYTES {
             let message =
-                format!("gateway.memory_bytes_max must be at least {MEMORY_BYTES_MIN}, or large batches never fit");
+                format!("gateway.memory_bytes_max must be at least {MIN_MEMORY_BYTES}, or large batches never fit");
             return Err(Error::invalid("gateway.memory_bytes_max", message));
         }
-        self.cors_origins.iter().try_for_each(|origin| crate::cors::validate(origin))
+        self.cors_origins.iter().try_for_each(|origin| crate::cors::validate_origin(origin))
     }
 }
 

@@ -4,14 +4,14 @@
 //! data or see it twice. A snapshot pins every user shard's state at a moment when no merge or erasure is half done.
 //! Taking one writes nothing, so it also works when the disks are full.
 
-use crate::caller::Right;
 use crate::gateway::Gateway;
 use crate::merge::protocol::{self, UserShards};
-use docent_proto::internal::Service;
-use docent_proto::internal::shard::{Export, ExportWhat, ShardSnapshot, SnapshotStep};
-use docent_rpc::caller::Chunks;
+use crate::principal::Permission;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardSnapshot, SnapshotStep};
+use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
-use docent_types::{Error, Keyspace, Kind, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Gateway {
     /// # Errors
     /// `Unauthenticated` without the right to export.
     pub async fn release_snapshot(&self, snapshot_id: u64) -> Result<()> {
-        self.caller.check(Right::Export)?;
+        self.principal.require_permission(Permission::Export)?;
         self.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
         Ok(())
     }
@@ -96,10 +96,10 @@ impl Gateway {
     pub(crate) async fn open_export(
         &self,
         shard: ShardId,
-        what: ExportWhat,
+        what: ExportKind,
         snapshot: Option<&UserSnapshot>,
         deadline: Deadline,
-    ) -> Result<Chunks> {
+    ) -> Result<ChunkStream> {
         let snapshot = match snapshot {
             Some(snapshot) if shard.keyspace == Keyspace::Users => {
                 let missing = || Error::invalid("snapshot", format!("the snapshot does not include shard {shard}"));
@@ -108,23 +108,23 @@ impl Gateway {
             }
             _ => None,
         };
-        let body = codec::encode(&Export { shard, tenant: self.tenant(), what, snapshot });
-        let route = &self.shared.route;
-        let leader_error = match route.leader_stream(shard, Service::Export, body.clone(), deadline).await {
-            Err(error) if error.kind == Kind::NotFound && snapshot.is_some() => error,
+        let body = codec::encode(&ExportShardRequest { shard, tenant: self.tenant(), kind: what, snapshot });
+        let route = &self.inner.router;
+        let leader_error = match route.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
+            Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,
             result => return result,
         };
 
         // The leader has changed since the snapshot. The former leader may still be alive and hold it.
-        let replicas = self.view()?.replicas(shard);
+        let replicas = self.metadata_view()?.replica_nodes(shard);
         for node in &replicas {
             let timeout = deadline.at_most(deadline.remaining() / 2);
             let open = async {
-                let mut chunks = route.caller.fetch(*node, Service::Export, body.clone(), timeout).await?;
+                let mut chunks = route.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
                 let first = chunks.try_next().await?;
                 Ok(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
             };
-            if let Ok(chunks) = timeout.bound("opening a snapshot", open).await {
+            if let Ok(chunks) = timeout.run_with_timeout("opening a snapshot", open).await {
                 return Ok(chunks);
             }
         }

@@ -5,17 +5,17 @@ use crate::batch;
 use crate::gateway::Gateway;
 use crate::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::repeated_ids;
-use crate::route::Repeat;
-use crate::schema::new_values;
-use docent_proto::internal::shard::{Request, Response};
+use crate::router::RetryPolicy;
+use crate::schema::assigned_attributes;
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_types::command::{UserCommand, UserOutcome, Which};
-use docent_types::event::{Event, timestamp};
-use docent_types::limits::BATCH_MAX;
+use docent_types::command::{EventSelector, UserCommand, UserOutcome};
+use docent_types::event::{Event, validate_timestamp};
+use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::merge::ErasureMark;
 use docent_types::schema::check_attributes;
-use docent_types::user::{Consent, Profile, User, UserChange, validate_blocks};
-use docent_types::{Error, EventId, ItemId, Keyspace, Kind, Result, ShardId, UserId};
+use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
+use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 pub(crate) type EventsPage = (Vec<Event>, Option<EventId>);
 
 /// Merges that one batch of imported users runs at a time.
-const IMPORTED_MERGES_AT_ONCE: usize = 128;
+const MAX_CONCURRENT_IMPORTED_MERGES: usize = 128;
 
 impl Gateway {
     /// Creates users or replaces their attributes. All are checked before the first is written.
@@ -31,39 +31,42 @@ impl Gateway {
     /// # Errors
     /// The first shard's that failed; users of other shards, and the first ones of that shard, may be stored then. Putting all again is
     /// safe.
-    pub async fn put_users(&self, profiles: Vec<Profile>) -> Result<()> {
+    pub async fn put_users(&self, profiles: Vec<UserProfile>) -> Result<()> {
         self.admit_write("put_users", self.put_users_admitted(profiles)).await
     }
 
-    async fn put_users_admitted(&self, profiles: Vec<Profile>) -> Result<()> {
-        batch::check("users", profiles.len())?;
-        let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
-        let mut groups: BTreeMap<ShardId, Vec<Profile>> = BTreeMap::new();
+    async fn put_users_admitted(&self, profiles: Vec<UserProfile>) -> Result<()> {
+        batch::check_size("users", profiles.len())?;
+        let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
+        let mut groups: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
         for (i, profile) in profiles.into_iter().enumerate() {
-            let is_right = || check_attributes(&view.catalog.schema.attributes.users, &profile.attributes);
-            profile.validate().and_then(|()| is_right()).map_err(|error| error.at(&format!("users[{i}]")))?;
+            let is_right = || check_attributes(&view.cluster_metadata.schema.attributes.users, &profile.attributes);
+            profile
+                .validate()
+                .and_then(|()| is_right())
+                .map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
             groups.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
         }
         let writes = groups.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
         join_all(writes).await.into_iter().collect()
     }
 
-    async fn put_profiles(&self, shard: ShardId, profiles: Vec<Profile>, deadline: Deadline) -> Result<()> {
-        for profiles in batch::split(repeated_ids::last_profiles(profiles)) {
+    async fn put_profiles(&self, shard: ShardId, profiles: Vec<UserProfile>, deadline: Deadline) -> Result<()> {
+        for profiles in batch::split_into_proposals(repeated_ids::last_profiles(profiles)) {
             let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
             let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? else {
                 continue;
             };
-            for profiles in batch::at(&profiles, &redirected).chunks(CONCURRENT_OPERATIONS) {
+            for profiles in batch::select_by_index(&profiles, &redirected).chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(profiles.iter().map(|profile| self.put_redirected_profile(profile))).await?;
             }
         }
         Ok(())
     }
 
-    async fn put_redirected_profile(&self, profile: &Profile) -> Result<()> {
+    async fn put_redirected_profile(&self, profile: &UserProfile) -> Result<()> {
         let put = |target: &UserId| {
-            let profile = Profile { user_id: target.clone(), attributes: profile.attributes.clone() };
+            let profile = UserProfile { user_id: target.clone(), attributes: profile.attributes.clone() };
             Ok(UserCommand::PutProfiles { tenant: self.tenant(), profiles: vec![profile] })
         };
         self.write_person(&profile.user_id, put).await
@@ -79,13 +82,13 @@ impl Gateway {
     /// As [`Gateway::put_users`].
     pub async fn import_users(&self, users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
         let work = async {
-            batch::check("users", users.len())?;
-            let (view, tenant, deadline) = (self.view()?, self.tenant(), self.write_deadline());
+            batch::check_size("users", users.len())?;
+            let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
             let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
             let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
             let mut accounts_by_alias = BTreeMap::new();
             for (i, user) in users.into_iter().enumerate() {
-                user.validate().map_err(|error| error.at(&format!("users[{i}]")))?;
+                user.validate().map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
                 if let Some(account) = &user.merged_into {
                     accounts_by_alias.insert(user.user_id.clone(), account.clone());
                 }
@@ -94,7 +97,7 @@ impl Gateway {
 
             let writes = groups
                 .into_iter()
-                .map(|(shard, users)| self.import_into(shard, users, batch_ids, restore_deleted, deadline));
+                .map(|(shard, users)| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline));
             let mut left_out = Vec::new();
             for result in join_all(writes).await {
                 left_out.extend(result?);
@@ -109,7 +112,7 @@ impl Gateway {
     }
 
     /// Imports the users of one shard and returns those that were left out. `batch_ids` are those of the whole request.
-    async fn import_into(
+    async fn import_users_into_shard(
         &self,
         shard: ShardId,
         users: Vec<User>,
@@ -118,18 +121,18 @@ impl Gateway {
         deadline: Deadline,
     ) -> Result<Vec<UserId>> {
         let mut left_out = Vec::new();
-        for users in batch::split(repeated_ids::combined_users(users)) {
+        for users in batch::split_into_proposals(repeated_ids::combined_users(users)) {
             let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
             let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
                 UserOutcome::Partial { erased, redirected } => (erased, redirected),
                 UserOutcome::Rejected(error) => {
                     let ids: Vec<UserId> = users.into_iter().map(|user| user.user_id).collect();
-                    return Err(at_place_in_batch(error, &ids, batch_ids));
+                    return Err(reindex_error_to_batch(error, &ids, batch_ids));
                 }
                 _ => continue,
             };
-            left_out.extend(batch::at(&users, &erased).into_iter().map(|user| user.user_id));
-            for users in batch::at(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
+            left_out.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
+            for users in batch::select_by_index(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
                 let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
                 left_out.extend(try_join_all(imports).await?.into_iter().flatten());
             }
@@ -151,7 +154,7 @@ impl Gateway {
     pub(crate) async fn import_links(&self, accounts_by_alias: BTreeMap<UserId, UserId>) -> Result<Vec<UserId>> {
         let links: Vec<_> = accounts_by_alias.into_iter().filter(|(alias, account)| alias != account).collect();
         let mut refused = Vec::new();
-        for links in links.chunks(IMPORTED_MERGES_AT_ONCE) {
+        for links in links.chunks(MAX_CONCURRENT_IMPORTED_MERGES) {
             let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
             refused.extend(try_join_all(merges).await?.into_iter().flatten());
         }
@@ -162,7 +165,7 @@ impl Gateway {
     async fn import_link(&self, alias: &UserId, account: &UserId) -> Result<Option<UserId>> {
         match protocol::merge(&self.user_shards(self.write_deadline()), alias, account).await {
             Ok(_) => Ok(None),
-            Err(error) if error.kind == Kind::Conflict => Ok(Some(alias.clone())),
+            Err(error) if error.kind == ErrorKind::Conflict => Ok(Some(alias.clone())),
             Err(error) => Err(error),
         }
     }
@@ -173,14 +176,15 @@ impl Gateway {
     /// `Invalid` for more than 10,000 marks or a time in the future; the shards'. Importing all again is safe.
     pub async fn import_erasures(&self, marks: Vec<ErasureMark>) -> Result<()> {
         let work = async {
-            batch::check("erasures", marks.len())?;
-            let now_ms = self.shared.clock.now_ms();
+            batch::check_size("erasures", marks.len())?;
+            let now_ms = self.inner.clock.now_ms();
             for (i, mark) in marks.iter().enumerate() {
-                timestamp(mark.erased_ms, now_ms).map_err(|error| error.at(&format!("erasures[{i}]")))?;
+                validate_timestamp(mark.erased_ms, now_ms)
+                    .map_err(|error| error.with_field_prefix(&format!("erasures[{i}]")))?;
             }
-            let shards = self.view()?.shards(Keyspace::Users);
+            let shards = self.metadata_view()?.shards(Keyspace::Users);
             let deadline = self.write_deadline();
-            for marks in batch::split(marks) {
+            for marks in batch::split_into_proposals(marks) {
                 // A mark has no id, so it is not known which shard will need it.
                 let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
                 let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
@@ -200,17 +204,17 @@ impl Gateway {
     /// # Errors
     /// `NotFound`.
     pub async fn get_user(&self, user_id: UserId) -> Result<User> {
-        let work = async { self.read_person(&user_id, self.deadline(0)).await?.ok_or_else(no_such_user) };
-        self.admit("get_user", work).await
+        let work = async { self.read_person(&user_id, self.query_deadline(0)).await?.ok_or_else(no_such_user) };
+        self.admit_query("get_user", work).await
     }
 
     pub(crate) async fn read_user(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
-        let (view, tenant) = (self.view()?, self.tenant());
+        let (view, tenant) = (self.metadata_view()?, self.tenant());
         let shard = view.user_shard(&tenant, user_id)?;
-        let request = Request::GetUser { shard, tenant, user_id: user_id.clone() };
-        match self.shared.route.leader(shard, &request, Repeat::Read, deadline).await? {
-            Response::User(user) => Ok(user),
-            _ => Err(unfitting(shard)),
+        let request = ShardRequest::GetUser { shard, tenant, user_id: user_id.clone() };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            ShardResponse::User(user) => Ok(user),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 
@@ -235,12 +239,12 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` for more than 10,000; the shard's. Somebody unknown has no events.
-    pub async fn user_events(&self, user_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
+    pub async fn list_user_events(&self, user_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
         let work = async {
-            if !(1..=BATCH_MAX as u32).contains(&n) {
-                return Err(Error::invalid("n", format!("n must be 1 to {BATCH_MAX}")));
+            if !(1..=MAX_BATCH_SIZE as u32).contains(&n) {
+                return Err(Error::invalid("n", format!("n must be 1 to {MAX_BATCH_SIZE}")));
             }
-            let deadline = self.deadline(0);
+            let deadline = self.query_deadline(0);
             let (events, next) = self.read_events(&user_id, after.clone(), n, deadline).await?;
             if events.is_empty()
                 && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
@@ -249,7 +253,7 @@ impl Gateway {
             }
             Ok((events, next))
         };
-        self.admit("user_events", work).await
+        self.admit_query("user_events", work).await
     }
 
     /// A page of the events under one id.
@@ -260,12 +264,12 @@ impl Gateway {
         n: u32,
         deadline: Deadline,
     ) -> Result<EventsPage> {
-        let (view, tenant) = (self.view()?, self.tenant());
+        let (view, tenant) = (self.metadata_view()?, self.tenant());
         let shard = view.user_shard(&tenant, user_id)?;
-        let request = Request::UserEvents { shard, tenant, user_id: user_id.clone(), after, n };
-        match self.shared.route.leader(shard, &request, Repeat::Read, deadline).await? {
-            Response::UserEvents(events, next) => Ok((events, next)),
-            _ => Err(unfitting(shard)),
+        let request = ShardRequest::UserEvents { shard, tenant, user_id: user_id.clone(), after, n };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            ShardResponse::UserEvents(events, next) => Ok((events, next)),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 
@@ -273,25 +277,25 @@ impl Gateway {
     ///
     /// # Errors
     /// `NotFound` where there is none; the shard's.
-    pub async fn take_back(&self, user_id: UserId, events: Which) -> Result<u64> {
+    pub async fn delete_events(&self, user_id: UserId, events: EventSelector) -> Result<u64> {
         let take_back = |target: &UserId| {
             let events = match &events {
-                Which::Ids(ids) if *target != user_id => {
-                    Which::Ids(ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?)
-                }
+                EventSelector::Ids(ids) if *target != user_id => EventSelector::Ids(
+                    ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?,
+                ),
                 events => events.clone(),
             };
-            Ok(UserCommand::TakeBack { tenant: self.tenant(), user_id: target.clone(), events })
+            Ok(UserCommand::DeleteEvents { tenant: self.tenant(), user_id: target.clone(), events })
         };
         let work = async {
             let shards = self.user_shards(self.write_deadline());
             match protocol::write_to_person(&shards, &user_id, take_back).await?.outcome {
-                UserOutcome::TookBack(0) => Err(Error::new(Kind::NotFound, "the user has no such event")),
-                UserOutcome::TookBack(count) => Ok(count),
-                _ => Err(Error::new(Kind::Internal, "a shard did not say how many events it took back")),
+                UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
+                UserOutcome::Deleted(count) => Ok(count),
+                _ => Err(Error::new(ErrorKind::Internal, "a shard did not say how many events it took back")),
             }
         };
-        self.admit_write("take_back", work).await
+        self.admit_write("delete_user_events", work).await
     }
 
     /// Erases a person under all of their ids, given any one of them. Earlier events are refused from then on.
@@ -301,7 +305,7 @@ impl Gateway {
     pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
         let work = async {
             let shards = self.user_shards(self.write_deadline());
-            let was_known = protocol::erase_person(&shards, &user_id, self.shared.clock.now_ms()).await?;
+            let was_known = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
             if was_known { Ok(()) } else { Err(no_such_user()) }
         };
         self.admit_write("delete_user", work).await
@@ -341,8 +345,8 @@ impl Gateway {
     pub async fn change_user(&self, user_id: UserId, change: UserChange) -> Result<()> {
         let work = async {
             change.validate()?;
-            let new = new_values(&change.attributes);
-            check_attributes(&self.known_schema().attributes.users, new)?;
+            let new = assigned_attributes(&change.attributes);
+            check_attributes(&self.current_schema().attributes.users, new)?;
             let apply = |target: &UserId| {
                 Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
             };
@@ -372,17 +376,18 @@ impl Gateway {
         deadline: Deadline,
     ) -> Result<UserOutcome> {
         // Numbered, so that the next leader can be asked when this one gives no answer.
-        let command = UserCommand::Once { write: self.shared.ids.salt(), command: Box::new(command) };
-        let request = Request::WriteUsers { shard, command };
-        match self.shared.route.leader(shard, &request, Repeat::Deduplicated, deadline).await? {
-            Response::WroteUsers { outcome, .. } => Ok(outcome),
-            _ => Err(unfitting(shard)),
+        let command =
+            UserCommand::Idempotent { idempotency_key: self.inner.id_generator.next_u64(), command: Box::new(command) };
+        let request = ShardRequest::WriteUsers { shard, command };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {
+            ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 }
 
 /// Renumbers the field `users[place]...` of a shard's error, from the shard's command to the client's batch.
-fn at_place_in_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
+fn reindex_error_to_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
     let field = error.field.as_deref().and_then(|field| {
         let (place, rest) = field.strip_prefix("users[")?.split_once(']')?;
         let user_id = command_ids.get(place.parse::<usize>().ok()?)?;
@@ -393,9 +398,9 @@ fn at_place_in_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId])
 
 /// The id is not repeated: errors end in logs.
 pub(crate) fn no_such_user() -> Error {
-    Error { field: Some("user_id".to_owned()), ..Error::new(Kind::NotFound, "there is no such user") }
+    Error { field: Some("user_id".to_owned()), ..Error::new(ErrorKind::NotFound, "there is no such user") }
 }
 
-pub(crate) fn unfitting(shard: ShardId) -> Error {
-    Error::new(Kind::Internal, format!("shard {shard} sent an unexpected response"))
+pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

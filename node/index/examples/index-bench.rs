@@ -6,7 +6,9 @@
 
 use std::time::Instant;
 
-use docent_index::{Bitmap, EngineChoice, Exact, ItemIndex, Kernel, Probe, Segment, Settings};
+use docent_index::{
+    Bitmap, ExactSegment, IndexSettings, ItemIndex, ScanKernel, SearchEngineKind, SegmentQuery, VectorSegment,
+};
 
 const DIM: usize = 64;
 const QUERIES: usize = 101;
@@ -38,7 +40,7 @@ fn rows(count: usize, random: &mut Random) -> Vec<Vec<f32>> {
 }
 
 /// Median over the queries, each after one unmeasured search.
-fn median_us(segment: &dyn Segment, queries: &[Vec<f32>], k: usize, allowed: &Bitmap) -> Result<f64, Failure> {
+fn median_us(segment: &dyn VectorSegment, queries: &[Vec<f32>], k: usize, allowed: &Bitmap) -> Result<f64, Failure> {
     let mut times = Vec::with_capacity(queries.len());
     for query in queries {
         segment.search(query, k, allowed)?;
@@ -50,7 +52,7 @@ fn median_us(segment: &dyn Segment, queries: &[Vec<f32>], k: usize, allowed: &Bi
     Ok(times[times.len() / 2])
 }
 
-fn report(label: &str, segment: &dyn Segment, queries: &[Vec<f32>], filters: &[Bitmap]) -> Result<(), Failure> {
+fn report(label: &str, segment: &dyn VectorSegment, queries: &[Vec<f32>], filters: &[Bitmap]) -> Result<(), Failure> {
     print!("{label:<24}");
     for k in [10, 100] {
         print!(" {:>9.1}", median_us(segment, queries, k, &filters[0])?);
@@ -58,8 +60,11 @@ fn report(label: &str, segment: &dyn Segment, queries: &[Vec<f32>], filters: &[B
     for allowed in &filters[1..] {
         print!(" {:>9.1}", median_us(segment, queries, 10, allowed)?);
     }
-    let probes: Vec<Probe<'_>> =
-        queries.iter().take(64).map(|query| Probe { query, allowed: &filters[0], among: None }).collect();
+    let probes: Vec<SegmentQuery<'_>> = queries
+        .iter()
+        .take(64)
+        .map(|query| SegmentQuery { query, allowed: &filters[0], shared_subset: None })
+        .collect();
     let start = Instant::now();
     std::hint::black_box(segment.search_batch(&probes, 10)?);
     println!(" {:>9.1}", start.elapsed().as_secs_f64() * 1e6 / probes.len() as f64);
@@ -68,11 +73,11 @@ fn report(label: &str, segment: &dyn Segment, queries: &[Vec<f32>], filters: &[B
 
 #[cfg(feature = "faiss")]
 fn report_hnsw(rows: &[Vec<f32>], queries: &[Vec<f32>], filters: &[Bitmap]) -> Result<(), Failure> {
-    use docent_index::{Hnsw, HnswSettings};
+    use docent_index::{HnswSegment, HnswSettings};
     for m in [16, 32] {
         let settings = HnswSettings { m, recall_floor: 0.0, ..HnswSettings::default() };
         let start = Instant::now();
-        let hnsw = Hnsw::build(&settings, Exact::build(DIM, rows)?).map_err(|(_, refusal)| refusal)?;
+        let hnsw = HnswSegment::build(&settings, ExactSegment::build(DIM, rows)?).map_err(|(_, refusal)| refusal)?;
         let built = start.elapsed().as_secs_f64();
         report(&format!("hnsw m={m} ef={}", settings.ef_search), &hnsw, queries, filters)?;
         println!("{:<24} built in {built:.1} s, recall@10 {:.3} on its own sample", "", hnsw.recall());
@@ -87,7 +92,7 @@ fn report_hnsw(_rows: &[Vec<f32>], _queries: &[Vec<f32>], _filters: &[Bitmap]) -
 
 /// Measures the cost of an item in the overlay.
 fn report_overlay(rows: &[Vec<f32>], queries: &[Vec<f32>]) -> Result<(), Failure> {
-    let index = ItemIndex::build(EngineChoice::Exact, &Settings::default(), DIM, Vec::new())?;
+    let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), DIM, Vec::new())?;
     let start = Instant::now();
     for (row, vector) in rows.iter().take(1000).enumerate() {
         index.upsert(&format!("item-{row}"), vector)?;
@@ -123,8 +128,8 @@ fn main() -> Result<(), Failure> {
             "{:<24} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9}",
             "engine", "k=10", "k=100", "-1%", "-50%", "-90%", "-97%", "-99%", "batch"
         );
-        for kernel in Kernel::available() {
-            let exact = Exact::build(DIM, &rows)?.with_kernel(kernel)?;
+        for kernel in ScanKernel::available() {
+            let exact = ExactSegment::build(DIM, &rows)?.with_kernel(kernel)?;
             report(&format!("exact {}", kernel.name()), &exact, &queries, &filters)?;
         }
         report_overlay(&rows, &queries)?;

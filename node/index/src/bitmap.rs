@@ -66,7 +66,7 @@ impl Bitmap {
     }
 
     /// Keeps what both hold. Where the lengths differ, the part that only one covers becomes clear.
-    pub fn and(&mut self, other: &Self) {
+    pub fn intersect_with(&mut self, other: &Self) {
         self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word &= other);
         self.words.iter_mut().skip(other.words.len()).for_each(|word| *word = 0);
     }
@@ -85,7 +85,7 @@ impl Bitmap {
 
     /// The set positions, ascending.
     pub fn positions(&self) -> impl Iterator<Item = u32> {
-        self.words.iter().enumerate().flat_map(|(index, &word)| Bits(word).map(move |bit| index as u32 * 64 + bit))
+        self.words.iter().enumerate().flat_map(|(index, &word)| SetBits(word).map(move |bit| index as u32 * 64 + bit))
     }
 
     #[inline]
@@ -99,7 +99,7 @@ impl BitAnd for Bitmap {
     type Output = Self;
 
     fn bitand(mut self, other: Self) -> Self {
-        self.and(&other);
+        self.intersect_with(&other);
         self
     }
 }
@@ -126,9 +126,9 @@ impl Not for Bitmap {
 }
 
 /// The set bits of a word, ascending.
-pub(crate) struct Bits(pub(crate) u64);
+pub(crate) struct SetBits(pub(crate) u64);
 
-impl Iterator for Bits {
+impl Iterator for SetBits {
     type Item = u32;
 
     fn next(&mut self) -> Option<u32> {
@@ -170,7 +170,7 @@ mod tests {
                 bitmap.clear(position);
                 set.remove(&position);
             }
-            bitmap.and(&Bitmap::from_positions(len, b.iter().copied()));
+            bitmap.intersect_with(&Bitmap::from_positions(len, b.iter().copied()));
             let both: Vec<u32> = set.intersection(&inside(&b)).copied().collect();
             prop_assert_eq!(bitmap.count(), both.len());
             prop_assert!((0..220).all(|p| bitmap.contains(p) == both.contains(&p)));

@@ -1,21 +1,21 @@
 //! The conformance suite for engines, checked against brute force. A new engine calls [`check`] in a test.
 
 use crate::bitmap::Bitmap;
-use crate::error::Error;
+use crate::error::IndexError;
 use crate::sample::SplitMix64;
-use crate::score::{COMPONENT_MAX, dot};
-use crate::segment::{Probe, Segment};
-use crate::top::Hit;
+use crate::score::{MAX_COMPONENT, dot};
+use crate::segment::{SegmentQuery, VectorSegment};
+use crate::top_k::SearchHit;
 
 /// Makes the engine under test from `dim` and rows.
-pub type Build<'a> = &'a dyn Fn(usize, &[Vec<f32>]) -> Result<Box<dyn Segment>, Error>;
+pub type SegmentFactory<'a> = &'a dyn Fn(usize, &[Vec<f32>]) -> Result<Box<dyn VectorSegment>, IndexError>;
 
 /// Minimum recall of an approximate engine over the whole suite (most of its cases are small).
-const RECALL_MIN: f64 = 0.9;
+const MIN_RECALL: f64 = 0.9;
 
 /// Runs the whole suite; panics with the case that failed.
-pub fn check(build: Build<'_>) {
-    let mut recall = Recall::default();
+pub fn check(build: SegmentFactory<'_>) {
+    let mut recall = RecallCounter::default();
     for dim in [1, 2, 3, 7, 8, 15, 16, 17, 31, 33, 64, 65, 100, 128, 130] {
         for len in [1, 2, 63, 64, 65, 300] {
             check_case(build, &random_rows(dim as u64 * 1000 + len as u64, len, dim), &mut recall);
@@ -25,19 +25,19 @@ pub fn check(build: Build<'_>) {
     check_ties(build);
     check_empty(build);
     check_rows(build);
-    check_refusals(build);
-    assert!(recall.share() >= RECALL_MIN, "recall {} over the suite", recall.share());
+    check_rejections(build);
+    assert!(recall.ratio() >= MIN_RECALL, "recall {} over the suite", recall.ratio());
 }
 
 #[derive(Default)]
-struct Recall {
-    right: usize,
-    places: usize,
+struct RecallCounter {
+    correct: usize,
+    total: usize,
 }
 
-impl Recall {
-    fn share(&self) -> f64 {
-        if self.places == 0 { 1.0 } else { self.right as f64 / self.places as f64 }
+impl RecallCounter {
+    fn ratio(&self) -> f64 {
+        if self.total == 0 { 1.0 } else { self.correct as f64 / self.total as f64 }
     }
 }
 
@@ -47,11 +47,11 @@ fn random_rows(seed: u64, len: usize, dim: usize) -> Vec<Vec<f32>> {
 }
 
 /// The definition of a right answer.
-fn brute_force(rows: &[Vec<f32>], query: &[f32], k: usize, allowed: &Bitmap) -> Vec<Hit> {
-    let mut hits: Vec<Hit> = (0u32..)
+fn brute_force(rows: &[Vec<f32>], query: &[f32], k: usize, allowed: &Bitmap) -> Vec<SearchHit> {
+    let mut hits: Vec<SearchHit> = (0u32..)
         .zip(rows)
         .filter(|(position, _)| allowed.contains(*position))
-        .map(|(position, row)| Hit { position, score: dot(query, row) })
+        .map(|(position, row)| SearchHit { row_index: position, score: dot(query, row) })
         .collect();
     hits.sort();
     hits.truncate(k);
@@ -66,7 +66,7 @@ fn filters(len: usize, random: &mut SplitMix64) -> Vec<Bitmap> {
         .collect()
 }
 
-fn check_case(build: Build<'_>, rows: &[Vec<f32>], recall: &mut Recall) {
+fn check_case(build: SegmentFactory<'_>, rows: &[Vec<f32>], recall: &mut RecallCounter) {
     let (len, dim) = (rows.len(), rows[0].len());
     let segment = build(dim, rows).expect("valid rows");
     assert_eq!((segment.len(), segment.dim(), segment.is_empty()), (len, dim, false));
@@ -80,8 +80,8 @@ fn check_case(build: Build<'_>, rows: &[Vec<f32>], recall: &mut Recall) {
         for query in &queries {
             for allowed in &filters {
                 let hits = segment.search(query, k, allowed).expect("a valid query");
-                check_answer(segment.as_ref(), rows, query, k, allowed, &hits, recall);
-                probes.push(Probe { query, allowed, among: None });
+                check_hits(segment.as_ref(), rows, query, k, allowed, &hits, recall);
+                probes.push(SegmentQuery { query, allowed, shared_subset: None });
                 alone.push(hits);
             }
         }
@@ -93,28 +93,28 @@ fn check_case(build: Build<'_>, rows: &[Vec<f32>], recall: &mut Recall) {
     }
 }
 
-fn check_answer(
-    segment: &dyn Segment,
+fn check_hits(
+    segment: &dyn VectorSegment,
     rows: &[Vec<f32>],
     query: &[f32],
     k: usize,
     allowed: &Bitmap,
-    hits: &[Hit],
-    recall: &mut Recall,
+    hits: &[SearchHit],
+    recall: &mut RecallCounter,
 ) {
     let case =
         format!("{} of {} rows x {}, k {k}, {} allowed", segment.name(), rows.len(), segment.dim(), allowed.count());
     assert_eq!(hits.len(), k.min(allowed.count()), "{case}: as many hits as asked and allowed");
     assert!(hits.windows(2).all(|pair| pair[0] < pair[1]), "{case}: sorted by score, then position; none twice");
     for hit in hits {
-        assert!(allowed.contains(hit.position), "{case}: position {} is forbidden", hit.position);
-        let expected = dot(query, &rows[hit.position as usize]);
+        assert!(allowed.contains(hit.row_index), "{case}: position {} is forbidden", hit.row_index);
+        let expected = dot(query, &rows[hit.row_index as usize]);
         assert_eq!(
             hit.score.to_bits(),
             expected.to_bits(),
             "{case}: score {} of {} is not {expected}",
             hit.score,
-            hit.position
+            hit.row_index
         );
     }
     let truth = brute_force(rows, query, k, allowed);
@@ -122,38 +122,38 @@ fn check_answer(
         assert_eq!(hits, truth, "{case}: equals brute force");
     }
     if let Some(worst) = truth.last() {
-        recall.right += hits.iter().filter(|hit| hit.score >= worst.score).count();
-        recall.places += truth.len();
+        recall.correct += hits.iter().filter(|hit| hit.score >= worst.score).count();
+        recall.total += truth.len();
     }
 }
 
 /// Many equal scores: whole answers must still be determined.
-fn check_ties(build: Build<'_>) {
+fn check_ties(build: SegmentFactory<'_>) {
     let mut random = SplitMix64(3);
     let coarse: Vec<Vec<f32>> = (0..500).map(|_| (0..4).map(|_| random.below(3) as f32 - 1.0).collect()).collect();
     let alike = vec![vec![0.5f32; 8]; 200];
     let zero = vec![vec![0.0f32; 8]; 200];
-    let mut unmeasured = Recall::default();
+    let mut unmeasured = RecallCounter::default();
     for rows in [coarse, alike, zero] {
         let segment = build(rows[0].len(), &rows).expect("valid rows");
         for filter in filters(rows.len(), &mut random) {
             for k in [1, 10, 64, 150] {
                 let query = &rows[7];
                 let hits = segment.search(query, k, &filter).expect("a valid query");
-                check_answer(segment.as_ref(), &rows, query, k, &filter, &hits, &mut unmeasured);
+                check_hits(segment.as_ref(), &rows, query, k, &filter, &hits, &mut unmeasured);
             }
         }
     }
 }
 
-fn check_empty(build: Build<'_>) {
+fn check_empty(build: SegmentFactory<'_>) {
     let segment = build(5, &[]).expect("no rows are fine");
     assert_eq!((segment.len(), segment.is_empty()), (0, true));
     assert_eq!(segment.search(&[1.0; 5], 10, &Bitmap::none(0)).expect("a valid query"), []);
     assert!(!segment.row(0, &mut [0.0; 5]));
 }
 
-fn check_rows(build: Build<'_>) {
+fn check_rows(build: SegmentFactory<'_>) {
     let rows = random_rows(11, 130, 6);
     let segment = build(6, &rows).expect("valid rows");
     let mut out = [0.0; 6];
@@ -165,29 +165,35 @@ fn check_rows(build: Build<'_>) {
     assert!(!segment.row(0, &mut [0.0; 5]), "no row into a buffer of another length");
 }
 
-fn check_refusals(build: Build<'_>) {
-    let bad_values = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, COMPONENT_MAX * 4.0];
+fn check_rejections(build: SegmentFactory<'_>) {
+    let bad_values = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 4.0];
     for bad in bad_values {
         let refused = build(2, &[vec![0.0, 1.0], vec![bad, 0.0]]).err();
-        assert!(matches!(refused, Some(Error::Component { component: 0, .. })), "row with {bad}: {refused:?}");
+        assert!(
+            matches!(refused, Some(IndexError::InvalidComponent { component: 0, .. })),
+            "row with {bad}: {refused:?}"
+        );
     }
-    assert!(matches!(build(2, &[vec![1.0]]).err(), Some(Error::VectorLength { expected: 2, found: 1 })));
-    assert!(matches!(build(0, &[]).err(), Some(Error::Dim { dim: 0 })));
+    assert!(matches!(build(2, &[vec![1.0]]).err(), Some(IndexError::VectorLength { expected: 2, found: 1 })));
+    assert!(matches!(build(0, &[]).err(), Some(IndexError::InvalidDimension { dim: 0 })));
 
     let segment = build(2, &random_rows(5, 100, 2)).expect("valid rows");
     let all = Bitmap::all(100);
     for bad in bad_values {
         let refused = segment.search(&[0.0, bad], 3, &all).err();
-        assert!(matches!(refused, Some(Error::Component { component: 1, .. })), "query with {bad}: {refused:?}");
+        assert!(
+            matches!(refused, Some(IndexError::InvalidComponent { component: 1, .. })),
+            "query with {bad}: {refused:?}"
+        );
     }
-    assert!(matches!(segment.search(&[0.0], 3, &all), Err(Error::VectorLength { expected: 2, found: 1 })));
+    assert!(matches!(segment.search(&[0.0], 3, &all), Err(IndexError::VectorLength { expected: 2, found: 1 })));
     assert!(matches!(
         segment.search(&[0.0; 2], 3, &Bitmap::all(99)),
-        Err(Error::FilterLength { expected: 100, found: 99 })
+        Err(IndexError::FilterLength { expected: 100, found: 99 })
     ));
     let probes = [
-        Probe { query: &[0.0; 2], allowed: &all, among: None },
-        Probe { query: &[0.0; 3], allowed: &all, among: None },
+        SegmentQuery { query: &[0.0; 2], allowed: &all, shared_subset: None },
+        SegmentQuery { query: &[0.0; 3], allowed: &all, shared_subset: None },
     ];
-    assert!(matches!(segment.search_batch(&probes, 3), Err(Error::VectorLength { .. })));
+    assert!(matches!(segment.search_batch(&probes, 3), Err(IndexError::VectorLength { .. })));
 }

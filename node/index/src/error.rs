@@ -1,27 +1,27 @@
 //! Errors from building or searching an index.
 
-use crate::score::{COMPONENT_MAX, DIM_MAX};
+use crate::score::{MAX_COMPONENT, MAX_DIM};
 
 /// A refusal. Nothing is half applied when one is returned: the index is as it was.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
-    #[error("dimension {dim} is outside 1..={DIM_MAX}")]
-    Dim { dim: usize },
+pub enum IndexError {
+    #[error("dimension {dim} is outside 1..={MAX_DIM}")]
+    InvalidDimension { dim: usize },
     #[error("vector has {found} components where the index has {expected}")]
     VectorLength { expected: usize, found: usize },
     /// NaN, an infinity, or so large that a score could overflow.
     #[error(
-        "vector component {component} is {value}; finite values of at most {COMPONENT_MAX:e} in magnitude are allowed"
+        "vector component {component} is {value}; finite values of at most {MAX_COMPONENT:e} in magnitude are allowed"
     )]
-    Component { component: usize, value: f32 },
+    InvalidComponent { component: usize, value: f32 },
     /// The source says what is wrong with the item's vector.
     #[error("item {id:?} cannot be indexed")]
-    Item { id: String, source: Box<Error> },
+    InvalidItem { id: String, source: Box<IndexError> },
     #[error("the weight of source {fingerprint:016x} for an item cannot be indexed: {reason}")]
-    Neighbour { fingerprint: u64, reason: &'static str },
-    #[error("item id has {bytes} bytes, outside 1..={}", crate::ids::ID_BYTES_MAX)]
-    Id { bytes: usize },
+    InvalidNeighbour { fingerprint: u64, reason: &'static str },
+    #[error("item id has {bytes} bytes, outside 1..={}", crate::ids::MAX_ID_BYTES)]
+    InvalidId { bytes: usize },
     #[error("item {id:?} is given twice; a segment holds one row per item")]
     DuplicateId { id: String },
     #[error("{rows} rows ({id_bytes} id bytes) are too many for one segment; use more shards")]
@@ -31,7 +31,7 @@ pub enum Error {
     #[error("overlay already holds {max} items (overlay_items_max); rebuild the segment")]
     OverlayFull { max: usize },
     #[error("setting {name} is {value}, outside {range}")]
-    Setting { name: &'static str, value: f64, range: &'static str },
+    InvalidSetting { name: &'static str, value: f64, range: &'static str },
     #[error("this processor has no {kernel}; use another kernel")]
     KernelMissing { kernel: &'static str },
     #[error("engine {engine} is not in this build; build with feature \"faiss\" or choose \"exact\"")]

@@ -1,34 +1,34 @@
 //! The sorted ids of a segment in one string: 4 bytes an id beside its text, where an `Arc<str>` each would take 32.
 
-use crate::error::Error;
-use crate::subset::Numbered;
+use crate::error::IndexError;
+use crate::subset::RowsByNumber;
 use std::sync::{Arc, OnceLock};
 
 /// The longest item id, in bytes (design.md section 3).
-pub(crate) const ID_BYTES_MAX: usize = 256;
+pub(crate) const MAX_ID_BYTES: usize = 256;
 
 /// Ids ascending by bytes; an id's rank is its row's position in the segment.
 #[derive(Debug, Default)]
-pub(crate) struct Ids {
+pub(crate) struct SortedIds {
     text: String,
     /// The end offset of each id in `text`.
     ends: Vec<u32>,
-    /// Looked up at the first search among a [`crate::Subset`].
-    pub(crate) numbers: OnceLock<Arc<Numbered>>,
+    /// Looked up at the first search among a [`crate::ItemSubset`].
+    pub(crate) rows_by_number: OnceLock<Arc<RowsByNumber>>,
 }
 
-impl Ids {
+impl SortedIds {
     /// `sorted` is ascending by bytes. Refuses duplicates, ids outside 1..=256 bytes and more text than u32 offsets reach.
-    pub(crate) fn new<'a>(sorted: impl IntoIterator<Item = &'a str>) -> Result<Self, Error> {
+    pub(crate) fn new<'a>(sorted: impl IntoIterator<Item = &'a str>) -> Result<Self, IndexError> {
         let mut ids = Self::default();
         for id in sorted {
             check_id(id)?;
             if ids.len() > 0 && ids.get(ids.len() - 1) == id {
-                return Err(Error::DuplicateId { id: id.to_owned() });
+                return Err(IndexError::DuplicateId { id: id.to_owned() });
             }
             ids.text.push_str(id);
             let end = u32::try_from(ids.text.len())
-                .map_err(|_| Error::TooManyRows { rows: ids.len(), id_bytes: ids.text.len() })?;
+                .map_err(|_| IndexError::TooManyRows { rows: ids.len(), id_bytes: ids.text.len() })?;
             ids.ends.push(end);
         }
         Ok(ids)
@@ -44,7 +44,7 @@ impl Ids {
         &self.text[start..self.ends[position] as usize]
     }
 
-    pub(crate) fn position(&self, id: &str) -> Option<u32> {
+    pub(crate) fn row_index(&self, id: &str) -> Option<u32> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low + (high - low) / 2;
@@ -62,8 +62,8 @@ impl Ids {
     }
 }
 
-pub(crate) fn check_id(id: &str) -> Result<(), Error> {
-    if (1..=ID_BYTES_MAX).contains(&id.len()) { Ok(()) } else { Err(Error::Id { bytes: id.len() }) }
+pub(crate) fn check_id(id: &str) -> Result<(), IndexError> {
+    if (1..=MAX_ID_BYTES).contains(&id.len()) { Ok(()) } else { Err(IndexError::InvalidId { bytes: id.len() }) }
 }
 
 #[cfg(test)]
@@ -75,26 +75,26 @@ mod tests {
     proptest! {
         #[test]
         fn every_id_is_found_at_its_rank_and_no_other(ids in prop::collection::btree_set("[a-cé]{1,4}", 0..40), others in prop::collection::vec("[a-cé]{0,4}", 0..20)) {
-            let table = Ids::new(ids.iter().map(String::as_str)).expect("sorted, distinct, short");
+            let table = SortedIds::new(ids.iter().map(String::as_str)).expect("sorted, distinct, short");
             for (rank, id) in ids.iter().enumerate() {
                 prop_assert_eq!(table.get(rank), id);
-                prop_assert_eq!(table.position(id), Some(rank as u32));
+                prop_assert_eq!(table.row_index(id), Some(rank as u32));
             }
             let known: BTreeSet<&String> = ids.iter().collect();
             for other in others.iter().filter(|other| !known.contains(other)) {
-                prop_assert_eq!(table.position(other), None);
+                prop_assert_eq!(table.row_index(other), None);
             }
         }
     }
 
     #[test]
     fn a_second_row_for_an_id_is_refused() {
-        assert!(matches!(Ids::new(["a", "b", "b"]), Err(Error::DuplicateId { id }) if id == "b"));
+        assert!(matches!(SortedIds::new(["a", "b", "b"]), Err(IndexError::DuplicateId { id }) if id == "b"));
     }
 
     #[test]
     fn empty_and_over_long_ids_are_refused() {
-        assert!(matches!(Ids::new([""]), Err(Error::Id { bytes: 0 })));
-        assert!(matches!(Ids::new(["x".repeat(257).as_str()]), Err(Error::Id { bytes: 257 })));
+        assert!(matches!(SortedIds::new([""]), Err(IndexError::InvalidId { bytes: 0 })));
+        assert!(matches!(SortedIds::new(["x".repeat(257).as_str()]), Err(IndexError::InvalidId { bytes: 257 })));
     }
 }

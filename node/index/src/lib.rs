@@ -7,7 +7,7 @@
 //! | [`score`] | the one definition of a score (`dot`, its order of additions) and of a valid vector |
 //! | [`bitmap`] | which positions a query may return |
 //! | [`top`] | the best k, with the tie rule |
-//! | [`segment`] | the seam: [`Segment`], an immutable searchable set of rows |
+//! | [`segment`] | the seam: [`VectorSegment`], an immutable searchable set of rows |
 //! | [`exact`] | the exact engine: a coarse scan with AVX2, then exact scores of what is left |
 //! | `hnsw` | the approximate engine on faiss (feature `faiss`), with a recall floor |
 //! | [`exclude`] | what an answer must not hold |
@@ -21,7 +21,7 @@ pub mod bitmap;
 pub mod conformance;
 pub mod error;
 pub mod exact;
-pub mod exclude;
+pub mod exclusions;
 #[cfg(feature = "faiss")]
 pub mod hnsw;
 mod ids;
@@ -32,18 +32,18 @@ pub mod score;
 pub mod segment;
 pub mod settings;
 pub mod subset;
-pub mod top;
+pub mod top_k;
 
 pub use bitmap::Bitmap;
-pub use error::Error;
-pub use exact::{Exact, Kernel};
-pub use exclude::{Exclude, Excluded};
+pub use error::IndexError;
+pub use exact::{ExactSegment, ScanKernel};
+pub use exclusions::{ExclusionSet, Exclusions};
 #[cfg(feature = "faiss")]
-pub use hnsw::Hnsw;
-pub use items::neighbours::{Neighbour, NeighbourIndex, Scored, Sources};
-pub use items::{ItemIndex, Query, ScoredItem};
-pub use score::{COMPONENT_MAX, DIM_MAX, dot};
-pub use segment::{Probe, Segment};
-pub use settings::{EngineChoice, HnswSettings, Settings};
-pub use subset::{Numbering, Subset};
-pub use top::{Hit, TopK};
+pub use hnsw::HnswSegment;
+pub use items::neighbours::{NeighbourEdge, NeighbourIndex, NeighbourScores, SourceItems};
+pub use items::{ItemIndex, ScoredItem, VectorQuery};
+pub use score::{MAX_COMPONENT, MAX_DIM, dot};
+pub use segment::{SegmentQuery, VectorSegment};
+pub use settings::{HnswSettings, IndexSettings, SearchEngineKind};
+pub use subset::{ItemNumbering, ItemSubset};
+pub use top_k::{SearchHit, TopK};

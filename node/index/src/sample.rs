@@ -1,7 +1,7 @@
 //! Reproducible numbers for the recall self-test and for tests: no ambient randomness in a pure crate.
 
 #[cfg(feature = "faiss")]
-use crate::{score::COMPONENT_MAX, segment::Segment};
+use crate::{score::MAX_COMPONENT, segment::VectorSegment};
 
 /// SplitMix64 (Steele, Lea, Flood 2014): the whole state is one counter.
 pub(crate) struct SplitMix64(pub(crate) u64);
@@ -31,7 +31,7 @@ impl SplitMix64 {
 #[cfg(feature = "faiss")]
 /// Queries like those that users make, without users: each the sum of four rows drawn by a fixed seed, as a user's vector lies among
 /// the items of their history.
-pub(crate) fn history_queries(segment: &dyn Segment, count: usize) -> Vec<Vec<f32>> {
+pub(crate) fn history_queries(segment: &dyn VectorSegment, count: usize) -> Vec<Vec<f32>> {
     if segment.is_empty() {
         return Vec::new();
     }
@@ -45,7 +45,7 @@ pub(crate) fn history_queries(segment: &dyn Segment, count: usize) -> Vec<Vec<f3
             sum.iter_mut().zip(&row).for_each(|(s, r)| *s += r / 4.0);
         }
         // Rounding could lift a mean of four limits over the limit.
-        sum.iter_mut().for_each(|s| *s = s.clamp(-COMPONENT_MAX, COMPONENT_MAX));
+        sum.iter_mut().for_each(|s| *s = s.clamp(-MAX_COMPONENT, MAX_COMPONENT));
         sum
     };
     (0..count).map(|_| query()).collect()

@@ -10,17 +10,17 @@
 //! never a fused multiply-add, which not every processor has). Rust never contracts `a * b + c`, so any code that adds in
 //! this order gives the same bits; [`crate::exact`] scores several *items* side by side and keeps the order within each.
 //!
-//! With components bounded by [`COMPONENT_MAX`] a score is always finite, and a sum that starts at +0.0 is never -0.0: scores
+//! With components bounded by [`MAX_COMPONENT`] a score is always finite, and a sum that starts at +0.0 is never -0.0: scores
 //! are totally ordered by `<`, and equal scores have equal bits.
 
-use crate::error::Error;
+use crate::error::IndexError;
 
 /// The largest dimension of an index.
-pub const DIM_MAX: usize = 4096;
+pub const MAX_DIM: usize = 4096;
 
 /// The largest magnitude of a vector component: 2^50. Then a score stays below 2^12 * 2^100 = 2^112, far from f32's 2^128.
 /// Trained factors are around 1.
-pub const COMPONENT_MAX: f32 = (1u64 << 50) as f32;
+pub const MAX_COMPONENT: f32 = (1u64 << 50) as f32;
 
 /// Inner product in the documented order; the reference that every engine equals bit for bit.
 ///
@@ -36,22 +36,22 @@ pub fn dot(query: &[f32], vector: &[f32]) -> f32 {
     sum
 }
 
-/// Refuses a dimension outside `1..=DIM_MAX`.
-pub fn check_dim(dim: usize) -> Result<(), Error> {
-    if (1..=DIM_MAX).contains(&dim) { Ok(()) } else { Err(Error::Dim { dim }) }
+/// Refuses a dimension outside `1..=MAX_DIM`.
+pub fn check_dim(dim: usize) -> Result<(), IndexError> {
+    if (1..=MAX_DIM).contains(&dim) { Ok(()) } else { Err(IndexError::InvalidDimension { dim }) }
 }
 
-/// Refuses a vector of another length than `dim`, or with a component that is NaN, infinite or beyond [`COMPONENT_MAX`].
-pub fn check_vector(dim: usize, vector: &[f32]) -> Result<(), Error> {
+/// Refuses a vector of another length than `dim`, or with a component that is NaN, infinite or beyond [`MAX_COMPONENT`].
+pub fn check_vector(dim: usize, vector: &[f32]) -> Result<(), IndexError> {
     if vector.len() != dim {
-        return Err(Error::VectorLength { expected: dim, found: vector.len() });
+        return Err(IndexError::VectorLength { expected: dim, found: vector.len() });
     }
     // NaN fails every comparison, so it is refused here too.
     match vector
         .iter()
-        .position(|value| !matches!(value.abs().partial_cmp(&COMPONENT_MAX), Some(order) if order.is_le()))
+        .position(|value| !matches!(value.abs().partial_cmp(&MAX_COMPONENT), Some(order) if order.is_le()))
     {
-        Some(component) => Err(Error::Component { component, value: vector[component] }),
+        Some(component) => Err(IndexError::InvalidComponent { component, value: vector[component] }),
         None => Ok(()),
     }
 }
@@ -79,18 +79,21 @@ mod tests {
 
     #[test]
     fn the_largest_allowed_vectors_have_a_finite_score() {
-        let largest = vec![COMPONENT_MAX; DIM_MAX];
+        let largest = vec![MAX_COMPONENT; MAX_DIM];
         assert!(dot(&largest, &largest).is_finite());
     }
 
     #[test]
     fn vectors_that_could_break_the_order_are_refused() {
-        for bad in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, COMPONENT_MAX * 2.0] {
-            assert!(matches!(check_vector(2, &[0.0, bad]), Err(Error::Component { component: 1, .. })), "{bad}");
+        for bad in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 2.0] {
+            assert!(
+                matches!(check_vector(2, &[0.0, bad]), Err(IndexError::InvalidComponent { component: 1, .. })),
+                "{bad}"
+            );
         }
-        assert!(matches!(check_vector(2, &[0.0]), Err(Error::VectorLength { expected: 2, found: 1 })));
-        assert!(check_vector(2, &[-COMPONENT_MAX, f32::MIN_POSITIVE]).is_ok());
-        assert!(matches!(check_dim(0), Err(Error::Dim { dim: 0 })));
-        assert!(matches!(check_dim(DIM_MAX + 1), Err(Error::Dim { .. })));
+        assert!(matches!(check_vector(2, &[0.0]), Err(IndexError::VectorLength { expected: 2, found: 1 })));
+        assert!(check_vector(2, &[-MAX_COMPONENT, f32::MIN_POSITIVE]).is_ok());
+        assert!(matches!(check_dim(0), Err(IndexError::InvalidDimension { dim: 0 })));
+        assert!(matches!(check_dim(MAX_DIM + 1), Err(IndexError::InvalidDimension { .. })));
     }
 }

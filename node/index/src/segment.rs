@@ -1,23 +1,23 @@
 //! The seam between a search engine and the rest: an immutable set of rows that can be asked for its best k.
 
 use crate::bitmap::Bitmap;
-use crate::error::Error;
+use crate::error::IndexError;
 use crate::score::check_vector;
-use crate::top::Hit;
+use crate::top_k::SearchHit;
 use std::sync::Arc;
 
 /// The most rows of a segment: faiss numbers its nodes with an i32.
-pub const ROWS_MAX: usize = i32::MAX as usize;
+pub const MAX_SEGMENT_ROWS: usize = i32::MAX as usize;
 
 /// One query of a batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Probe<'a> {
+pub struct SegmentQuery<'a> {
     /// Must have `dim` components.
     pub query: &'a [f32],
     /// As long as the segment.
     pub allowed: &'a Bitmap,
     /// A superset of `allowed` that other queries share. An engine may prepare for it.
-    pub among: Option<&'a Arc<Bitmap>>,
+    pub shared_subset: Option<&'a Arc<Bitmap>>,
 }
 
 /// An immutable set of `len` rows of `dim` components, at positions `0..len`.
@@ -27,7 +27,7 @@ pub struct Probe<'a> {
 /// - each score equals [`dot`](crate::score::dot) bit for bit;
 /// - an exact engine's answer is the true top k (the caller orders rows by item id, so ties fall to the smaller id);
 /// - a query of another length, with a bad component, or with a filter of another length is refused.
-pub trait Segment: Send + Sync {
+pub trait VectorSegment: Send + Sync {
     /// For logs and metrics: `exact`, `hnsw`.
     fn name(&self) -> &'static str;
 
@@ -46,10 +46,10 @@ pub trait Segment: Send + Sync {
     fn row(&self, position: u32, out: &mut [f32]) -> bool;
 
     /// The best `k` rows by inner product with `query` among those allowed.
-    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<Hit>, Error>;
+    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError>;
 
     /// Many queries at once, for exports: the same answers as one by one, one list per probe.
-    fn search_batch(&self, probes: &[Probe<'_>], k: usize) -> Result<Vec<Vec<Hit>>, Error> {
+    fn search_batch(&self, probes: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
         probes.iter().map(|probe| self.search(probe.query, k, probe.allowed)).collect()
     }
 
@@ -58,10 +58,10 @@ pub trait Segment: Send + Sync {
 }
 
 /// The checks every engine makes before it searches.
-pub(crate) fn check_search(segment: &dyn Segment, query: &[f32], allowed: &Bitmap) -> Result<(), Error> {
+pub(crate) fn check_search(segment: &dyn VectorSegment, query: &[f32], allowed: &Bitmap) -> Result<(), IndexError> {
     check_vector(segment.dim(), query)?;
     if allowed.len() != segment.len() {
-        return Err(Error::FilterLength { expected: segment.len(), found: allowed.len() });
+        return Err(IndexError::FilterLength { expected: segment.len(), found: allowed.len() });
     }
     Ok(())
 }

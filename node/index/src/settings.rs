@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::error::IndexError;
 
 /// The engine that searches a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum EngineChoice {
+pub enum SearchEngineKind {
     /// Exact below `hnsw_rows_min` rows; above, HNSW if it is in the build and reaches its recall floor, else exact.
     #[default]
     Auto,
@@ -20,7 +20,7 @@ pub enum EngineChoice {
 /// Numbers of an [`ItemIndex`](crate::ItemIndex).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct IndexSettings {
     /// From how many rows on `auto` chooses HNSW. The exact scan of 500,000 x 64 takes about 6 ms of one core (study/vector-search.md:
     /// 12.5 ms at 1 M, the limit of the RAM); below, exactness is worth more than the milliseconds.
     pub hnsw_rows_min: usize,
@@ -30,7 +30,7 @@ pub struct Settings {
     pub hnsw: HnswSettings,
 }
 
-impl Default for Settings {
+impl Default for IndexSettings {
     fn default() -> Self {
         Self { hnsw_rows_min: 500_000, overlay_items_max: 65_536, hnsw: HnswSettings::default() }
     }
@@ -74,7 +74,7 @@ impl Default for HnswSettings {
 
 impl HnswSettings {
     /// Refuses a number outside its documented range.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), IndexError> {
         let checks = [
             ("hnsw.m", f64::from(self.m), 4.0, 128.0, "4..=128"),
             ("hnsw.ef_construction", f64::from(self.ef_construction), 8.0, 4096.0, "8..=4096"),
@@ -85,7 +85,7 @@ impl HnswSettings {
         ];
         for (name, value, least, most, range) in checks {
             if !(least..=most).contains(&value) {
-                return Err(Error::Setting { name, value, range });
+                return Err(IndexError::InvalidSetting { name, value, range });
             }
         }
         Ok(())
@@ -98,19 +98,19 @@ mod tests {
 
     #[test]
     fn the_defaults_are_valid_and_a_partial_file_keeps_them() {
-        HnswSettings::default().check().expect("defaults are within their ranges");
-        let settings: Settings = serde_json::from_str(r#"{"hnsw": {"m": 16}}"#).expect("a partial tree");
+        HnswSettings::default().validate().expect("defaults are within their ranges");
+        let settings: IndexSettings = serde_json::from_str(r#"{"hnsw": {"m": 16}}"#).expect("a partial tree");
         assert_eq!(
             settings,
-            Settings { hnsw: HnswSettings { m: 16, ..HnswSettings::default() }, ..Settings::default() }
+            IndexSettings { hnsw: HnswSettings { m: 16, ..HnswSettings::default() }, ..IndexSettings::default() }
         );
-        assert_eq!(serde_json::from_str::<EngineChoice>(r#""hnsw""#).expect("a choice"), EngineChoice::Hnsw);
+        assert_eq!(serde_json::from_str::<SearchEngineKind>(r#""hnsw""#).expect("a choice"), SearchEngineKind::Hnsw);
     }
 
     #[test]
     fn a_number_out_of_range_is_refused_by_name() {
-        let refused = |settings: HnswSettings| match settings.check() {
-            Err(Error::Setting { name, .. }) => name,
+        let refused = |settings: HnswSettings| match settings.validate() {
+            Err(IndexError::InvalidSetting { name, .. }) => name,
             other => panic!("{other:?}"),
         };
         assert_eq!(refused(HnswSettings { m: 3, ..Default::default() }), "hnsw.m");

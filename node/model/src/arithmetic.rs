@@ -17,7 +17,7 @@ pub fn power(base: f64, exponent: f64) -> f64 {
 }
 
 /// 1 / 21, 1 / 19, to 1.
-const SERIES: [f64; 11] = {
+const LN_SERIES_COEFFICIENTS: [f64; 11] = {
     let (mut factors, mut k) = ([1.0; 11], 0);
     while k < factors.len() {
         factors[k] = 1.0 / (21 - 2 * k) as f64;
@@ -35,7 +35,7 @@ pub fn ln(x: f64) -> f64 {
         if mantissa > std::f64::consts::SQRT_2 { (mantissa / 2.0, exponent + 1) } else { (mantissa, exponent) };
     let t = (mantissa - 1.0) / (mantissa + 1.0);
     let mut series = 0.0;
-    for factor in SERIES {
+    for factor in LN_SERIES_COEFFICIENTS {
         series = series * t * t + factor;
     }
     exponent as f64 * std::f64::consts::LN_2 + 2.0 * t * series

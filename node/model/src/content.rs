@@ -12,16 +12,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Terms of a vocabulary, the most frequent ones.
-const TERMS_MAX: usize = 1 << 16;
+const MAX_VOCABULARY_TERMS: usize = 1 << 16;
 /// Terms of an item that count, the heaviest ones.
-const ITEM_TERMS_MAX: usize = 128;
+const MAX_ITEM_TERMS: usize = 128;
 /// Values of all centroids: 16,384 terms at 64 dimensions.
-const CENTROID_VALUES_MAX: usize = 1 << 20;
+const MAX_CENTROID_VALUES: usize = 1 << 20;
 
 /// Hashes of an item's terms, each once, with their frequencies. Those of an [embedding](crate::embedding) may be negative.
-pub type Terms = Vec<(u64, f32)>;
+pub type TermFrequencies = Vec<(u64, f32)>;
 /// Numbers of terms in a [`Vocabulary`], ascending, with their weights.
-pub type Sparse = Vec<(u16, f32)>;
+pub type SparseVector = Vec<(u16, f32)>;
 
 /// The terms that two or more items share, numbered from the most frequent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,33 +38,33 @@ pub struct Vocabulary {
 
 impl Vocabulary {
     /// Learns from the terms and the trained row of each item.
-    pub fn fit(items: &[(&Terms, &[f32])]) -> Vocabulary {
+    pub fn fit(items: &[(&TermFrequencies, &[f32])]) -> Vocabulary {
         let mut counts = BTreeMap::<u64, u32>::new();
         // Every item has every axis of an embedding. Counting one side keeps its weight above 0.
         let present = items.iter().flat_map(|(terms, _)| *terms).filter(|(_, frequency)| *frequency > 0.0);
         present.for_each(|(hash, _)| *counts.entry(*hash).or_default() += 1);
         let mut counts: Vec<(u64, u32)> = counts.into_iter().filter(|(_, count)| *count > 1).collect();
         counts.sort_by_key(|(_, count)| Reverse(*count));
-        counts.truncate(TERMS_MAX);
+        counts.truncate(MAX_VOCABULARY_TERMS);
         let idf = |count: u32| power(ln((items.len() + 1) as f64 / f64::from(count)), 1.5) as f32;
         let mut terms: Vec<_> = (0..=u16::MAX).zip(counts).map(|(at, (hash, count))| (hash, at, idf(count))).collect();
         terms.sort_unstable_by_key(|(hash, ..)| *hash);
-        let row_norm = mean(items.iter().map(|(_, row)| dot(row, row).sqrt()));
+        let row_norm = mean_nonzero_norm(items.iter().map(|(_, row)| dot(row, row).sqrt()));
         let bare = Vocabulary { terms, row_norm, ..Vocabulary::default() };
-        let pivot = mean(items.iter().map(|(terms, _)| norm(&bare.weighted(terms))));
+        let pivot = mean_nonzero_norm(items.iter().map(|(terms, _)| norm(&bare.tf_idf(terms))));
         Vocabulary { pivot, centroids: bare.centroids(items), ..bare }
     }
 
-    fn centroids(&self, items: &[(&Terms, &[f32])]) -> Vec<Vec<f32>> {
+    fn centroids(&self, items: &[(&TermFrequencies, &[f32])]) -> Vec<Vec<f32>> {
         let dim = items.first().map_or(1, |(_, row)| row.len().max(1));
         let mut centre = vec![0.0; dim];
         items.iter().for_each(|(_, row)| add_scaled(&mut centre, inverse_norm(row) / items.len() as f32, row));
         // Two imaginary items at the centre shrink the centroids of rare terms.
-        let mut sums = vec![(vec![0.0; dim], 2.0f32); self.terms.len().min(CENTROID_VALUES_MAX / dim)];
+        let mut sums = vec![(vec![0.0; dim], 2.0f32); self.terms.len().min(MAX_CENTROID_VALUES / dim)];
         for (terms, row) in items {
             let mut direction = with_norm(row.to_vec(), 1.0);
             add_scaled(&mut direction, -1.0, &centre);
-            for (term, weight) in self.weighted(terms) {
+            for (term, weight) in self.tf_idf(terms) {
                 let Some((sum, count)) = sums.get_mut(usize::from(term)) else { break };
                 add_scaled(sum, weight.signum(), &direction);
                 *count += 1.0;
@@ -73,23 +73,23 @@ impl Vocabulary {
         sums.into_iter().map(|(sum, count)| sum.into_iter().map(|value| value / count).collect()).collect()
     }
 
-    fn weighted(&self, terms: &Terms) -> Sparse {
+    fn tf_idf(&self, terms: &TermFrequencies) -> SparseVector {
         let known = terms.iter().filter_map(|(hash, frequency)| {
             let (_, number, idf) = self.terms[self.terms.binary_search_by_key(hash, |(hash, ..)| *hash).ok()?];
             Some((number, frequency * idf))
         });
-        heaviest(known.collect(), ITEM_TERMS_MAX)
+        top_terms(known.collect(), MAX_ITEM_TERMS)
     }
 
     /// An item's vector, of length 1 for an item with as much content as the average one.
-    pub fn vector(&self, terms: &Terms) -> Sparse {
-        let vector = self.weighted(terms);
+    pub fn vector(&self, terms: &TermFrequencies) -> SparseVector {
+        let vector = self.tf_idf(terms);
         let length = norm(&vector);
         scaled(vector, (length / self.pivot).sqrt().sqrt() / length)
     }
 
     /// The row for an item with this vector; `None` if none of its terms has a centroid.
-    pub fn row(&self, vector: &Sparse) -> Option<Vec<f32>> {
+    pub fn cold_start_vector(&self, vector: &SparseVector) -> Option<Vec<f32>> {
         let mut row = vec![0.0; self.centroids.first()?.len()];
         for (term, weight) in vector {
             self.centroids
@@ -109,22 +109,22 @@ impl Vocabulary {
 }
 
 /// The direction of a weighted sum of items' directions, cut to its `terms_max` heaviest terms.
-pub fn profile(items: &[(&Sparse, f32)], terms_max: usize) -> Sparse {
-    let mut all: Sparse =
+pub fn content_profile(items: &[(&SparseVector, f32)], terms_max: usize) -> SparseVector {
+    let mut all: SparseVector =
         items.iter().flat_map(|(item, weight)| scaled((*item).clone(), weight / norm(item))).collect();
     all.sort_by_key(|(term, _)| *term);
     let sums = all.chunk_by(|a, b| a.0 == b.0).map(|same| (same[0].0, same.iter().map(|(_, weight)| weight).sum()));
-    let profile = heaviest(sums.collect(), terms_max);
+    let profile = top_terms(sums.collect(), terms_max);
     let length = norm(&profile);
     scaled(profile, 1.0 / length)
 }
 
 /// The dot product.
-pub fn similarity(a: &Sparse, b: &Sparse) -> f32 {
+pub fn similarity(a: &SparseVector, b: &SparseVector) -> f32 {
     a.iter().filter_map(|(term, weight)| Some(weight * b[b.binary_search_by_key(term, |of| of.0).ok()?].1)).sum()
 }
 
-fn heaviest(mut vector: Sparse, n: usize) -> Sparse {
+fn top_terms(mut vector: SparseVector, n: usize) -> SparseVector {
     // The square of a smaller weight could vanish, and with it a length that is divided by.
     vector.retain(|(_, weight)| weight.abs() > 1e-9);
     if vector.len() > n {
@@ -135,16 +135,16 @@ fn heaviest(mut vector: Sparse, n: usize) -> Sparse {
     vector
 }
 
-fn norm(vector: &Sparse) -> f32 {
+fn norm(vector: &SparseVector) -> f32 {
     vector.iter().map(|(_, weight)| weight * weight).sum::<f32>().sqrt()
 }
 
-fn scaled(vector: Sparse, factor: f32) -> Sparse {
+fn scaled(vector: SparseVector, factor: f32) -> SparseVector {
     vector.into_iter().map(|(term, weight)| (term, weight * factor)).collect()
 }
 
 /// The mean of the lengths above 0; 1 if there are none.
-fn mean(lengths: impl Iterator<Item = f32>) -> f32 {
+fn mean_nonzero_norm(lengths: impl Iterator<Item = f32>) -> f32 {
     let (sum, count) = lengths
         .filter(|length| *length > 0.0)
         .fold((0.0, 0.0), |(sum, count), length| (sum + f64::from(length), count + 1.0));
@@ -157,27 +157,32 @@ mod tests {
 
     #[test]
     fn a_term_with_a_sign_sets_items_apart_and_leads_to_the_rows_of_its_side() {
-        let terms: Vec<Terms> = [3.0, -3.0].repeat(10).into_iter().map(|value| vec![(0, value)]).collect();
+        let terms: Vec<TermFrequencies> = [3.0, -3.0].repeat(10).into_iter().map(|value| vec![(0, value)]).collect();
         let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
         let vocabulary = Vocabulary::fit(&terms.iter().zip(rows.into_iter().cycle()).collect::<Vec<_>>());
         let [left, right] = [0, 1].map(|item| vocabulary.vector(&terms[item]));
-        assert!((similarity(&left, &profile(&[(&right, 1.0)], 9)) + 1.0).abs() < 1e-5);
-        let row = vocabulary.row(&right).unwrap();
+        assert!((similarity(&left, &content_profile(&[(&right, 1.0)], 9)) + 1.0).abs() < 1e-5);
+        let row = vocabulary.cold_start_vector(&right).unwrap();
         assert!(row[0] < 0.0 && row[1] > 1.0, "{row:?}");
     }
 
     #[test]
     fn a_new_item_lands_among_the_items_that_share_its_rare_terms() {
-        let terms: Vec<Terms> = (0..20).map(|item| vec![(item % 2, 1.0), (7, 1.0), (100 + item, 1.0)]).collect();
+        let terms: Vec<TermFrequencies> =
+            (0..20).map(|item| vec![(item % 2, 1.0), (7, 1.0), (100 + item, 1.0)]).collect();
         let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
         let vocabulary = Vocabulary::fit(&terms.iter().zip(rows.into_iter().cycle()).collect::<Vec<_>>());
         let new = vocabulary.vector(&vec![(1, 1.0), (7, 1.0), (100, 1.0)]);
         let [unlike, alike] =
-            [0, 1].map(|item| similarity(&new, &profile(&[(&vocabulary.vector(&terms[item]), 3.0)], 9)));
+            [0, 1].map(|item| similarity(&new, &content_profile(&[(&vocabulary.vector(&terms[item]), 3.0)], 9)));
         assert!(unlike < 0.01 && (alike - 1.0).abs() < 1e-5, "{unlike} {alike}");
-        let row = vocabulary.row(&new).unwrap();
+        let row = vocabulary.cold_start_vector(&new).unwrap();
         assert!(row[0] < 0.0 && row[1] > 1.0, "{row:?}");
-        assert_eq!(vocabulary.row(&vocabulary.vector(&vec![(100, 1.0)])), None, "one item alone has this term");
+        assert_eq!(
+            vocabulary.cold_start_vector(&vocabulary.vector(&vec![(100, 1.0)])),
+            None,
+            "one item alone has this term"
+        );
         assert!(vocabulary.is_valid(2) && Vocabulary::fit(&[]).is_valid(2));
     }
 }

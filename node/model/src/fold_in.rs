@@ -1,29 +1,34 @@
 //! One user's vector at read time, from history and the version's item rows alone.
 //!
-//! It is the optimum that the user's row of the next half pass moves towards (see [`crate::Settings`]), solved exactly, so a click counts
+//! It is the optimum that the user's row of the next half pass moves towards (see [`crate::IalsHyperparameters`]), solved exactly, so a click counts
 //! at once and a trained user needs no stored vector. Since `x = M^-1 sum_h c_h y_h`, a score splits over the history exactly (Hu, Koren, Volinsky
 //! 2008, section 5): `x.y_i = sum_h c_h y_i^T M^-1 y_h`. Those terms are the reasons.
-use crate::kernel::Normal;
-use crate::{Error, Kernel, Settings, gramian, kernel, shape};
+use crate::kernel::NormalEquations;
+use crate::{IalsHyperparameters, ModelError, TrainingKernel, check_shape, gramian, kernel};
 
 /// The fixed side of a version: its Gramian and settings.
 #[derive(Debug, Clone)]
-pub struct FoldIn {
-    settings: Settings,
-    kernel: Kernel,
-    base: Vec<f32>,
-    items_total: u64,
+pub struct FoldInSolver {
+    settings: IalsHyperparameters,
+    kernel: TrainingKernel,
+    scaled_gramian: Vec<f32>,
+    item_count: u64,
 }
 
-impl FoldIn {
+impl FoldInSolver {
     /// Takes a version's item Gramian (packed) and number of trained items.
     ///
     /// # Errors
-    /// [`Error::Setting`], [`Error::Shape`], [`Error::Value`].
-    pub fn new(settings: Settings, kernel: Kernel, item_gramian: &[f64], items_total: u64) -> Result<Self, Error> {
+    /// [`ModelError::InvalidSetting`], [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`].
+    pub fn new(
+        settings: IalsHyperparameters,
+        kernel: TrainingKernel,
+        item_gramian: &[f64],
+        items_total: u64,
+    ) -> Result<Self, ModelError> {
         settings.validate()?;
-        let base = gramian::scaled(usize::from(settings.dim), item_gramian, settings.alpha0)?;
-        Ok(Self { settings, kernel, base, items_total })
+        let base = gramian::unpack_scaled(usize::from(settings.dim), item_gramian, settings.alpha0)?;
+        Ok(Self { settings, kernel, scaled_gramian: base, item_count: items_total })
     }
 
     /// Solves a user's vector. `history`: row (`dim` values) and confidence of each positive, one entry per item, in an order
@@ -31,52 +36,55 @@ impl FoldIn {
     /// `zeros`: the same of items that the user dislikes. Each is an observed 0, as everything else is a presumed one.
     ///
     /// # Errors
-    /// [`Error::Shape`] and [`Error::Value`] for rows and confidences that are not usable.
-    pub fn solve(&self, history: &[(&[f32], f32)], zeros: &[(&[f32], f32)]) -> Result<Folded, Error> {
+    /// [`ModelError::ShapeMismatch`] and [`ModelError::InvalidValue`] for rows and confidences that are not usable.
+    pub fn solve(&self, history: &[(&[f32], f32)], zeros: &[(&[f32], f32)]) -> Result<FoldInSolution, ModelError> {
         let dim = usize::from(self.settings.dim);
         for (row, confidence) in history.iter().chain(zeros) {
-            shape("item row", dim, row.len())?;
+            check_shape("item row", dim, row.len())?;
             if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
-                return Err(Error::Value { what: "history" });
+                return Err(ModelError::InvalidValue { subject: "history" });
             }
         }
-        let mut normal = Normal::new(dim);
-        normal.begin((&self.base, 1.0), self.settings.row_regularization(history.len(), self.items_total as f64));
+        let mut normal = NormalEquations::new(dim);
+        normal.reset(
+            (&self.scaled_gramian, 1.0),
+            self.settings.row_regularization(history.len(), self.item_count as f64),
+        );
         zeros.iter().for_each(|(row, confidence)| normal.observe_zero(row, *confidence));
         self.kernel.solve_one(&mut normal, history);
-        Ok(Folded { vector: normal.solution().to_vec(), normal, kernel: self.kernel })
+        Ok(FoldInSolution { vector: normal.solution().to_vec(), equations: normal, kernel: self.kernel })
     }
 }
 
 /// A solved user.
-pub struct Folded {
+pub struct FoldInSolution {
     vector: Vec<f32>,
-    normal: Normal,
-    kernel: Kernel,
+    equations: NormalEquations,
+    kernel: TrainingKernel,
 }
 
-impl Folded {
+impl FoldInSolution {
     /// The user's vector, `dim` values.
     #[must_use]
     pub fn vector(&self) -> &[f32] {
         &self.vector
     }
 
-    /// The contribution of each entry of `history` (as passed to [`FoldIn::solve`]) to the score of `item`: `c_h
+    /// The contribution of each entry of `history` (as passed to [`FoldInSolver::solve`]) to the score of `item`: `c_h
     /// y_item^T M^-1 y_h`. They sum to the score, up to rounding.
     ///
     /// # Errors
-    /// [`Error::Shape`] when a row has not `dim` values.
-    pub fn contributions(&self, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, Error> {
+    /// [`ModelError::ShapeMismatch`] when a row has not `dim` values.
+    pub fn contributions(&self, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, ModelError> {
         let dim = self.vector.len();
-        shape("item row", dim, item.len())?;
+        check_shape("item row", dim, item.len())?;
         let mut solved = vec![0.0; kernel::stride(dim)];
         solved[..dim].copy_from_slice(item);
-        self.kernel.solve_factored(&self.normal, &mut solved);
+        self.kernel.solve_factored(&self.equations, &mut solved);
         history
             .iter()
             .map(|(row, confidence)| {
-                shape("item row", dim, row.len())?;
+                check_shape("item row", dim, row.len())?;
                 Ok(confidence * self.kernel.dot(&solved[..dim], row))
             })
             .collect()
@@ -87,36 +95,36 @@ impl Folded {
 mod tests {
     use super::*;
     use crate::{
-        Adjacency,
-        rows::{HalfPass, Table},
+        AdjacencyMatrix,
+        half_pass::{FactorTable, HalfPass},
     };
     use std::sync::atomic::AtomicBool;
 
     #[test]
     fn a_user_gets_the_exact_row_of_half_a_pass_and_reasons_sum_to_the_score() {
-        let settings = Settings { dim: 20, ..Settings::default() };
+        let settings = IalsHyperparameters { dim: 20, ..IalsHyperparameters::default() };
         let mut table = vec![0.0; 20 * 12];
-        crate::init::fill(1, "t", 15.0, &mut table);
-        let kernel = Kernel::detect();
-        let gramian = gramian::packed(kernel, 20, &table);
-        let mut adjacency = Adjacency::new();
+        crate::init::fill_initial_row(1, "t", 15.0, &mut table);
+        let kernel = TrainingKernel::detect();
+        let gramian = gramian::compute_packed(kernel, 20, &table);
+        let mut adjacency = AdjacencyMatrix::new();
         adjacency.push_row([(1, 1.0), (4, 2.0), (7, 1.0)]);
         let (mut trained, stop) = (vec![0.0; 20], AtomicBool::new(false));
-        HalfPass::new(&settings, kernel, 1, &gramian, Table::F32(&table), 12.0, &stop)
+        HalfPass::new(&settings, kernel, 1, &gramian, FactorTable::F32(&table), 12.0, &stop)
             .unwrap()
             .solve(&adjacency, &mut trained)
             .unwrap();
 
         let row = |i: usize| &table[i * 20..][..20];
         let history = [(row(1), 1.0), (row(4), 2.0), (row(7), 1.0)];
-        let folded = FoldIn::new(settings, kernel, &gramian, 12).unwrap().solve(&history, &[]).unwrap();
+        let folded = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap().solve(&history, &[]).unwrap();
         assert_eq!(folded.vector(), trained);
         let reasons = folded.contributions(row(5), &history).unwrap();
         let score = kernel.dot(folded.vector(), row(5));
         assert!((reasons.iter().sum::<f32>() - score).abs() < 1e-4, "{reasons:?} {score}");
 
         // A dislike takes a score towards 0, and what is like the item with it; reasons sum to the score as before.
-        let fold = FoldIn::new(settings, kernel, &gramian, 12).unwrap();
+        let fold = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap();
         let disliking = fold.solve(&history, &[(row(5), 1.0)]).unwrap();
         let after = kernel.dot(disliking.vector(), row(5));
         assert!(after.abs() < score.abs(), "{after} {score}");
@@ -126,8 +134,8 @@ mod tests {
 
     #[test]
     fn an_empty_history_gives_zero_and_bad_rows_are_refused() {
-        let settings = Settings { dim: 2, ..Settings::default() };
-        let fold = FoldIn::new(settings, Kernel::detect(), &[1.0, 0.0, 1.0], 3).unwrap();
+        let settings = IalsHyperparameters { dim: 2, ..IalsHyperparameters::default() };
+        let fold = FoldInSolver::new(settings, TrainingKernel::detect(), &[1.0, 0.0, 1.0], 3).unwrap();
         assert_eq!(fold.solve(&[], &[]).unwrap().vector(), [0.0, 0.0]);
         assert!(fold.solve(&[(&[1.0], 1.0)], &[]).is_err());
         assert!(fold.solve(&[(&[1.0, f32::NAN], 1.0)], &[]).is_err());

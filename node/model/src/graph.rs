@@ -22,25 +22,25 @@
 //!
 //! (the anisotropic kernels of Coifman and Lafon, *Diffusion maps*, 2006, with an exponent for each side, one side after the other). The
 //! first is done where a source's list is made ([`Weights::neighbours`]), the second by whoever has all entries of a target
-//! ([`Settings::target_factor`]): its owner, who scores it, or an evaluation that has all lists ([`balance`]).
+//! ([`GraphFilterSettings::target_factor`]): its owner, who scores it, or an evaluation that has all lists ([`balance`]).
 //!
 //! The sums over users are whole numbers of 2^-32, so they add up to the same bits in any order, over any hosts.
 use crate::{
-    Adjacency, Error,
+    AdjacencyMatrix, ModelError,
     arithmetic::{ln, power},
 };
 use serde::{Deserialize, Serialize};
 
 /// Most neighbours of an item; bounds what an item costs.
-pub const NEIGHBOURS_MAX: u32 = 10_000;
+pub const MAX_NEIGHBOURS: u32 = 10_000;
 
 /// A share of one in the units of sums.
-const ONE: f64 = (1u64 << 32) as f64;
+const FIXED_POINT_ONE: f64 = (1u64 << 32) as f64;
 
 /// Exponents and sizes of a graph filter.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Settings {
+pub struct GraphFilterSettings {
     /// Exponent a of a user's positives, [0, 2].
     pub user_exponent: f32,
     /// Exponent b of a source's positives, [0, 2].
@@ -79,7 +79,7 @@ pub enum ItemNorm {
     },
 }
 
-impl Default for Settings {
+impl Default for GraphFilterSettings {
     /// Chosen on held-out training data of gowalla (`examples/gowalla`, decision 0015).
     fn default() -> Self {
         Self {
@@ -96,12 +96,12 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl GraphFilterSettings {
     /// Checks every range.
     ///
     /// # Errors
-    /// [`Error::Setting`] with the first setting that is out of range.
-    pub fn validate(&self) -> Result<(), Error> {
+    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    pub fn validate(&self) -> Result<(), ModelError> {
         let exponents = [
             ("user_exponent", self.user_exponent),
             ("source_exponent", self.source_exponent),
@@ -110,19 +110,19 @@ impl Settings {
             ("target_mass_exponent", self.target_mass_exponent),
         ];
         if let Some((name, _)) = exponents.into_iter().find(|(_, value)| !(0.0..=2.0).contains(value)) {
-            return Err(Error::Setting { name, reason: "0 to 2" });
+            return Err(ModelError::InvalidSetting { name, reason: "0 to 2" });
         }
         if !(self.power > 0.0 && self.power <= 4.0) {
-            return Err(Error::Setting { name: "power", reason: "above 0, at most 4" });
+            return Err(ModelError::InvalidSetting { name: "power", reason: "above 0, at most 4" });
         }
-        if !(1..=NEIGHBOURS_MAX).contains(&self.neighbours) {
-            return Err(Error::Setting { name: "neighbours", reason: "1 to 10,000" });
+        if !(1..=MAX_NEIGHBOURS).contains(&self.neighbours) {
+            return Err(ModelError::InvalidSetting { name: "neighbours", reason: "1 to 10,000" });
         }
         if !(0.0..=8.0).contains(&self.idf_power) {
-            return Err(Error::Setting { name: "idf_power", reason: "0 to 8" });
+            return Err(ModelError::InvalidSetting { name: "idf_power", reason: "0 to 8" });
         }
         if matches!(self.item_norm, ItemNorm::Length { share } if !(0.0..=1.0).contains(&share)) {
-            return Err(Error::Setting { name: "length_share", reason: "0 to 1" });
+            return Err(ModelError::InvalidSetting { name: "length_share", reason: "0 to 1" });
         }
         Ok(())
     }
@@ -130,11 +130,14 @@ impl Settings {
     /// The scaling factor `(sum_k w_kj)^-f` of a target's weights, given all of them in source order.
     #[must_use]
     pub fn target_factor(&self, weights: impl IntoIterator<Item = f32>) -> f64 {
-        factor(weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight)), self.target_mass_exponent)
+        normalization_factor(
+            weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight)),
+            self.target_mass_exponent,
+        )
     }
 
     /// Divides the weights of a target, with their sources ascending, by what they add up to; those that are no longer numbers above 0 go.
-    pub fn balance_target(&self, entries: &mut Vec<(u32, f32)>) {
+    pub fn normalize_target(&self, entries: &mut Vec<(u32, f32)>) {
         let factor = self.target_factor(entries.iter().map(|(_, weight)| *weight));
         entries.iter_mut().for_each(|(_, weight)| *weight = (f64::from(*weight) * factor) as f32);
         entries.retain(|(_, weight)| is_usable(*weight));
@@ -143,28 +146,28 @@ impl Settings {
     /// The weight that a user with `positives` out of `items` adds to each pair: `d^-a idf^g` in units of 2^-32, at
     /// least one unit.
     #[must_use]
-    pub fn unit(&self, positives: usize, items: usize) -> u64 {
+    pub fn user_pair_weight(&self, positives: usize, items: usize) -> u64 {
         let mut share = 1.0 / power(positives.max(1) as f64, f64::from(self.user_exponent));
         if self.idf_power > 0.0 {
             let idf = 1.0 - ln(1.0 + positives as f64) / ln(items.max(2) as f64);
             share *= power(idf.max(0.0), f64::from(self.idf_power));
         }
-        ((share * ONE).round() as u64).max(1)
+        ((share * FIXED_POINT_ONE).round() as u64).max(1)
     }
 }
 
 /// Adds up what belongs to items, for one source after another.
 #[derive(Debug)]
-pub struct Counter {
+pub struct CooccurrenceCounter {
     sums: Vec<u64>,
-    touched: Marks,
+    touched: TwoLevelBitset,
 }
 
-impl Counter {
+impl CooccurrenceCounter {
     /// For items `0..items`.
     #[must_use]
     pub fn new(items: usize) -> Self {
-        Self { sums: vec![0; items], touched: Marks::new(items) }
+        Self { sums: vec![0; items], touched: TwoLevelBitset::new(items) }
     }
 
     /// Adds to an item, in units of 2^-32.
@@ -185,7 +188,7 @@ impl Counter {
 
     /// The sums over `users` (rows of `histories`, whose columns are items) of what each adds (`units`, by row): every other item that they
     /// have, ascending.
-    pub fn count(&mut self, item: u32, users: &[u32], histories: &Adjacency, units: &[u64]) -> Vec<(u32, u64)> {
+    pub fn count(&mut self, item: u32, users: &[u32], histories: &AdjacencyMatrix, units: &[u64]) -> Vec<(u32, u64)> {
         for user in users {
             let unit = units[*user as usize];
             histories.row(*user as usize).0.iter().for_each(|other| self.add(*other, unit));
@@ -207,13 +210,13 @@ impl Counter {
 
 /// A set of numbers that gives them in their order: cheaper than sorting thousands, and hardly dearer than a list for a few of a million.
 #[derive(Debug)]
-struct Marks {
+struct TwoLevelBitset {
     bits: Vec<u64>,
     /// A bit for each word of `bits` that has any.
     words: Vec<u64>,
 }
 
-impl Marks {
+impl TwoLevelBitset {
     fn new(len: usize) -> Self {
         let bits = len.div_ceil(64);
         Self { bits: vec![0; bits], words: vec![0; bits.div_ceil(64)] }
@@ -227,15 +230,15 @@ impl Marks {
     /// Visits all of them, ascending, and forgets them.
     fn drain(&mut self, mut visit: impl FnMut(usize)) {
         for (at, word) in self.words.iter_mut().enumerate() {
-            each_bit(std::mem::take(word), |word| {
+            for_each_set_bit(std::mem::take(word), |word| {
                 let word = at * 64 + word;
-                each_bit(std::mem::take(&mut self.bits[word]), |bit| visit(word * 64 + bit));
+                for_each_set_bit(std::mem::take(&mut self.bits[word]), |bit| visit(word * 64 + bit));
             });
         }
     }
 }
 
-fn each_bit(mut word: u64, mut visit: impl FnMut(usize)) {
+fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
     while word != 0 {
         visit(word.trailing_zeros() as usize);
         word &= word - 1;
@@ -243,19 +246,23 @@ fn each_bit(mut word: u64, mut visit: impl FnMut(usize)) {
 }
 
 /// `mass^-exponent`, 1 for a mass of nothing.
-fn factor(mass: f64, exponent: f32) -> f64 {
+fn normalization_factor(mass: f64, exponent: f32) -> f64 {
     if mass > 0.0 { 1.0 / power(mass, f64::from(exponent)) } else { 1.0 }
 }
 
-/// Multiplies every target's weights (columns below `targets`) by [`Settings::target_factor`]; `by_source` has one row a source. Weights that are
+/// Multiplies every target's weights (columns below `targets`) by [`GraphFilterSettings::target_factor`]; `by_source` has one row a source. Weights that are
 /// no longer numbers above 0 go.
 #[must_use]
-pub fn balance(settings: &Settings, by_source: &Adjacency, targets: usize) -> Adjacency {
+pub fn normalize_targets(
+    settings: &GraphFilterSettings,
+    by_source: &AdjacencyMatrix,
+    targets: usize,
+) -> AdjacencyMatrix {
     let by_target = by_source.transposed(targets);
     let factors: Vec<f64> =
         (0..targets).map(|target| settings.target_factor(by_target.row(target).1.iter().copied())).collect();
-    let mut balanced = Adjacency::new();
-    for source in 0..by_source.rows() {
+    let mut balanced = AdjacencyMatrix::new();
+    for source in 0..by_source.row_count() {
         let (columns, weights) = by_source.row(source);
         let entries = columns
             .iter()
@@ -273,24 +280,24 @@ fn is_usable(weight: f32) -> bool {
 
 /// Turns sums into weights.
 #[derive(Debug)]
-pub struct Weights {
-    settings: Settings,
+pub struct EdgeWeighting {
+    settings: GraphFilterSettings,
     /// By item: its norm to the exponent of a source, and of a target.
     damping: Vec<[f64; 2]>,
 }
 
 /// A generous bound on the gap between two sums whose weights round to the same `f32`, at a power of 1.
-const ALIKE: f64 = 1e-6;
+const TIE_TOLERANCE: f64 = 1e-6;
 
-impl Weights {
+impl EdgeWeighting {
     /// For items with so many positives, whose users add so many units to a pair; no one asks for units unless the norm is
     /// [`ItemNorm::Weights`].
     #[must_use]
-    pub fn new(settings: &Settings, positives: &[u32], units: &[u64]) -> Self {
+    pub fn new(settings: &GraphFilterSettings, positives: &[u32], units: &[u64]) -> Self {
         let counts = positives.iter().map(|count| f64::from((*count).max(1)));
         let norms: Vec<f64> = match settings.item_norm {
             ItemNorm::Positives => counts.collect(),
-            ItemNorm::Weights => units.iter().map(|units| (*units).max(1) as f64 / ONE).collect(),
+            ItemNorm::Weights => units.iter().map(|units| (*units).max(1) as f64 / FIXED_POINT_ONE).collect(),
             ItemNorm::Length { share } => {
                 let all: u64 = positives.iter().map(|count| u64::from((*count).max(1))).sum();
                 let (mean, share) = (all as f64 / positives.len() as f64, f64::from(share));
@@ -309,13 +316,13 @@ impl Weights {
         let Some([of_source, _]) = self.damping.get(source as usize) else { return Vec::new() };
         let weight = |(target, sum): &(u32, u64)| {
             let [_, of_target] = self.damping.get(*target as usize)?;
-            let together = *sum as f64 / ONE;
+            let together = *sum as f64 / FIXED_POINT_ONE;
             let weight = power(together / (of_source * of_target), f64::from(self.settings.power)) as f32;
             (weight > 0.0).then_some((*target, weight))
         };
-        let least = self.least(sums, *of_source);
+        let least = self.candidate_threshold(sums, *of_source);
         let is_candidate =
-            |(target, sum): &&(u32, u64)| self.damped(*target, *sum).is_some_and(|damped| damped >= least);
+            |(target, sum): &&(u32, u64)| self.damped_sum(*target, *sum).is_some_and(|damped| damped >= least);
         let mut kept: Vec<(u32, f32)> = sums.iter().filter(is_candidate).filter_map(weight).collect();
         let most = self.settings.neighbours as usize;
         if kept.len() > most {
@@ -325,7 +332,7 @@ impl Weights {
         kept.sort_unstable_by_key(|(target, _)| *target);
         let exponent = self.settings.source_mass_exponent;
         if exponent > 0.0 {
-            let factor = factor(kept.iter().map(|(_, weight)| f64::from(*weight)).sum(), exponent);
+            let factor = normalization_factor(kept.iter().map(|(_, weight)| f64::from(*weight)).sum(), exponent);
             kept.iter_mut().for_each(|(_, weight)| *weight = (f64::from(*weight) * factor) as f32);
             kept.retain(|(_, weight)| is_usable(*weight));
         }
@@ -333,19 +340,19 @@ impl Weights {
     }
 
     /// A sum as far as targets are compared by it: a weight grows with it.
-    fn damped(&self, target: u32, sum: u64) -> Option<f64> {
+    fn damped_sum(&self, target: u32, sum: u64) -> Option<f64> {
         let [_, of_target] = self.damping.get(target as usize)?;
-        Some(sum as f64 / ONE / of_target)
+        Some(sum as f64 / FIXED_POINT_ONE / of_target)
     }
 
     /// From which [`Self::damped`] sum on a target can be among the neighbours. Most sources have thousands of targets, and a power takes longer than
     /// all else that is done for one.
-    fn least(&self, sums: &[(u32, u64)], of_source: f64) -> f64 {
+    fn candidate_threshold(&self, sums: &[(u32, u64)], of_source: f64) -> f64 {
         let most = self.settings.neighbours as usize;
         if sums.len() <= most {
             return 0.0;
         }
-        let mut damped: Vec<f64> = sums.iter().filter_map(|(target, sum)| self.damped(*target, *sum)).collect();
+        let mut damped: Vec<f64> = sums.iter().filter_map(|(target, sum)| self.damped_sum(*target, *sum)).collect();
         if damped.len() <= most {
             return 0.0;
         }
@@ -353,30 +360,30 @@ impl Weights {
         let exponent = f64::from(self.settings.power);
         // Of numbers too small for all their bits many are alike.
         let is_normal = (power(*last / of_source, exponent) as f32).is_normal();
-        if is_normal { *last * (1.0 - ALIKE / exponent.min(1.0)) } else { 0.0 }
+        if is_normal { *last * (1.0 - TIE_TOLERANCE / exponent.min(1.0)) } else { 0.0 }
     }
 }
 
 /// Scores users by their histories, one after another.
 #[derive(Debug)]
-pub struct Scorer<'a> {
+pub struct GraphScorer<'a> {
     /// Rows: sources; entries: targets with weights.
-    by_source: &'a Adjacency,
+    by_source: &'a AdjacencyMatrix,
     scores: Vec<f32>,
     touched: Vec<u32>,
 }
 
-impl<'a> Scorer<'a> {
+impl<'a> GraphScorer<'a> {
     /// Over the neighbours of every source; columns are below `targets`.
     #[must_use]
-    pub fn new(by_source: &'a Adjacency, targets: usize) -> Self {
+    pub fn new(by_source: &'a AdjacencyMatrix, targets: usize) -> Self {
         Self { by_source, scores: vec![0.0; targets], touched: Vec::new() }
     }
 
     /// The `n` targets with the highest sums over `history` (ascending), best first, ties by lower item; the history itself is left out, and
     /// what none of it is a neighbour of.
     pub fn top(&mut self, history: &[u32], n: usize) -> Vec<(u32, f32)> {
-        self.add_up(history);
+        self.accumulate(history);
         let mut scored: Vec<(u32, f32)> =
             self.touched.drain(..).map(|target| (target, std::mem::take(&mut self.scores[target as usize]))).collect();
         scored.retain(|(target, _)| history.binary_search(target).is_err());
@@ -391,14 +398,14 @@ impl<'a> Scorer<'a> {
 
     /// The sums over `history` for `targets`, in their order; 0 for one that none of it is a neighbour of.
     pub fn scores(&mut self, history: &[u32], targets: &[u32]) -> Vec<f32> {
-        self.add_up(history);
+        self.accumulate(history);
         let scores = targets.iter().map(|target| self.scores.get(*target as usize).copied().unwrap_or(0.0)).collect();
         self.touched.drain(..).for_each(|target| self.scores[target as usize] = 0.0);
         scores
     }
 
-    fn add_up(&mut self, history: &[u32]) {
-        for source in history.iter().filter(|source| (**source as usize) < self.by_source.rows()) {
+    fn accumulate(&mut self, history: &[u32]) {
+        for source in history.iter().filter(|source| (**source as usize) < self.by_source.row_count()) {
             let (targets, weights) = self.by_source.row(*source as usize);
             for (target, weight) in targets.iter().zip(weights) {
                 let score = &mut self.scores[*target as usize];
@@ -421,18 +428,18 @@ mod tests {
 
     const ITEMS: u32 = 12;
 
-    fn adjacency(histories: &[BTreeSet<u32>]) -> Adjacency {
-        let mut rows = Adjacency::new();
+    fn adjacency(histories: &[BTreeSet<u32>]) -> AdjacencyMatrix {
+        let mut rows = AdjacencyMatrix::new();
         histories.iter().for_each(|items| rows.push_row(items.iter().map(|item| (*item, 1.0))));
         rows
     }
 
-    fn units_of(settings: &Settings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
-        histories.iter().map(|items| settings.unit(items.len(), ITEMS as usize)).collect()
+    fn units_of(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
+        histories.iter().map(|items| settings.user_pair_weight(items.len(), ITEMS as usize)).collect()
     }
 
     /// The summed pair weights of each item's users.
-    fn item_units(settings: &Settings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
+    fn item_units(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
         let units = units_of(settings, histories);
         let of =
             |item| histories.iter().zip(&units).filter(|(items, _)| items.contains(&item)).map(|(_, unit)| unit).sum();
@@ -440,11 +447,11 @@ mod tests {
     }
 
     /// The sums of every item over some of the users.
-    fn sums(settings: &Settings, histories: &[BTreeSet<u32>]) -> Vec<Vec<(u32, u64)>> {
+    fn sums(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<Vec<(u32, u64)>> {
         let users = adjacency(histories);
         let by_item = users.transposed(ITEMS as usize);
         let units: Vec<u64> = units_of(settings, histories);
-        let mut counter = Counter::new(ITEMS as usize);
+        let mut counter = CooccurrenceCounter::new(ITEMS as usize);
         (0..ITEMS).map(|item| counter.count(item, by_item.row(item as usize).0, &users, &units)).collect()
     }
 
@@ -459,7 +466,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_split_over_hosts_gives_the_same_sums(histories in histories(), owners in prop::collection::vec(0usize..3, 15)) {
-            let settings = Settings::default();
+            let settings = GraphFilterSettings::default();
             let whole = sums(&settings, &histories);
             let of_host = |host: usize| -> Histories {
                 let own = histories.iter().zip(&owners).filter(|(_, owner)| **owner == host);
@@ -468,28 +475,28 @@ mod tests {
             let hosts: Vec<_> = [2, 0, 1].map(|host| sums(&settings, &of_host(host))).into();
             for item in 0..ITEMS as usize {
                 let lists: Vec<_> = hosts.iter().map(|host| host[item].clone()).collect();
-                prop_assert_eq!(&Counter::new(ITEMS as usize).merge(&lists), &whole[item]);
+                prop_assert_eq!(&CooccurrenceCounter::new(ITEMS as usize).merge(&lists), &whole[item]);
             }
         }
 
         /// Sums of few values, and some so small that their weights are hardly numbers.
         #[test]
         fn neighbours_are_the_strongest_of_all(
-            sums in prop::collection::btree_map(0u32..300, prop_oneof![1u64..4, Just(ONE as u64), Just(ONE as u64 + 1)], 0..300),
+            sums in prop::collection::btree_map(0u32..300, prop_oneof![1u64..4, Just(FIXED_POINT_ONE as u64), Just(FIXED_POINT_ONE as u64 + 1)], 0..300),
             positives in prop::collection::vec(1u32..5, 290), neighbours in 1u32..40, power in prop_oneof![Just(0.001f32), Just(1.0), Just(1.8), Just(4.0)],
         ) {
-            let settings = Settings { power, ..Settings::default() };
+            let settings = GraphFilterSettings { power, ..GraphFilterSettings::default() };
             let sums: Vec<(u32, u64)> = sums.into_iter().collect();
-            let mut all = Weights::new(&Settings { neighbours: NEIGHBOURS_MAX, ..settings }, &positives, &[]).neighbours(7, &sums);
+            let mut all = EdgeWeighting::new(&GraphFilterSettings { neighbours: MAX_NEIGHBOURS, ..settings }, &positives, &[]).neighbours(7, &sums);
             all.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
             all.truncate(neighbours as usize);
             all.sort_by_key(|(target, _)| *target);
-            prop_assert_eq!(Weights::new(&Settings { neighbours, ..settings }, &positives, &[]).neighbours(7, &sums), all);
+            prop_assert_eq!(EdgeWeighting::new(&GraphFilterSettings { neighbours, ..settings }, &positives, &[]).neighbours(7, &sums), all);
         }
 
         #[test]
         fn marks_come_in_order(numbers in prop::collection::btree_set(0usize..20_000, 0..50)) {
-            let mut marks = Marks::new(20_000);
+            let mut marks = TwoLevelBitset::new(20_000);
             for _ in 0..2 {
                 numbers.iter().rev().for_each(|number| marks.set(*number));
                 let mut drained = Vec::new();
@@ -501,14 +508,14 @@ mod tests {
         #[test]
         fn scores_are_those_of_the_formula(histories in histories(), a in 0u8..3, b in 0u8..3, c in 0u8..3) {
             let half = |x: u8| f32::from(x) / 2.0;
-            let settings = Settings {
-                user_exponent: half(a), source_exponent: half(b), target_exponent: half(c), power: 1.0, neighbours: ITEMS, ..Settings::default()
+            let settings = GraphFilterSettings {
+                user_exponent: half(a), source_exponent: half(b), target_exponent: half(c), power: 1.0, neighbours: ITEMS, ..GraphFilterSettings::default()
             };
             let (sums, degrees) = (sums(&settings, &histories), positives(&histories));
-            let mut by_source = Adjacency::new();
-            let weights = Weights::new(&settings, &degrees, &[]);
+            let mut by_source = AdjacencyMatrix::new();
+            let weights = EdgeWeighting::new(&settings, &degrees, &[]);
             (0..ITEMS).for_each(|item| by_source.push_row(weights.neighbours(item, &sums[item as usize])));
-            let mut scorer = Scorer::new(&by_source, ITEMS as usize);
+            let mut scorer = GraphScorer::new(&by_source, ITEMS as usize);
             for history in &histories {
                 let expected = |j: u32| -> f64 {
                     let weight = |i: &u32| {
@@ -537,14 +544,14 @@ mod tests {
     proptest! {
         #[test]
         fn masses_are_those_of_the_lists(histories in histories(), e in 0u8..3, f in 0u8..3, neighbours in 2..ITEMS) {
-            let plain = Settings { neighbours, ..Settings::default() };
+            let plain = GraphFilterSettings { neighbours, ..GraphFilterSettings::default() };
             let half = |x: u8| f32::from(x) / 2.0;
-            let settings = Settings { source_mass_exponent: half(e), target_mass_exponent: half(f), ..plain };
+            let settings = GraphFilterSettings { source_mass_exponent: half(e), target_mass_exponent: half(f), ..plain };
             let (sums, degrees) = (sums(&settings, &histories), positives(&histories));
-            let rows = |settings: &Settings| {
-                let (weights, mut rows) = (Weights::new(settings, &degrees, &[]), Adjacency::new());
+            let rows = |settings: &GraphFilterSettings| {
+                let (weights, mut rows) = (EdgeWeighting::new(settings, &degrees, &[]), AdjacencyMatrix::new());
                 (0..ITEMS).for_each(|item| rows.push_row(weights.neighbours(item, &sums[item as usize])));
-                balance(settings, &rows, ITEMS as usize)
+                normalize_targets(settings, &rows, ITEMS as usize)
             };
             let mut expected = vec![[0.0; ITEMS as usize]; ITEMS as usize];
             let before = rows(&plain);
@@ -580,12 +587,12 @@ mod tests {
                 histories.iter().map(|items| if items.contains(&item) { idf(items) } else { 0.0 }).collect()
             };
             let dot = |a: &[f64], b: &[f64]| -> f64 { a.iter().zip(b).map(|(x, y)| x * y).sum() };
-            let knn = Settings { user_exponent: 0.0, idf_power: 2.0, power: 1.0, neighbours: ITEMS, ..Settings::default() };
-            let tf_idf = Settings { source_exponent: 0.5, target_exponent: 0.5, item_norm: ItemNorm::Weights, ..knn };
-            let bm25 = Settings { source_exponent: 1.0, target_exponent: 1.0, item_norm: ItemNorm::Length { share }, ..knn };
+            let knn = GraphFilterSettings { user_exponent: 0.0, idf_power: 2.0, power: 1.0, neighbours: ITEMS, ..GraphFilterSettings::default() };
+            let tf_idf = GraphFilterSettings { source_exponent: 0.5, target_exponent: 0.5, item_norm: ItemNorm::Weights, ..knn };
+            let bm25 = GraphFilterSettings { source_exponent: 1.0, target_exponent: 1.0, item_norm: ItemNorm::Length { share }, ..knn };
             for settings in [tf_idf, bm25] {
                 let (sums, units) = (sums(&settings, &histories), item_units(&settings, &histories));
-                let weights = Weights::new(&settings, &degrees, &units);
+                let weights = EdgeWeighting::new(&settings, &degrees, &units);
                 for i in 0..ITEMS {
                     for (j, weight) in weights.neighbours(i, &sums[i as usize]) {
                         let norm = |item: u32| match settings.item_norm {
@@ -606,19 +613,24 @@ mod tests {
 
     #[test]
     fn the_default_weights_keep_their_bits() {
-        let settings = Settings::default();
+        let settings = GraphFilterSettings::default();
         let sums = [(1, 5 << 30), (2, 77), (3, (9 << 32) + 12_345)];
-        let weights = Weights::new(&settings, &[7, 3, 100, 12], &[]);
+        let weights = EdgeWeighting::new(&settings, &[7, 3, 100, 12], &[]);
         let bits: Vec<u32> = weights.neighbours(0, &sums).into_iter().map(|(_, weight)| weight.to_bits()).collect();
         assert_eq!(bits, [1_046_347_922, 768_668_932, 1_068_762_505]);
     }
 
     #[test]
     fn only_the_strongest_targets_stay() {
-        let settings =
-            Settings { source_exponent: 0.0, target_exponent: 0.0, power: 1.0, neighbours: 2, ..Settings::default() };
+        let settings = GraphFilterSettings {
+            source_exponent: 0.0,
+            target_exponent: 0.0,
+            power: 1.0,
+            neighbours: 2,
+            ..GraphFilterSettings::default()
+        };
         let sums = [(1, 5 << 32), (4, 9 << 32), (5, 5 << 32), (7, 1 << 32)];
-        let weights = Weights::new(&settings, &[1; 8], &[]);
+        let weights = EdgeWeighting::new(&settings, &[1; 8], &[]);
         assert_eq!(weights.neighbours(0, &sums), [(1, 5.0), (4, 9.0)]);
         assert_eq!(weights.neighbours(0, &[]), []);
         assert_eq!(weights.neighbours(8, &sums), [], "an item that there is not");
@@ -626,18 +638,19 @@ mod tests {
 
     #[test]
     fn settings_out_of_range_are_named() {
-        let bad = Settings { target_exponent: f32::NAN, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "target_exponent", .. })));
-        let bad = Settings { power: 0.0, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "power", .. })));
-        let bad = Settings { target_mass_exponent: 2.5, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "target_mass_exponent", .. })));
-        let bad = Settings { neighbours: 0, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "neighbours", .. })));
-        let bad = Settings { idf_power: -1.0, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "idf_power", .. })));
-        let bad = Settings { item_norm: ItemNorm::Length { share: f32::NAN }, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "length_share", .. })));
-        assert_eq!(Settings::default().validate(), Ok(()));
+        let bad = GraphFilterSettings { target_exponent: f32::NAN, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "target_exponent", .. })));
+        let bad = GraphFilterSettings { power: 0.0, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "power", .. })));
+        let bad = GraphFilterSettings { target_mass_exponent: 2.5, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "target_mass_exponent", .. })));
+        let bad = GraphFilterSettings { neighbours: 0, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "neighbours", .. })));
+        let bad = GraphFilterSettings { idf_power: -1.0, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "idf_power", .. })));
+        let bad =
+            GraphFilterSettings { item_norm: ItemNorm::Length { share: f32::NAN }, ..GraphFilterSettings::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "length_share", .. })));
+        assert_eq!(GraphFilterSettings::default().validate(), Ok(()));
     }
 }

@@ -14,7 +14,7 @@ const SUM_DEVIATION: f64 = 37_837.226_6;
 const SUM_MEAN: f64 = 4.0 * 65_535.0 / 2.0;
 
 /// Fills `row` for item `id`: elements of mean 0 and standard deviation `deviation / sqrt(row.len())`.
-pub fn fill(seed: u64, id: &str, deviation: f32, row: &mut [f32]) {
+pub fn fill_initial_row(seed: u64, id: &str, deviation: f32, row: &mut [f32]) {
     let mut key = *b"........docent first item row v2";
     key[..8].copy_from_slice(&seed.to_le_bytes());
     let mut random = Xoshiro256PlusPlus::from_seed(blake3::keyed_hash(&key, id.as_bytes()).into());
@@ -33,10 +33,10 @@ mod tests {
     #[test]
     fn rows_depend_on_seed_and_id_only_and_have_the_deviation_asked_for() {
         let (mut a, mut b) = (vec![0.0; 4096], vec![0.0; 4096]);
-        fill(7, "x", 0.1, &mut a);
-        fill(7, "x", 0.1, &mut b);
+        fill_initial_row(7, "x", 0.1, &mut a);
+        fill_initial_row(7, "x", 0.1, &mut b);
         assert_eq!(a, b);
-        fill(8, "x", 0.1, &mut b);
+        fill_initial_row(8, "x", 0.1, &mut b);
         assert_ne!(a, b);
         let variance = a.iter().map(|v| f64::from(*v).powi(2)).sum::<f64>();
         assert!((variance.sqrt() - 0.1).abs() < 0.005, "{variance}");
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn the_first_row_is_frozen() {
         let mut row = [0.0; 3];
-        fill(1, "42", 0.1, &mut row);
+        fill_initial_row(1, "42", 0.1, &mut row);
         assert_eq!(row.map(f32::to_bits), FROZEN, "{:?}", row.map(f32::to_bits));
     }
 

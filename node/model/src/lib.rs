@@ -26,73 +26,73 @@
 
 pub mod adjacency;
 pub mod arithmetic;
+pub mod bf16;
 pub mod blend;
+pub mod category_means;
 pub mod content;
 pub mod embedding;
 pub mod evaluation;
 pub mod fold_in;
+pub mod full_ranking;
 pub mod gramian;
 pub mod graph;
-pub mod halves;
+pub mod half_pass;
 pub mod init;
 pub mod kernel;
-pub mod mean;
 pub mod metrics;
 pub mod parallel;
 pub mod popularity;
 pub mod priors;
-pub mod rank;
 pub mod ranker;
-pub mod rows;
+pub mod reduction_tree;
 pub mod settings;
 pub mod softmax;
 pub mod tower;
-pub mod tree;
 
-pub use adjacency::Adjacency;
-pub use fold_in::FoldIn;
-pub use kernel::Kernel;
-pub use settings::Settings;
+pub use adjacency::AdjacencyMatrix;
+pub use fold_in::FoldInSolver;
+pub use kernel::TrainingKernel;
+pub use settings::IalsHyperparameters;
 
 /// Invalid input to an algorithm.
 #[derive(Debug, thiserror::Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Error {
+pub enum ModelError {
     /// A setting is outside its range.
     #[error("setting {name} is out of range: {reason}")]
-    Setting {
+    InvalidSetting {
         /// The setting's key.
         name: &'static str,
         /// The range it should lie in.
         reason: &'static str,
     },
     /// Two inputs that belong together have different sizes.
-    #[error("shape of {what}: expected {expected} values, found {found}")]
-    Shape {
+    #[error("shape of {subject}: expected {expected} values, found {found}")]
+    ShapeMismatch {
         /// The name of the input.
-        what: &'static str,
+        subject: &'static str,
         /// Its length as the other inputs imply it.
         expected: usize,
         found: usize,
     },
     /// A value is NaN or infinite, or a weight is not positive.
-    #[error("{what} holds a value that is not usable: weights must be finite and above 0, rows finite")]
-    Value {
+    #[error("{subject} holds a value that is not usable: weights must be finite and above 0, rows finite")]
+    InvalidValue {
         /// The name of the input.
-        what: &'static str,
+        subject: &'static str,
     },
     /// The computation was stopped by its caller's flag.
     #[error("stopped by its caller")]
     Stopped,
     /// A reduction tree lacks leaves or has some twice.
     #[error("reduction over {leaves} leaves is incomplete or has overlapping parts")]
-    Tree {
+    IncompleteReduction {
         /// Leaves the tree should have.
         leaves: u16,
     },
 }
 
 /// Checks that `found` values are `expected`.
-pub(crate) fn shape(what: &'static str, expected: usize, found: usize) -> Result<(), Error> {
-    if expected == found { Ok(()) } else { Err(Error::Shape { what, expected, found }) }
+pub(crate) fn check_shape(what: &'static str, expected: usize, found: usize) -> Result<(), ModelError> {
+    if expected == found { Ok(()) } else { Err(ModelError::ShapeMismatch { subject: what, expected, found }) }
 }

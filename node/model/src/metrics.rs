@@ -4,12 +4,12 @@
 //! non-empty T; a position that L lacks is a miss.
 use serde::{Deserialize, Serialize};
 
-/// Numbers in [`Metrics`].
-pub const FIELDS: usize = 6;
+/// Numbers in [`RankingMetrics`].
+pub const METRIC_FIELD_COUNT: usize = 6;
 
-/// Sums over users; [`Metrics::means`] divides. Adding two is adding their fields.
+/// Sums over users; [`RankingMetrics::means`] divides. Adding two is adding their fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Metrics {
+pub struct RankingMetrics {
     /// Users with test items.
     pub users: f64,
     /// `hits(k) / |T|`.
@@ -24,17 +24,17 @@ pub struct Metrics {
     pub map: f64,
 }
 
-impl Metrics {
+impl RankingMetrics {
     /// The figures of one user: `list` best first, `truth` sorted and not empty (else nothing is counted).
     #[must_use]
-    pub fn of_list(list: &[u32], truth: &[u32], k: usize) -> Self {
+    pub fn from_list(list: &[u32], truth: &[u32], k: usize) -> Self {
         let hit = |item: &u32| truth.binary_search(item).is_ok();
-        Self::of_hits(list.iter().take(k).map(hit), truth.len(), k)
+        Self::from_hits(list.iter().take(k).map(hit), truth.len(), k)
     }
 
     /// As [`Self::of_list`] from whether each rank of the list is a hit; `truths` may count items the list could never hold.
     #[must_use]
-    pub fn of_hits(hits: impl IntoIterator<Item = bool>, truths: usize, k: usize) -> Self {
+    pub fn from_hits(hits: impl IntoIterator<Item = bool>, truths: usize, k: usize) -> Self {
         if truths == 0 || k == 0 {
             return Self::default();
         }
@@ -61,31 +61,31 @@ impl Metrics {
 
     /// The sums, in the order of the fields.
     #[must_use]
-    pub fn to_array(self) -> [f64; FIELDS] {
+    pub fn to_array(self) -> [f64; METRIC_FIELD_COUNT] {
         [self.users, self.recall, self.ndcg, self.hit_rate, self.mrr, self.map]
     }
 
     /// Inverse of [`Self::to_array`].
     #[must_use]
-    pub fn from_array([users, recall, ndcg, hit_rate, mrr, map]: [f64; FIELDS]) -> Self {
+    pub fn from_array([users, recall, ndcg, hit_rate, mrr, map]: [f64; METRIC_FIELD_COUNT]) -> Self {
         Self { users, recall, ndcg, hit_rate, mrr, map }
     }
 
     /// The figures by name, as people and scripts read them; without the number of users.
     #[must_use]
-    pub fn named(self) -> [(&'static str, f64); FIELDS - 1] {
+    pub fn named_values(self) -> [(&'static str, f64); METRIC_FIELD_COUNT - 1] {
         [("recall", self.recall), ("ndcg", self.ndcg), ("hr", self.hit_rate), ("mrr", self.mrr), ("map", self.map)]
     }
 
     /// Adds another user's or worker's sums.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
-        self.plus_times(1.0, other)
+        self.plus_scaled(1.0, other)
     }
 
     /// Adds `times` another's sums.
     #[must_use]
-    pub fn plus_times(self, times: f64, other: Self) -> Self {
+    pub fn plus_scaled(self, times: f64, other: Self) -> Self {
         let (mut left, right) = (self.to_array(), other.to_array());
         left.iter_mut().zip(right).for_each(|(left, right)| *left += times * right);
         Self::from_array(left)
@@ -109,14 +109,14 @@ mod tests {
 
     #[test]
     fn one_users_figures() {
-        let metrics = Metrics::of_list(&[9, 3, 7], &[3, 5, 7], 3);
+        let metrics = RankingMetrics::from_list(&[9, 3, 7], &[3, 5, 7], 3);
         let dcg = 1.0 / 3f64.log2() + 1.0 / 4f64.log2();
         let ideal = 1.0 + 1.0 / 3f64.log2() + 1.0 / 4f64.log2();
         assert_eq!(metrics.recall, 2.0 / 3.0);
         assert!((metrics.ndcg - dcg / ideal).abs() < 1e-15);
         assert_eq!((metrics.hit_rate, metrics.mrr, metrics.users), (1.0, 0.5, 1.0));
         assert_eq!(metrics.map, (1.0 / 2.0 + 2.0 / 3.0) / 3.0);
-        assert_eq!(Metrics::of_list(&[1], &[], 3), Metrics::default());
+        assert_eq!(RankingMetrics::from_list(&[1], &[], 3), RankingMetrics::default());
     }
 
     /// Runs `evaluate.py` where the data folder and a Python are there.
@@ -126,7 +126,7 @@ mod tests {
         let judge = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/evaluate.py");
         let folder = tempfile::tempdir().unwrap();
         let (mut predicted, mut test) = (String::new(), String::new());
-        let mut sums = [Metrics::default(); 2];
+        let mut sums = [RankingMetrics::default(); 2];
         for user in 0u32..60 {
             let list: Vec<u32> = (0..20 - user % 3).map(|rank| (rank * 37 + user * 11) % 400).collect();
             let mut truth: Vec<u32> =
@@ -137,7 +137,7 @@ mod tests {
             predicted += &format!("{user}\t{}\n", words(&list));
             test += &format!("{user} {}\n", words(&truth));
             for (sums, k) in sums.iter_mut().zip([5, 20]) {
-                *sums = sums.plus(Metrics::of_list(&list, &truth, k));
+                *sums = sums.plus(RankingMetrics::from_list(&list, &truth, k));
             }
         }
         let path = |name: &str| folder.path().join(name);
@@ -158,7 +158,7 @@ mod tests {
                 let rest = &section[section.find(&format!("\"{name}\": ")).unwrap() + name.len() + 4..];
                 rest[..rest.find([',', '\n']).unwrap()].parse::<f64>().unwrap()
             };
-            for (name, ours) in sums.means().named() {
+            for (name, ours) in sums.means().named_values() {
                 assert!((figure(name) - ours).abs() <= 5.1e-7, "{k} {name}: {} {ours}", figure(name));
             }
         }

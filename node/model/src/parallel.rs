@@ -21,7 +21,7 @@ pub fn for_each<T: Send, S>(
         let mut own = scratch();
         for task in tasks {
             work(&mut own, task);
-            step_aside();
+            yield_if_enabled();
         }
         return;
     }
@@ -34,7 +34,7 @@ pub fn for_each<T: Send, S>(
         let mut own = scratch();
         while let Some(task) = queue.pop() {
             work(&mut own, task);
-            step_aside();
+            yield_if_enabled();
         }
     };
     let outcome = crossbeam::thread::scope(|scope| {
@@ -57,7 +57,7 @@ pub fn set_yielding(is_yielding: bool) {
     IS_YIELDING.store(is_yielding, Ordering::Relaxed);
 }
 
-fn step_aside() {
+fn yield_if_enabled() {
     if IS_YIELDING.load(Ordering::Relaxed) {
         std::thread::yield_now();
     }
@@ -80,7 +80,7 @@ pub fn map<T: Send, R: Send>(threads: usize, tasks: Vec<T>, work: impl Fn(T) -> 
 ///
 /// # Panics
 /// As [`for_each`].
-pub fn feed<T: Send, R: Send, O: Send>(
+pub fn map_and_consume<T: Send, R: Send, O: Send>(
     threads: usize,
     takers: usize,
     tasks: Vec<T>,
@@ -119,7 +119,7 @@ mod tests {
         for threads in [1, 3] {
             let take = |wanted: usize| {
                 let take = |made: &mut dyn Iterator<Item = u32>| made.take(wanted).collect::<Vec<_>>();
-                let mut taken = feed(threads, 2, (0..50).collect(), |task: u32| task * 2, take).concat();
+                let mut taken = map_and_consume(threads, 2, (0..50).collect(), |task: u32| task * 2, take).concat();
                 taken.sort_unstable();
                 taken
             };

@@ -1,9 +1,9 @@
 //! The numbers of an iALS model.
-use crate::{Error, arithmetic::power};
+use crate::{ModelError, arithmetic::power};
 use serde::{Deserialize, Serialize};
 
 /// Largest dimension of a model; bounds every buffer derived from it.
-pub const DIM_MAX: u16 = 512;
+pub const MAX_DIM: u16 = 512;
 
 /// Settings of iALS in the formulation of Rendle, Krichene, Zhang, Koren, "Revisiting the Performance of iALS on Item
 /// Recommendation Benchmarks" (RecSys 2022), eq. 1-4 (they build on Hu, Koren, Volinsky, ICDM 2008):
@@ -20,7 +20,7 @@ pub const DIM_MAX: u16 = 512;
 /// solves it exactly. How many steps is no setting: it follows from the row (decision 0017).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Settings {
+pub struct IalsHyperparameters {
     /// Dimension of the vectors, 1..=512.
     pub dim: u16,
     /// Weight of every pair, observed or not: (0, 1000].
@@ -37,7 +37,7 @@ pub struct Settings {
     pub seed: u64,
 }
 
-impl Default for Settings {
+impl Default for IalsHyperparameters {
     /// Held-out training data of gowalla (`examples/gowalla`) prefers alpha0 .01 and is flat in `regularization` from
     /// .002 to .006; 4 passes are best at d = 64 and 6 to 12 at d = 128. The default stays near the middle, as other data
     /// are smaller and converge later.
@@ -54,26 +54,30 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl IalsHyperparameters {
     /// Checks every range.
     ///
     /// # Errors
-    /// [`Error::Setting`] with the first setting that is out of range.
-    pub fn validate(&self) -> Result<(), Error> {
+    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    pub fn validate(&self) -> Result<(), ModelError> {
         let within = |name, value: f32, max: f32, reason| {
-            if value.is_finite() && value > 0.0 && value <= max { Ok(()) } else { Err(Error::Setting { name, reason }) }
+            if value.is_finite() && value > 0.0 && value <= max {
+                Ok(())
+            } else {
+                Err(ModelError::InvalidSetting { name, reason })
+            }
         };
-        if !(1..=DIM_MAX).contains(&self.dim) {
-            return Err(Error::Setting { name: "dim", reason: "1 to 512" });
+        if !(1..=MAX_DIM).contains(&self.dim) {
+            return Err(ModelError::InvalidSetting { name: "dim", reason: "1 to 512" });
         }
         if !(1..=1000).contains(&self.epochs) {
-            return Err(Error::Setting { name: "epochs", reason: "1 to 1000" });
+            return Err(ModelError::InvalidSetting { name: "epochs", reason: "1 to 1000" });
         }
         within("alpha0", self.alpha0, 1000.0, "above 0, at most 1000")?;
         within("regularization", self.regularization, 1000.0, "above 0, at most 1000")?;
         within("init_deviation", self.init_deviation, 10.0, "above 0, at most 10")?;
         if !(0.0..=2.0).contains(&self.frequency_exponent) {
-            return Err(Error::Setting { name: "frequency_exponent", reason: "0 to 2" });
+            return Err(ModelError::InvalidSetting { name: "frequency_exponent", reason: "0 to 2" });
         }
         Ok(())
     }
@@ -100,10 +104,10 @@ mod tests {
 
     #[test]
     fn settings_out_of_range_are_named() {
-        let bad = Settings { alpha0: f32::NAN, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "alpha0", .. })));
-        let bad = Settings { dim: 0, ..Settings::default() };
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "dim", .. })));
-        assert_eq!(Settings::default().validate(), Ok(()));
+        let bad = IalsHyperparameters { alpha0: f32::NAN, ..IalsHyperparameters::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "alpha0", .. })));
+        let bad = IalsHyperparameters { dim: 0, ..IalsHyperparameters::default() };
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "dim", .. })));
+        assert_eq!(IalsHyperparameters::default().validate(), Ok(()));
     }
 }

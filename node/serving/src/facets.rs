@@ -5,33 +5,33 @@
 
 use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
-use docent_steering::field::{Field, Quantity};
-use docent_steering::filter::{Clause, Test};
+use docent_steering::field::{ItemField, NumericValue};
+use docent_steering::filter::{FilterClause, Predicate};
 use docent_steering::value_kinds::{ValueKind, ValueKinds};
 use docent_types::ItemId;
 use docent_types::item::Item;
-use docent_types::schema::attribute::BETWEEN_TAGS;
+use docent_types::schema::attribute::TAG_SEPARATOR;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The filterable metadata of one shard. Items are numbered as they arrive and keep their number, deleted or not.
 #[derive(Debug, Default)]
-pub(crate) struct Facets {
-    numbers: HashMap<Arc<str>, u32>,
+pub(crate) struct FacetIndex {
+    item_numbers: HashMap<Arc<str>, u32>,
     /// By number.
-    items: Vec<(ItemId, Box<[Entry]>)>,
-    columns: BTreeMap<Arc<Field>, Column>,
+    items: Vec<(ItemId, Box<[FacetValue]>)>,
+    columns: BTreeMap<Arc<ItemField>, FacetColumn>,
     revision: u64,
 }
 
 /// A value of an item; both parts are shared with the column.
-type Entry = (Arc<Field>, Arc<str>);
+type FacetValue = (Arc<ItemField>, Arc<str>);
 
 #[derive(Debug, Default)]
-struct Column {
-    terms: Vec<Term>,
+struct FacetColumn {
+    terms: Vec<FacetTerm>,
     /// The place of each text in `terms`.
-    places: HashMap<Arc<str>, usize>,
+    term_indexes: HashMap<Arc<str>, usize>,
     /// The tags of the values that are [lists](is_list). Every other value is its own only tag.
     tags: TagIndex,
     /// The number of terms of each [`ValueKind`], by its discriminant.
@@ -39,9 +39,9 @@ struct Column {
 }
 
 #[derive(Debug)]
-struct Term {
+struct FacetTerm {
     text: Arc<str>,
-    quantity: Quantity,
+    numeric_value: NumericValue,
     kind: ValueKind,
     /// Whether the text [is a list](is_list).
     is_list: bool,
@@ -51,39 +51,39 @@ struct Term {
 
 /// Returns true if reading a text as tags gives anything but the text itself.
 fn is_list(text: &str) -> bool {
-    text.is_empty() || text.contains(BETWEEN_TAGS) || text.trim().len() < text.len()
+    text.is_empty() || text.contains(TAG_SEPARATOR) || text.trim().len() < text.len()
 }
 
 /// Returns the value of an attribute among an item's entries if it is a list, and otherwise the empty text.
-fn list_of<'a>(entries: &'a [Entry], attribute: &Field) -> &'a str {
+fn tag_list_value<'a>(entries: &'a [FacetValue], attribute: &ItemField) -> &'a str {
     let entry = entries.iter().find(|(field, text)| **field == *attribute && is_list(text));
     entry.map_or("", |(_, text)| text)
 }
 
-impl Column {
+impl FacetColumn {
     /// Returns lists of the items for which a clause holds. An item may be in several of them.
-    fn matching<'a>(&'a self, clause: &'a Clause) -> Vec<&'a [u32]> {
+    fn matching_postings<'a>(&'a self, clause: &'a FilterClause) -> Vec<&'a [u32]> {
         let is_tags = clause.operand.is_tags;
         let mut matches: Vec<&[u32]> = Vec::new();
-        match &clause.test {
-            Test::TextIn(texts) => {
+        match &clause.predicate {
+            Predicate::TextIn(texts) => {
                 for text in texts {
-                    let term = self.places.get(text.as_str()).map(|place| &self.terms[*place]);
+                    let term = self.term_indexes.get(text.as_str()).map(|place| &self.terms[*place]);
                     matches.extend(term.filter(|term| !(is_tags && term.is_list)).map(|term| &*term.postings));
                     if is_tags {
                         matches.push(self.tags.items_with(text));
                     }
                 }
             }
-            Test::StartsWith(prefix) if is_tags => {
+            Predicate::StartsWith(prefix) if is_tags => {
                 let single_tags = self.terms.iter().filter(|term| !term.is_list && term.text.starts_with(prefix));
                 matches.extend(single_tags.map(|term| &*term.postings));
                 matches.extend(self.tags.items_with_prefix(prefix));
             }
             // Tags are never read as numbers or places.
-            Test::NumberIn(_) | Test::Compare(..) | Test::Distance(..) if is_tags => {}
+            Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..) if is_tags => {}
             _ => {
-                let passing = self.terms.iter().filter(|term| clause.holds(&term.text, term.quantity));
+                let passing = self.terms.iter().filter(|term| clause.matches(&term.text, term.numeric_value));
                 matches.extend(passing.map(|term| &*term.postings));
             }
         }
@@ -91,12 +91,18 @@ impl Column {
     }
 
     fn add(&mut self, text: &str, number: u32) -> Arc<str> {
-        let place = self.places.get(text).copied().unwrap_or_else(|| {
-            let quantity = Quantity::of(text);
-            let kind = ValueKind::of(text, quantity);
-            let term = Term { text: text.into(), quantity, kind, is_list: is_list(text), postings: vec![number] };
+        let place = self.term_indexes.get(text).copied().unwrap_or_else(|| {
+            let quantity = NumericValue::parse(text);
+            let kind = ValueKind::classify(text, quantity);
+            let term = FacetTerm {
+                text: text.into(),
+                numeric_value: quantity,
+                kind,
+                is_list: is_list(text),
+                postings: vec![number],
+            };
             self.terms_by_kind[kind as usize] += 1;
-            self.places.insert(term.text.clone(), self.terms.len());
+            self.term_indexes.insert(term.text.clone(), self.terms.len());
             self.terms.push(term);
             self.terms.len() - 1
         });
@@ -108,43 +114,43 @@ impl Column {
     }
 
     fn remove(&mut self, text: &str, number: u32) {
-        let Some(&place) = self.places.get(text) else { return };
+        let Some(&place) = self.term_indexes.get(text) else { return };
         let postings = &mut self.terms[place].postings;
         if let Ok(at) = postings.binary_search(&number) {
             postings.remove(at);
         }
         if postings.is_empty() {
-            self.places.remove(text);
+            self.term_indexes.remove(text);
             let removed = self.terms.swap_remove(place);
             self.terms_by_kind[removed.kind as usize] -= 1;
-            self.places.extend(self.terms.get(place).map(|moved| (moved.text.clone(), place)));
+            self.term_indexes.extend(self.terms.get(place).map(|moved| (moved.text.clone(), place)));
         }
     }
 }
 
-impl Facets {
+impl FacetIndex {
     /// Enters an item, or replaces its values.
-    pub(crate) fn set(&mut self, item: &Item) {
-        let number = *self.numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
+    pub(crate) fn upsert_item(&mut self, item: &Item) {
+        let number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
             self.items.push((item.item_id.clone(), Box::default()));
             self.revision += 1;
             self.items.len() as u32 - 1
         });
-        let mut entries: Vec<Entry> = Vec::new();
-        for field in Field::all_of(item) {
-            for text in field.texts(item) {
+        let mut entries: Vec<FacetValue> = Vec::new();
+        for field in ItemField::all_for_item(item) {
+            for text in field.text_values(item) {
                 let known = self.columns.get_key_value(&field).map(|(field, _)| field.clone());
                 let field = known.unwrap_or_else(|| Arc::new(field.clone()));
                 entries.push((field.clone(), self.columns.entry(field).or_default().add(&text, number)));
             }
         }
-        self.replace(number, entries.into());
+        self.replace_values(number, entries.into());
     }
 
     /// Forgets an item's values.
     pub(crate) fn remove(&mut self, id: &ItemId) {
-        if let Some(number) = self.number(id.as_str()) {
-            self.replace(number, Box::default());
+        if let Some(number) = self.item_number(id.as_str()) {
+            self.replace_values(number, Box::default());
         }
     }
 
@@ -156,15 +162,15 @@ impl Facets {
     }
 
     /// Takes an item out of the postings of the values that it no longer has.
-    fn replace(&mut self, number: u32, new: Box<[Entry]>) {
+    fn replace_values(&mut self, number: u32, new: Box<[FacetValue]>) {
         let old = &mut self.items[number as usize].1;
         if *old == new {
             return;
         }
-        let is_attribute = |field: &Field| matches!(field, Field::Attribute(_));
+        let is_attribute = |field: &ItemField| matches!(field, ItemField::Attribute(_));
         for (field, _) in old.iter().chain(&new).filter(|(field, text)| is_attribute(field) && is_list(text)) {
-            let old_list = list_of(old, field);
-            let new_list = list_of(&new, field);
+            let old_list = tag_list_value(old, field);
+            let new_list = tag_list_value(&new, field);
             // An attribute that is a list before and after comes up twice, and the second update changes nothing.
             if old_list != new_list
                 && let Some(column) = self.columns.get_mut(field)
@@ -193,33 +199,35 @@ impl Facets {
         self.items.len()
     }
 
-    pub(crate) fn number(&self, id: &str) -> Option<u32> {
-        self.numbers.get(id).copied()
+    pub(crate) fn item_number(&self, id: &str) -> Option<u32> {
+        self.item_numbers.get(id).copied()
     }
 
-    pub(crate) fn id(&self, number: u32) -> &ItemId {
+    pub(crate) fn item_id(&self, number: u32) -> &ItemId {
         &self.items[number as usize].0
     }
 
     /// The kinds of values that items have for the field, or `None` if no item has the field.
-    pub(crate) fn value_kinds(&self, field: &Field) -> Option<ValueKinds> {
+    pub(crate) fn value_kinds(&self, field: &ItemField) -> Option<ValueKinds> {
         let column = self.columns.get(field)?;
         Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())
     }
 
     /// The items, of the first `len`, for which a clause on their metadata holds.
-    pub(crate) fn matching(&self, clause: &Clause, len: usize) -> Bitmap {
+    pub(crate) fn matching_items(&self, clause: &FilterClause, len: usize) -> Bitmap {
         let field = &clause.operand.field;
-        match (field, self.columns.get(field), &clause.test) {
-            (Field::Id, _, Test::TextIn(ids)) => {
-                Bitmap::from_positions(len, ids.iter().filter_map(|id| self.number(id)))
+        match (field, self.columns.get(field), &clause.predicate) {
+            (ItemField::Id, _, Predicate::TextIn(ids)) => {
+                Bitmap::from_positions(len, ids.iter().filter_map(|id| self.item_number(id)))
             }
-            (Field::Id, _, _) => Bitmap::from_positions(
+            (ItemField::Id, _, _) => Bitmap::from_positions(
                 len,
-                (0..len as u32).filter(|at| clause.holds(self.id(*at).as_str(), Quantity::None)),
+                (0..len as u32).filter(|at| clause.matches(self.item_id(*at).as_str(), NumericValue::None)),
             ),
             (_, None, _) => Bitmap::none(len),
-            (_, Some(column), _) => Bitmap::from_positions(len, column.matching(clause).into_iter().flatten().copied()),
+            (_, Some(column), _) => {
+                Bitmap::from_positions(len, column.matching_postings(clause).into_iter().flatten().copied())
+            }
         }
     }
 }
@@ -227,8 +235,8 @@ impl Facets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_steering::field::Operand;
-    use docent_steering::filter::Filter;
+    use docent_steering::field::FieldOperand;
+    use docent_steering::filter::ItemFilter;
     use proptest::prelude::*;
 
     fn item(number: u32, colours: Option<String>) -> Item {
@@ -236,18 +244,18 @@ mod tests {
         Item { attributes, ..Item::stub(ItemId::new(format!("i{number}")).unwrap()) }
     }
 
-    fn colours(is_tags: bool) -> Operand {
-        Operand { field: Field::named("colours"), is_tags }
+    fn colours(is_tags: bool) -> FieldOperand {
+        FieldOperand { field: ItemField::from_name("colours"), is_tags }
     }
 
     #[test]
     fn a_tag_is_looked_up_without_visiting_each_list() {
-        let mut facets = Facets::default();
+        let mut facets = FacetIndex::default();
         for number in 0..100 {
-            facets.set(&item(number, Some(format!("red|shade{number}"))));
+            facets.upsert_item(&item(number, Some(format!("red|shade{number}"))));
         }
-        let clause = Clause { operand: colours(true), test: Test::TextIn(["red".to_owned()].into()) };
-        let matches = facets.columns[&clause.operand.field].matching(&clause);
+        let clause = FilterClause { operand: colours(true), predicate: Predicate::TextIn(["red".to_owned()].into()) };
+        let matches = facets.columns[&clause.operand.field].matching_postings(&clause);
         assert_eq!(matches.len(), 1);
         assert_eq!(matches[0].len(), 100);
     }
@@ -258,26 +266,26 @@ mod tests {
             writes in prop::collection::vec((0u32..4, prop::option::of("[ab| ]{0,5}")), 1..20),
             literal in "[ab| ]{0,2}",
         ) {
-            let mut facets = Facets::default();
+            let mut facets = FacetIndex::default();
             let mut items = BTreeMap::new();
             for (number, list) in writes {
                 let item = item(number, list);
-                facets.set(&item);
+                facets.upsert_item(&item);
                 items.insert(item.item_id.clone(), item);
             }
             for is_tags in [false, true] {
-                for test in [Test::Exists, Test::TextIn([literal.clone()].into()), Test::StartsWith(literal.clone())] {
-                    let filter = Filter::new(colours(is_tags), test.clone());
-                    let matching = facets.matching(&Clause { operand: colours(is_tags), test }, facets.len());
+                for test in [Predicate::Exists, Predicate::TextIn([literal.clone()].into()), Predicate::StartsWith(literal.clone())] {
+                    let filter = ItemFilter::new(colours(is_tags), test.clone());
+                    let matching = facets.matching_items(&FilterClause { operand: colours(is_tags), predicate: test }, facets.len());
                     for (id, item) in &items {
-                        let number = facets.number(id.as_str()).unwrap();
+                        let number = facets.item_number(id.as_str()).unwrap();
                         prop_assert_eq!(matching.contains(number), filter.allows(item, 0.0), "{:?}", filter);
                     }
                 }
             }
             let texts = items.values().flat_map(|item| item.attributes.values());
-            let kinds: ValueKinds = texts.map(|text| ValueKind::of(text, Quantity::of(text))).collect();
-            prop_assert_eq!(facets.value_kinds(&Field::named("colours")).unwrap_or_default(), kinds);
+            let kinds: ValueKinds = texts.map(|text| ValueKind::classify(text, NumericValue::parse(text))).collect();
+            prop_assert_eq!(facets.value_kinds(&ItemField::from_name("colours")).unwrap_or_default(), kinds);
         }
     }
 }

@@ -13,16 +13,16 @@
 //! | [`pool`] | threads for scans, with priorities |
 //! | [`together`] | searches that read the rows together |
 
+pub mod algorithm;
+pub mod availability;
 pub mod cache;
-pub mod changes;
+pub mod change_tracker;
 mod facets;
-pub mod family;
+pub mod filter_evaluator;
 pub mod index;
+pub mod item_table;
 pub mod models;
-pub mod pool;
 pub mod popularity;
-pub mod seasons;
-pub mod select;
-pub mod table;
+pub mod scan_pool;
+pub mod search_batcher;
 mod tag_index;
-pub mod together;

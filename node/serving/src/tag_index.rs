@@ -2,7 +2,7 @@
 //!
 //! Lists of tags are nearly all distinct, so testing each distinct value would mean splitting the list of every item.
 
-use docent_steering::field::tags;
+use docent_steering::field::split_tags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -13,7 +13,7 @@ pub(crate) struct TagIndex(BTreeMap<Box<str>, Vec<u32>>);
 impl TagIndex {
     /// Records that an item's list changed from `old` to `new`. The empty text stands for no list.
     pub(crate) fn update(&mut self, item: u32, old: &str, new: &str) {
-        for tag in tags(new) {
+        for tag in split_tags(new) {
             match self.0.get_mut(tag) {
                 Some(items) => {
                     if let Err(position) = items.binary_search(&item) {
@@ -28,8 +28,8 @@ impl TagIndex {
         if old.is_empty() {
             return;
         }
-        let kept: BTreeSet<&str> = tags(new).collect();
-        for tag in tags(old).filter(|tag| !kept.contains(tag)) {
+        let kept: BTreeSet<&str> = split_tags(new).collect();
+        for tag in split_tags(old).filter(|tag| !kept.contains(tag)) {
             let Some(items) = self.0.get_mut(tag) else { continue };
             if let Ok(position) = items.binary_search(&item) {
                 items.remove(position);

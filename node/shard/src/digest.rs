@@ -8,18 +8,18 @@
 //!   events and items, and the marks of those that were erased or deleted. Left out is what depends on the lineage: an event's place in the log (its *stamp*); the counts of a user shard,
 //!   which follow from its events; the counts of an item shard, which its user shards publish anew; the lineage itself.
 
-use crate::key::{self, Kind};
-use crate::record::{Sequence, corrupt, decode_head};
-use crate::view::View;
-use docent_types::codec::VERSION;
+use crate::key::{self, RecordKind};
+use crate::record::{EventSequence, corruption_error, skip_first_field};
+use crate::view::StateView;
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::error::Result;
 use std::ops::ControlFlow;
 
 /// A digest of a shard's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Digest {
+pub struct ShardDigest {
     /// Records of content.
-    pub records: u64,
+    pub record_count: u64,
     /// Of the content.
     pub content: [u8; 32],
     /// Of every stored byte.
@@ -28,50 +28,60 @@ pub struct Digest {
 
 /// The content's digest as far as it goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Chain {
-    pub(crate) records: u64,
+pub(crate) struct ContentHashChain {
+    pub(crate) record_count: u64,
     pub(crate) digest: [u8; 32],
 }
 
-impl Chain {
+impl ContentHashChain {
     /// Takes in the next record. Keys must ascend.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let parts = key::parts(key).ok_or_else(|| corrupt("a stored key is malformed, or of a newer docent"))?;
+        let parts =
+            key::parse(key).ok_or_else(|| corruption_error("a stored key is malformed, or of a newer docent"))?;
         match parts.kind {
-            Kind::User | Kind::Blocks | Kind::Item | Kind::Erased | Kind::Deleted => self.link(key, &[value]),
-            Kind::ImportedErasure | Kind::ImportedErasureKeys => self.link(key, &[value]),
-            Kind::Event => {
-                let rest = decode_head::<Sequence>("event", value)?;
-                self.link(key, &[&[VERSION], rest]);
+            RecordKind::User | RecordKind::Blocks | RecordKind::Item | RecordKind::Erased | RecordKind::Deleted => {
+                self.extend_chain(key, &[value])
             }
-            Kind::ImportUndo => self.link(key, &[value]),
-            Kind::UserLineage | Kind::ItemLineage => {}
+            RecordKind::ImportedErasure | RecordKind::ImportedErasureKeys => self.extend_chain(key, &[value]),
+            RecordKind::Event => {
+                let rest = skip_first_field::<EventSequence>("event", value)?;
+                self.extend_chain(key, &[&[FORMAT_VERSION], rest]);
+            }
+            RecordKind::ImportUndo => self.extend_chain(key, &[value]),
+            RecordKind::UserLineage | RecordKind::ItemLineage => {}
             // Not in backups.
-            Kind::Served | Kind::ServedWindow | Kind::IngestCount | Kind::MergeActivity | Kind::PendingErasures => {}
-            Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => {}
+            RecordKind::StoredRecommendation
+            | RecordKind::RecommendationWindow
+            | RecordKind::IngestCount
+            | RecordKind::MergeActivity
+            | RecordKind::PendingErasures => {}
+            RecordKind::WriteOutcome
+            | RecordKind::WriteExpiry
+            | RecordKind::ItemWriteOutcome
+            | RecordKind::ItemWriteExpiry => {}
         }
         Ok(())
     }
 
-    fn link(&mut self, key: &[u8], value: &[&[u8]]) {
+    fn extend_chain(&mut self, key: &[u8], value: &[&[u8]]) {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.digest).update(&(key.len() as u32).to_le_bytes()).update(key);
         value.iter().for_each(|part| {
             hasher.update(part);
         });
         self.digest = *hasher.finalize().as_bytes();
-        self.records += 1;
+        self.record_count += 1;
     }
 }
 
 /// Takes a digest record by record.
 #[derive(Clone, Debug, Default)]
-pub struct Digester {
-    content: Chain,
+pub struct DigestBuilder {
+    content: ContentHashChain,
     state: blake3::Hasher,
 }
 
-impl Digester {
+impl DigestBuilder {
     /// Takes in the next record. Keys must ascend.
     ///
     /// # Errors
@@ -83,9 +93,9 @@ impl Digester {
     }
 
     /// The digest of all records so far.
-    pub fn finish(&self) -> Digest {
-        let Chain { records, digest } = self.content;
-        Digest { records, content: digest, state: *self.state.finalize().as_bytes() }
+    pub fn finish(&self) -> ShardDigest {
+        let ContentHashChain { record_count: records, digest } = self.content;
+        ShardDigest { record_count: records, content: digest, state: *self.state.finalize().as_bytes() }
     }
 }
 
@@ -93,8 +103,8 @@ impl Digester {
 ///
 /// # Errors
 /// The store's; `Corrupt` for a record that cannot be one.
-pub fn digest(view: &dyn View, is_over: &dyn Fn() -> bool) -> Result<Option<Digest>> {
-    let mut digester = Digester::default();
+pub fn compute_digest(view: &dyn StateView, is_over: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
+    let mut digester = DigestBuilder::default();
     let mut broke_off = false;
     view.scan(b"", None, &mut |key, value| {
         broke_off = is_over();

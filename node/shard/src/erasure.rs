@@ -3,19 +3,19 @@
 //! A mark is stored under a keyed hash of the id, in the id's slot. A mark that was imported from another cluster has
 //! that cluster's key, and its slot is unknown without the id, so every user shard stores all imported marks.
 
-use crate::Effects;
-use crate::key::{self, Kind};
+use crate::ApplyEffects;
+use crate::key::{self, RecordKind};
 use crate::merge::conflict;
-use crate::record::{self, ErasedRecord, EventRecord, Sequence, UserRecord, corrupt, decode, encode};
+use crate::record::{self, ErasedRecord, EventRecord, EventSequence, UserRecord, corruption_error, decode, encode};
 use crate::user::UserShard;
-use crate::view::{Tx, View};
+use crate::view::{StateView, Transaction};
 use docent_placement::SlotHasher;
 use docent_types::command::UserOutcome;
 use docent_types::error::Result;
 use docent_types::event::Event;
-use docent_types::limits::{ERASED_EVENT_IDS_MAX, IMPORTED_ERASURE_KEYS_MAX};
+use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
-use docent_types::sabotage::{Bug, is};
+use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::Consent;
 use docent_types::{Slot, TenantId, UserId};
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ pub(crate) struct ErasureHasher {
 
 impl ErasureHasher {
     /// Derives a cluster's own hasher. An export contains its key, which must not reveal the placement key.
-    pub(crate) fn of_cluster(placement: &SlotHasher) -> ErasureHasher {
+    pub(crate) fn for_cluster(placement: &SlotHasher) -> ErasureHasher {
         let derived = blake3::derive_key("docent 2026-12 hashes in erasure marks", &placement.key());
         let mut key = [0; 16];
         key.copy_from_slice(&derived[..16]);
@@ -39,12 +39,12 @@ impl ErasureHasher {
     }
 
     fn user_hash(&self, tenant: &TenantId, user_id: &UserId) -> u64 {
-        SlotHasher::new(&self.key).mark(tenant, user_id.as_str())
+        SlotHasher::new(&self.key).erasure_hash(tenant, user_id.as_str())
     }
 
     /// A new event id has the hash of one of 1,000 others with a probability of 2 in 10^7.
     pub(crate) fn event_hash(&self, tenant: &TenantId, event_id: &str) -> [u8; 4] {
-        (SlotHasher::new(&self.key).mark(tenant, event_id) as u32).to_be_bytes()
+        (SlotHasher::new(&self.key).erasure_hash(tenant, event_id) as u32).to_be_bytes()
     }
 }
 
@@ -64,13 +64,13 @@ impl UserErasures {
     pub(crate) fn covers(&self, tenant: &TenantId, event: &Event) -> bool {
         self.marks.iter().any(|(hasher, mark)| {
             event.timestamp_ms <= mark.erased_ms
-                || mark.event_ids.contains(&hasher.event_hash(tenant, event.event_id.as_str()))
+                || mark.event_id_hashes.contains(&hasher.event_hash(tenant, event.event_id.as_str()))
         })
     }
 
     /// Returns the record with which the id starts. An erasure does not lift an opt-out.
     pub(crate) fn initial_record(&self) -> UserRecord {
-        let consent = self.marks.iter().fold(Consent::default(), |consent, (_, mark)| consent.and(mark.consent));
+        let consent = self.marks.iter().fold(Consent::default(), |consent, (_, mark)| consent.intersect(mark.consent));
         UserRecord { consent, was_erased: !self.marks.is_empty(), ..UserRecord::default() }
     }
 }
@@ -84,7 +84,7 @@ pub(crate) struct RemovedEvents {
 }
 
 impl UserShard {
-    pub(crate) fn erasures(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<UserErasures> {
+    pub(crate) fn erasures(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<UserErasures> {
         let mut erasures = UserErasures::default();
         if let Some(mark) = read_mark(view, &self.own_mark_key(tenant, user_id))? {
             erasures.marks.push((self.erasure_hasher, mark));
@@ -100,17 +100,17 @@ impl UserShard {
     }
 
     fn own_mark_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
-        key::erased(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
+        key::erasure_mark(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
     }
 
     /// Erases an account or an independent user, and records that the account's aliases must be erased too.
     pub(crate) fn erase_person(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: TenantId,
         user_id: UserId,
         erased_ms: i64,
-    ) -> Result<(UserOutcome, Effects)> {
+    ) -> Result<(UserOutcome, ApplyEffects)> {
         let user = self.user_record(tx, &tenant, &user_id)?;
         let was_known = user.is_some();
         let visitors = user.as_ref().map(|user| user.visitors.clone()).unwrap_or_default();
@@ -130,7 +130,7 @@ impl UserShard {
             UserOutcome::NotFound
         };
         let users_changed = if was_known { vec![user_id] } else { Vec::new() };
-        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
     /// Deletes everything that is stored under one id and leaves a mark, which it returns.
@@ -139,7 +139,7 @@ impl UserShard {
     /// `erased_ms`, earlier marks and the erased events, so that those events are refused even if a clock was wrong.
     pub(crate) fn erase_id(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: &TenantId,
         user_id: &UserId,
         user: Option<UserRecord>,
@@ -152,45 +152,50 @@ impl UserShard {
         }
         let mut event_ids = Vec::new();
         if user.is_some() {
-            if !is(Bug::EraseKeepsHistory) {
+            if !is_active(Bug::EraseKeepsHistory) {
                 let removed = self.remove_events(tx, tenant, user_id)?;
                 erased_ms = erased_ms.max(removed.latest_ms);
                 event_ids = removed.newest_id_hashes;
             }
-            tx.delete(self.key(tenant, Kind::User, user_id));
-            tx.delete(self.key(tenant, Kind::Blocks, user_id));
-            self.answers(tenant, user_id).expire(tx, i64::MAX)?;
+            tx.delete(self.key(tenant, RecordKind::User, user_id));
+            tx.delete(self.key(tenant, RecordKind::Blocks, user_id));
+            self.stored_recommendations(tenant, user_id).expire(tx, i64::MAX)?;
         }
 
         let user = user.unwrap_or_else(|| earlier.initial_record());
         let mark_key = self.own_mark_key(tenant, user_id);
-        event_ids.extend(user.moved.into_iter().rev());
+        event_ids.extend(user.moved_event_hashes.into_iter().rev());
         if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
-            event_ids.extend(earlier_mark.event_ids);
+            event_ids.extend(earlier_mark.event_id_hashes);
         }
-        event_ids.truncate(ERASED_EVENT_IDS_MAX);
-        let mark = ErasedRecord { erased_ms, consent: user.consent, event_ids };
+        event_ids.truncate(MAX_ERASED_EVENT_IDS);
+        let mark = ErasedRecord { erased_ms, consent: user.consent, event_id_hashes: event_ids };
         tx.put(mark_key, encode(&mark));
         Ok(mark)
     }
 
     /// Deletes all events that are stored under an id.
-    pub(crate) fn remove_events(&self, tx: &mut Tx<'_>, tenant: &TenantId, user_id: &UserId) -> Result<RemovedEvents> {
-        let prefix = self.key(tenant, Kind::Event, user_id);
+    pub(crate) fn remove_events(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+    ) -> Result<RemovedEvents> {
+        let prefix = self.key(tenant, RecordKind::Event, user_id);
         let mut latest_ms = i64::MIN;
-        let mut events: Vec<(Sequence, Vec<u8>)> = Vec::new();
+        let mut events: Vec<(EventSequence, Vec<u8>)> = Vec::new();
         tx.scan_prefix(&prefix, &mut |key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             latest_ms = latest_ms.max(event.timestamp_ms);
-            events.push((event.at, key.to_vec()));
+            events.push((event.sequence, key.to_vec()));
             Ok(ControlFlow::Continue(()))
         })?;
         events.sort_unstable();
 
         let mut newest_id_hashes = Vec::new();
         for (_, key) in events.into_iter().rev() {
-            if newest_id_hashes.len() < ERASED_EVENT_IDS_MAX {
-                let event_id = record::event_id(&key[prefix.len()..])?;
+            if newest_id_hashes.len() < MAX_ERASED_EVENT_IDS {
+                let event_id = record::decode_event_id(&key[prefix.len()..])?;
                 newest_id_hashes.push(self.erasure_hasher.event_hash(tenant, event_id));
             }
             tx.delete(key);
@@ -200,11 +205,11 @@ impl UserShard {
 
     pub(crate) fn pending_erasures(
         &self,
-        view: &dyn View,
+        view: &dyn StateView,
         tenant: &TenantId,
         account: &UserId,
     ) -> Result<Vec<PendingAliasErasure>> {
-        match view.get(&self.key(tenant, Kind::PendingErasures, account))? {
+        match view.get(&self.key(tenant, RecordKind::PendingErasures, account))? {
             Some(bytes) => decode("list of aliases to erase", &bytes),
             None => Ok(Vec::new()),
         }
@@ -212,12 +217,12 @@ impl UserShard {
 
     pub(crate) fn put_pending_erasures(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: &TenantId,
         account: &UserId,
         pending: &[PendingAliasErasure],
     ) -> Result<()> {
-        let key = self.key(tenant, Kind::PendingErasures, account);
+        let key = self.key(tenant, RecordKind::PendingErasures, account);
         if pending.is_empty() {
             tx.delete(key);
         } else {
@@ -230,8 +235,8 @@ impl UserShard {
     ///
     /// # Errors
     /// The store's.
-    pub fn own_erasure_marks(&self, view: &dyn View, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureMark>> {
-        let prefix = key::prefix(slot, tenant, Kind::Erased);
+    pub fn own_erasure_marks(&self, view: &dyn StateView, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureMark>> {
+        let prefix = key::prefix(slot, tenant, RecordKind::Erased);
         let mut marks = Vec::new();
         view.scan_prefix(&prefix, &mut |key, value| {
             marks.push(portable_mark(self.erasure_hasher.key, &key[prefix.len()..], value)?);
@@ -246,12 +251,12 @@ impl UserShard {
 /// # Errors
 /// The store's.
 pub fn imported_marks(
-    view: &dyn View,
+    view: &dyn StateView,
     tenant: &TenantId,
     after: Option<&ErasureMark>,
     limit: usize,
 ) -> Result<Vec<ErasureMark>> {
-    let prefix = key::prefix(key::SHARD_WIDE, tenant, Kind::ImportedErasure);
+    let prefix = key::prefix(key::SHARD_WIDE, tenant, RecordKind::ImportedErasure);
     let start = match after {
         // The smallest key above another one is that key followed by a zero byte.
         Some(mark) => [key::imported_erasure(tenant, &mark.hash_key, mark.user_hash), vec![0]].concat(),
@@ -267,21 +272,26 @@ pub fn imported_marks(
 }
 
 /// Stores the marks of another cluster. Of two marks for the same user, everything that either refuses stays refused.
-pub(crate) fn import_marks(tx: &mut Tx<'_>, tenant: &TenantId, marks: Vec<ErasureMark>) -> Result<UserOutcome> {
+pub(crate) fn import_marks(
+    tx: &mut Transaction<'_>,
+    tenant: &TenantId,
+    marks: Vec<ErasureMark>,
+) -> Result<UserOutcome> {
     let mut hash_keys = imported_hash_keys(tx)?;
     hash_keys.extend(marks.iter().map(|mark| mark.hash_key));
-    if hash_keys.len() > IMPORTED_ERASURE_KEYS_MAX {
-        return Ok(conflict(format!("erasures can be imported from at most {IMPORTED_ERASURE_KEYS_MAX} clusters")));
+    if hash_keys.len() > MAX_IMPORTED_ERASURE_KEYS {
+        return Ok(conflict(format!("erasures can be imported from at most {MAX_IMPORTED_ERASURE_KEYS} clusters")));
     }
     tx.put(key::imported_erasure_keys(), encode(&hash_keys));
 
     for mark in marks {
         let mark_key = key::imported_erasure(tenant, &mark.hash_key, mark.user_hash);
-        let imported = ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_ids: mark.event_hashes };
+        let imported =
+            ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_id_hashes: mark.event_hashes };
         let combined = match read_mark(tx, &mark_key)? {
             None => imported,
             Some(stored) => {
-                let consent = stored.consent.and(imported.consent);
+                let consent = stored.consent.intersect(imported.consent);
                 // A later mark from the same cluster already includes the event ids of an earlier one.
                 let later = if stored.erased_ms > imported.erased_ms { stored } else { imported };
                 ErasedRecord { consent, ..later }
@@ -292,23 +302,23 @@ pub(crate) fn import_marks(tx: &mut Tx<'_>, tenant: &TenantId, marks: Vec<Erasur
     Ok(UserOutcome::Done)
 }
 
-fn imported_hash_keys(view: &dyn View) -> Result<BTreeSet<[u8; 16]>> {
+fn imported_hash_keys(view: &dyn StateView) -> Result<BTreeSet<[u8; 16]>> {
     match view.get(&key::imported_erasure_keys())? {
         Some(bytes) => decode("list of erasure hash keys", &bytes),
         None => Ok(BTreeSet::new()),
     }
 }
 
-fn read_mark(view: &dyn View, key: &[u8]) -> Result<Option<ErasedRecord>> {
+fn read_mark(view: &dyn StateView, key: &[u8]) -> Result<Option<ErasedRecord>> {
     view.get(key)?.map(|bytes| decode("mark of an erased user", &bytes)).transpose()
 }
 
 fn portable_mark(hash_key: [u8; 16], user_hash: &[u8], value: &[u8]) -> Result<ErasureMark> {
     let user_hash = u64::from_be_bytes(user_hash.try_into().map_err(|_| malformed_key())?);
-    let ErasedRecord { erased_ms, consent, event_ids } = decode("mark of an erased user", value)?;
+    let ErasedRecord { erased_ms, consent, event_id_hashes: event_ids } = decode("mark of an erased user", value)?;
     Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes: event_ids })
 }
 
 fn malformed_key() -> docent_types::Error {
-    corrupt("the key of an erasure mark has the wrong length")
+    corruption_error("the key of an erasure mark has the wrong length")
 }

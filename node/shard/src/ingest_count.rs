@@ -4,25 +4,25 @@
 
 use crate::key;
 use crate::record::{decode, encode};
-use crate::view::{Tx, View};
+use crate::view::{StateView, Transaction};
 use docent_types::Result;
 use docent_types::command::UserOutcome;
 use docent_types::event::EventOutcome;
 
 /// Returns the number of events that the shard has accepted.
-pub fn read(view: &dyn View) -> Result<u64> {
+pub fn read(view: &dyn StateView) -> Result<u64> {
     view.get(&key::ingest_count())?.map_or(Ok(0), |bytes| decode("count of accepted events", &bytes))
 }
 
 /// Counts the events that a command has accepted.
-pub fn record(tx: &mut Tx<'_>, outcome: &UserOutcome) -> Result<()> {
+pub fn record(tx: &mut Transaction<'_>, outcome: &UserOutcome) -> Result<()> {
     let UserOutcome::Events(outcomes) = outcome else { return Ok(()) };
     let accepted = outcomes.iter().filter(|outcome| **outcome == EventOutcome::Accepted).count();
     add(tx, accepted as u64)
 }
 
 /// Raises the count. Adding nothing writes nothing, so a shard that has refused every event stays empty.
-pub fn add(tx: &mut Tx<'_>, events: u64) -> Result<()> {
+pub fn add(tx: &mut Transaction<'_>, events: u64) -> Result<()> {
     if events > 0 {
         let count = read(tx)?.saturating_add(events);
         tx.put(key::ingest_count(), encode(&count));

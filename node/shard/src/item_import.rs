@@ -4,16 +4,16 @@
 //! import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that hash, so
 //! it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
 
-use crate::Effects;
-use crate::item::{ItemShard, state};
-use crate::key::{self, Kind};
-use crate::record::{DeletedRecord, ItemRecord, decode, encode, stored};
-use crate::view::{Tx, View};
+use crate::ApplyEffects;
+use crate::item::{ItemShard, to_item_state};
+use crate::key::{self, RecordKind};
+use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
+use crate::view::{StateView, Transaction};
 use docent_types::codec::encoded_len;
 use docent_types::command::ItemOutcome;
 use docent_types::error::{Error, Result};
 use docent_types::import::{
-    IMPORTS_MAX, ItemUpdate, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
+    ItemUpdate, MAX_IMPORTS, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
 };
 use docent_types::item::Item;
 use docent_types::{ItemId, Slot, SlotRange, TenantId};
@@ -23,12 +23,12 @@ use std::ops::ControlFlow;
 
 /// An update of a few bytes rewrites a whole record. So that it does not hold the shard for long, a command stops once
 /// it has read this many stored bytes; an undo finishes its slot first. This is part of the replicated behaviour.
-pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
+pub(crate) const MAX_COMMAND_READ_BYTES: usize = 4 << 20;
 /// One undo command also stops after this many slots.
-const UNDO_STEP_SLOTS: u16 = 256;
+const MAX_SLOTS_PER_UNDO: u16 = 256;
 
 /// Marks the update at which a command stopped. The gateway sends it again, with all that follow it.
-pub(crate) fn stopped_at(index: u32) -> RejectedUpdate {
+pub(crate) fn overload_rejection(index: u32) -> RejectedUpdate {
     RejectedUpdate { index, error: Error::overloaded("the records are too large to be updated in one write", 0) }
 }
 
@@ -37,14 +37,14 @@ pub(crate) fn stopped_at(index: u32) -> RejectedUpdate {
 pub struct UndoRecord {
     /// Oldest first, at most [`UNDO_DEPTH`].
     entries: Vec<UndoEntry>,
-    /// Imports whose entries were dropped to make room, so that their undo can report it. At most [`IMPORTS_MAX`].
+    /// Imports whose entries were dropped to make room, so that their undo can report it. At most [`MAX_IMPORTS`].
     expired_imports: Vec<u32>,
 }
 
 /// What one import did to one item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct UndoEntry {
-    import: u32,
+    import_id: u32,
     prior_state: PriorState,
     /// Set if this import took the item down, and nobody has asked for a take-down since.
     took_down: bool,
@@ -106,7 +106,7 @@ impl FieldValue {
 
 impl FieldName {
     /// The built-in fields, and the attributes of either item.
-    fn of_either(a: &Item, b: &Item) -> BTreeSet<FieldName> {
+    fn fields_in_either(a: &Item, b: &Item) -> BTreeSet<FieldName> {
         use FieldName::{Attribute, AvailableFrom, Categories, Description, Expires, Published, Title};
         let attributes = a.attributes.keys().chain(b.attributes.keys()).cloned().map(Attribute);
         [Title, Categories, Description, Published, AvailableFrom, Expires].into_iter().chain(attributes).collect()
@@ -155,13 +155,13 @@ enum UndoResult {
 impl UndoRecord {
     /// Records a change. An import that changes an item several times has one entry, with the values from before it.
     fn record(&mut self, import: u32, prior_state: PriorState, before: &ItemRecord, after: &ItemRecord) {
-        let position = self.entries.iter().position(|entry| entry.import == import);
+        let position = self.entries.iter().position(|entry| entry.import_id == import);
         let mut entry = match position {
             Some(position) => self.entries.remove(position),
-            None => UndoEntry { import, prior_state, took_down: false, fields: BTreeMap::new() },
+            None => UndoEntry { import_id: import, prior_state, took_down: false, fields: BTreeMap::new() },
         };
         entry.took_down |= after.is_taken_down && !before.is_taken_down;
-        for field in FieldName::of_either(&before.item, &after.item) {
+        for field in FieldName::fields_in_either(&before.item, &after.item) {
             let current = field.get(&before.item);
             let written = field.get(&after.item);
             if current == written {
@@ -179,9 +179,9 @@ impl UndoRecord {
 
         if self.entries.len() > UNDO_DEPTH {
             let oldest = self.entries.remove(0);
-            self.expired_imports.push(oldest.import);
+            self.expired_imports.push(oldest.import_id);
         }
-        if self.expired_imports.len() > IMPORTS_MAX {
+        if self.expired_imports.len() > MAX_IMPORTS {
             self.expired_imports.remove(0);
         }
     }
@@ -229,31 +229,31 @@ impl UndoRecord {
 impl ItemShard {
     pub(crate) fn import_updates(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: TenantId,
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         import: Option<u32>,
-    ) -> Result<(ItemOutcome, Effects)> {
+    ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
         // An item is listed once however many lines change it, because a copy for each line could be very large.
         let mut changed: BTreeMap<ItemId, ItemRecord> = BTreeMap::new();
         let mut bytes_read = 0;
         for (index, ItemUpdate { item_id, change, take_down }) in (0..).zip(updates) {
-            if bytes_read > COMMAND_BYTES_MAX {
-                outcome.rejected.push(stopped_at(index));
+            if bytes_read > MAX_COMMAND_READ_BYTES {
+                outcome.rejected.push(overload_rejection(index));
                 break;
             }
-            let existing = self.record(tx, &tenant, &item_id)?;
+            let existing = self.item_record(tx, &tenant, &item_id)?;
             bytes_read += encoded_len(&existing);
-            let tombstone = if existing.is_none() { self.deleted(tx, &tenant, &item_id)? } else { None };
+            let tombstone = if existing.is_none() { self.tombstone(tx, &tenant, &item_id)? } else { None };
             let prior_state = match (&existing, tombstone) {
                 (Some(_), _) => PriorState::Present,
                 (None, Some(tombstone)) if !tombstone.is_undone_import => PriorState::Deleted,
                 (None, _) => PriorState::Unknown,
             };
             if prior_state == PriorState::Deleted && !options.restore_deleted {
-                outcome.left_out.push(index);
+                outcome.skipped.push(index);
                 continue;
             }
             let before = existing.unwrap_or_else(|| ItemRecord {
@@ -262,7 +262,7 @@ impl ItemShard {
             });
 
             let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
-            change.carry_out(&mut item);
+            change.apply_to(&mut item);
             if let Err(error) = item.validate() {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
@@ -283,36 +283,36 @@ impl ItemShard {
                 self.put_undo_record(tx, &tenant, &item_id, &log);
             }
             if tombstone.is_some() {
-                tx.delete(self.key(&tenant, Kind::Deleted, &item_id));
+                tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
             }
-            tx.put(self.key(&tenant, Kind::Item, &item_id), encode(&after));
+            tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&after));
             changed.insert(item_id, after);
         }
-        let items_upserted = changed.into_values().map(state).collect();
-        Ok((ItemOutcome::Updated(outcome), Effects { items_upserted, ..Effects::of(tenant) }))
+        let items_upserted = changed.into_values().map(to_item_state).collect();
+        Ok((ItemOutcome::Updated(outcome), ApplyEffects { items_upserted, ..ApplyEffects::for_tenant(tenant) }))
     }
 
     pub(crate) fn undo_import(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: TenantId,
         import: u32,
         slots: SlotRange,
         is_dry_run: bool,
-    ) -> Result<(ItemOutcome, Effects)> {
+    ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut progress = UndoProgress { next_slot: slots.first, ..UndoProgress::default() };
         let mut item_ids = Vec::new();
         let mut bytes_read = 0;
-        let end = slots.end.min(slots.first.saturating_add(UNDO_STEP_SLOTS));
-        while progress.next_slot < end && bytes_read < COMMAND_BYTES_MAX {
-            let prefix = key::prefix(Slot(progress.next_slot), &tenant, Kind::ImportUndo);
+        let end = slots.end.min(slots.first.saturating_add(MAX_SLOTS_PER_UNDO));
+        while progress.next_slot < end && bytes_read < MAX_COMMAND_READ_BYTES {
+            let prefix = key::prefix(Slot(progress.next_slot), &tenant, RecordKind::ImportUndo);
             tx.scan_prefix(&prefix, &mut |key, value| {
                 bytes_read += key.len() + value.len();
                 let log: UndoRecord = decode("undo log", value)?;
-                if log.entries.iter().any(|entry| entry.import == import) {
+                if log.entries.iter().any(|entry| entry.import_id == import) {
                     let (item_id, _) = key::split_id(&key[prefix.len()..])?;
-                    let item_id = stored(ItemId::new(item_id))?;
-                    bytes_read += tx.get(&self.key(&tenant, Kind::Item, &item_id))?.map_or(0, |item| item.len());
+                    let item_id = check_stored_id(ItemId::new(item_id))?;
+                    bytes_read += tx.get(&self.key(&tenant, RecordKind::Item, &item_id))?.map_or(0, |item| item.len());
                     item_ids.push(item_id);
                 } else if log.expired_imports.contains(&import) {
                     progress.expired += 1;
@@ -322,11 +322,11 @@ impl ItemShard {
             progress.next_slot += 1;
         }
 
-        let mut effects = Effects::of(tenant.clone());
+        let mut effects = ApplyEffects::for_tenant(tenant.clone());
         for item_id in item_ids {
             let mut log = self.undo_record(tx, &tenant, &item_id)?;
-            let Some(position) = log.entries.iter().position(|entry| entry.import == import) else { continue };
-            let Some(mut record) = self.record(tx, &tenant, &item_id)? else { continue };
+            let Some(position) = log.entries.iter().position(|entry| entry.import_id == import) else { continue };
+            let Some(mut record) = self.item_record(tx, &tenant, &item_id)? else { continue };
             let result = log.undo(position, &mut record);
             match result {
                 UndoResult::Reverted => progress.reverted += 1,
@@ -338,14 +338,14 @@ impl ItemShard {
             }
             if let UndoResult::Delete { was_deleted } = result {
                 let tombstone = DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted };
-                tx.put(self.key(&tenant, Kind::Deleted, &item_id), encode(&tombstone));
-                tx.delete(self.key(&tenant, Kind::Item, &item_id));
-                tx.delete(self.key(&tenant, Kind::ImportUndo, &item_id));
+                tx.put(self.key(&tenant, RecordKind::Deleted, &item_id), encode(&tombstone));
+                tx.delete(self.key(&tenant, RecordKind::Item, &item_id));
+                tx.delete(self.key(&tenant, RecordKind::ImportUndo, &item_id));
                 effects.items_deleted.push(item_id);
             } else {
                 self.put_undo_record(tx, &tenant, &item_id, &log);
-                tx.put(self.key(&tenant, Kind::Item, &item_id), encode(&record));
-                effects.items_upserted.push(state(record));
+                tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&record));
+                effects.items_upserted.push(to_item_state(record));
             }
         }
         Ok((ItemOutcome::Undone(progress), effects))
@@ -354,13 +354,13 @@ impl ItemShard {
     /// Makes sure that no undo lifts a take-down that somebody has asked for since, except the undo of `own_import`.
     pub(crate) fn keep_taken_down(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: &TenantId,
         item_id: &ItemId,
         own_import: Option<u32>,
     ) -> Result<()> {
         let mut log = self.undo_record(tx, tenant, item_id)?;
-        let entry = log.entries.iter_mut().find(|entry| entry.took_down && Some(entry.import) != own_import);
+        let entry = log.entries.iter_mut().find(|entry| entry.took_down && Some(entry.import_id) != own_import);
         if let Some(entry) = entry {
             entry.took_down = false;
             self.put_undo_record(tx, tenant, item_id, &log);
@@ -368,15 +368,15 @@ impl ItemShard {
         Ok(())
     }
 
-    fn undo_record(&self, view: &dyn View, tenant: &TenantId, item_id: &ItemId) -> Result<UndoRecord> {
-        match view.get(&self.key(tenant, Kind::ImportUndo, item_id))? {
+    fn undo_record(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<UndoRecord> {
+        match view.get(&self.key(tenant, RecordKind::ImportUndo, item_id))? {
             Some(bytes) => decode("undo log", &bytes),
             None => Ok(UndoRecord::default()),
         }
     }
 
-    fn put_undo_record(&self, tx: &mut Tx<'_>, tenant: &TenantId, item_id: &ItemId, log: &UndoRecord) {
-        let key = self.key(tenant, Kind::ImportUndo, item_id);
+    fn put_undo_record(&self, tx: &mut Transaction<'_>, tenant: &TenantId, item_id: &ItemId, log: &UndoRecord) {
+        let key = self.key(tenant, RecordKind::ImportUndo, item_id);
         if *log == UndoRecord::default() {
             tx.delete(key);
         } else {
@@ -387,6 +387,6 @@ impl ItemShard {
 
 /// Returns true if a field has a value in `before` and none in `after`.
 fn loses_value(before: &Item, after: &Item) -> bool {
-    let fields = FieldName::of_either(before, after);
+    let fields = FieldName::fields_in_either(before, after);
     fields.iter().any(|field| field.get(after) == FieldValue::Absent && field.get(before) != FieldValue::Absent)
 }

@@ -1,12 +1,12 @@
 //! The state machines of user shards and item shards, and the one codec of what they keep.
 //!
-//! Pure: a command, a view of the state and a log index go in, writes, an outcome and [`Effects`] come out. No clock, no
+//! Pure: a command, a view of the state and a log index go in, writes, an outcome and [`ApplyEffects`] come out. No clock, no
 //! settings, no files; whoever applies the same log has the same bytes (`docent-store` keeps them, snapshots carry them).
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`view`] | the seam to the store: [`View`], [`Batch`], [`Tx`], the in-memory fake |
-//! | [`conformance`] | what every [`View`] must do |
+//! | [`view`] | the seam to the store: [`StateView`], [`WriteBatch`], [`Transaction`], the in-memory fake |
+//! | [`conformance`] | what every [`StateView`] must do |
 //! | [`key`] | the layout of keys; frozen |
 //! | [`record`] | the layout of values; versioned |
 //! | [`user`] | [`UserShard`]: profiles, consent, blocks, events, dedupe |
@@ -29,36 +29,36 @@
 //! | `outcomes` | clicks and purchases, counted from stored answers and events |
 //! | `features` | how much a user likes an item, from what the events of both say |
 
+mod conditional_write;
 pub mod conformance;
-pub mod cues;
+pub mod context_features;
 pub mod digest;
 pub mod erasure;
-mod features;
-mod forwarded;
-mod guard;
+mod feedback;
+mod forwarded_writes;
 pub mod history;
+mod idempotency;
 pub mod ingest_count;
 pub mod item;
 pub mod item_import;
 pub mod key;
 pub mod merge;
-mod once;
 mod outcomes;
+pub mod popularity_counts;
 pub mod possible_blocks;
+pub mod recommendation_store;
 pub mod record;
 pub mod restore;
-pub mod served;
-pub mod tally;
 pub mod training;
 pub mod user;
 mod user_import;
 pub mod view;
 
-pub use digest::Digest;
-pub use history::{History, Opinion, Reading};
+pub use digest::ShardDigest;
+pub use history::{EventInterpretation, Interaction, UserHistoryView};
 pub use item::ItemShard;
 pub use user::UserShard;
-pub use view::{Batch, MemView, Tx, View};
+pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 
 use docent_types::command::RestoreOutcome;
 use docent_types::item::ItemState;
@@ -67,7 +67,7 @@ use docent_types::{ItemId, TenantId, UserId};
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
 /// committed.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Effects {
+pub struct ApplyEffects {
     pub tenant: TenantId,
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
@@ -82,12 +82,12 @@ pub struct Effects {
     pub is_restored: bool,
 }
 
-impl Effects {
-    fn of(tenant: TenantId) -> Effects {
-        Effects { tenant, ..Effects::default() }
+impl ApplyEffects {
+    fn for_tenant(tenant: TenantId) -> ApplyEffects {
+        ApplyEffects { tenant, ..ApplyEffects::default() }
     }
 
-    fn restored(outcome: RestoreOutcome) -> Effects {
-        Effects { is_restored: outcome == RestoreOutcome::Whole, ..Effects::default() }
+    fn for_restore(outcome: RestoreOutcome) -> ApplyEffects {
+        ApplyEffects { is_restored: outcome == RestoreOutcome::Complete, ..ApplyEffects::default() }
     }
 }

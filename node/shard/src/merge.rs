@@ -4,19 +4,19 @@
 //! every visitor that it has accepted. An id is never a visitor and an account at the same time, so there are no chains
 //! and no cycles, and every id of a person is at most one step away from the account.
 
-use crate::Effects;
-use crate::key::{self, Kind};
-use crate::record::{AdoptedVisitor, EventRecord, MergeTarget, Sequence, UserRecord, decode, encode};
+use crate::ApplyEffects;
+use crate::key::{self, RecordKind};
+use crate::record::{EventRecord, EventSequence, MergeTarget, MergedVisitor, UserRecord, decode, encode};
 use crate::user::UserShard;
-use crate::view::{Tx, View};
+use crate::view::{StateView, Transaction};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::event::Event;
-use docent_types::limits::{ATTRIBUTES_MAX, BLOCKS_MAX, MERGED_MAX, PENDING_MERGES_MAX};
+use docent_types::limits::{MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES};
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
-use docent_types::sabotage::{Bug, is};
+use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::{Consent, User};
-use docent_types::{Error, EventId, Kind as ErrorKind, TenantId, UserId};
+use docent_types::{Error, ErrorKind, EventId, TenantId, UserId};
 
 /// The wait that is suggested to a client when too many merges are unfinished, in milliseconds.
 const RETRY_AFTER_MS: u32 = 1_000;
@@ -25,7 +25,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 ///
 /// # Errors
 /// The store's.
-pub fn activity(view: &dyn View) -> Result<MergeActivity> {
+pub fn read_merge_activity(view: &dyn StateView) -> Result<MergeActivity> {
     match view.get(&key::merge_activity())? {
         Some(bytes) => decode("list of pending merges", &bytes),
         None => Ok(MergeActivity::default()),
@@ -41,7 +41,7 @@ impl UserRecord {
     pub(crate) fn redirects_writes(&self) -> bool {
         match &self.merge_target {
             None => false,
-            Some(target) => target.is_committed || !is(Bug::MergeWithoutFreeze),
+            Some(target) => target.is_committed || !is_active(Bug::MergeWithoutFreeze),
         }
     }
 
@@ -57,7 +57,7 @@ impl UserRecord {
     }
 
     /// Returns true if this account has accepted exactly this attempt and has not been erased since.
-    pub(crate) fn has_adopted(&self, link: &MergeLink) -> bool {
+    pub(crate) fn has_accepted(&self, link: &MergeLink) -> bool {
         self.visitors.get(&link.visitor).is_some_and(|adopted| adopted.merge_id == link.merge_id)
     }
 }
@@ -73,7 +73,7 @@ impl UserShard {
     ///
     /// # Errors
     /// The store's.
-    pub fn merge_state(&self, view: &dyn View, tenant: &TenantId, user_id: &UserId) -> Result<MergeState> {
+    pub fn merge_state(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<MergeState> {
         let target = self.user_record(view, tenant, user_id)?.and_then(|record| record.merge_target);
         let visitor = match target {
             None => None,
@@ -87,13 +87,13 @@ impl UserShard {
     }
 
     /// Returns true if the command addresses a single user who is frozen or an alias, so that it must not be applied.
-    pub(crate) fn must_redirect(&self, view: &dyn View, command: &UserCommand) -> Result<bool> {
+    pub(crate) fn must_redirect(&self, view: &dyn StateView, command: &UserCommand) -> Result<bool> {
         let (UserCommand::SetConsent { tenant, user_id, .. }
         | UserCommand::SetBlocks { tenant, user_id, .. }
         | UserCommand::Change { tenant, user_id, .. }
-        | UserCommand::TakeBack { tenant, user_id, .. }
+        | UserCommand::DeleteEvents { tenant, user_id, .. }
         | UserCommand::DeleteUser { tenant, user_id, .. }
-        | UserCommand::If { tenant, user_id, .. }) = command
+        | UserCommand::IfRevision { tenant, user_id, .. }) = command
         else {
             return Ok(false);
         };
@@ -104,34 +104,39 @@ impl UserShard {
     /// Applies one step. `index` is the stamp of the events that the step stores.
     pub(crate) fn apply_merge_step(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         index: u64,
         tenant: TenantId,
         link: &MergeLink,
         step: MergeStep,
-    ) -> Result<(UserOutcome, Effects)> {
+    ) -> Result<(UserOutcome, ApplyEffects)> {
         let users_changed = vec![step.target(link).clone()];
         let outcome = match step {
-            MergeStep::Freeze => self.freeze(tx, &tenant, link)?,
-            MergeStep::Adopt { profile } => self.adopt(tx, &tenant, link, profile)?,
+            MergeStep::Freeze => self.freeze_visitor(tx, &tenant, link)?,
+            MergeStep::AcceptVisitor { profile } => self.accept_visitor(tx, &tenant, link, profile)?,
             MergeStep::CopyEvents { after, events, next } => {
                 self.copy_events(tx, index, &tenant, link, after, &events, next)?
             }
-            MergeStep::Commit => self.commit(tx, &tenant, link)?,
-            MergeStep::Abort => self.abort(tx, &tenant, link)?,
+            MergeStep::Commit => self.commit_merge(tx, &tenant, link)?,
+            MergeStep::Abort => self.abort_merge(tx, &tenant, link)?,
             MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, &tenant, link, erased_ms, consent)?,
             MergeStep::ConfirmAliasErased => self.confirm_alias_erased(tx, &tenant, link)?,
         };
-        Ok((outcome, Effects { users_changed, ..Effects::of(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
     /// Records that a step changed this id, and whether the id still has unfinished work.
-    pub(crate) fn record_merge_activity(&self, tx: &mut Tx<'_>, tenant: &TenantId, user_id: &UserId) -> Result<()> {
+    pub(crate) fn record_merge_activity(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+    ) -> Result<()> {
         let target = self.user_record(tx, tenant, user_id)?.and_then(|record| record.merge_target);
         let is_frozen = target.is_some_and(|target| !target.is_committed);
-        let has_pending_erasures = tx.contains(&self.key(tenant, Kind::PendingErasures, user_id))?;
+        let has_pending_erasures = tx.contains(&self.key(tenant, RecordKind::PendingErasures, user_id))?;
 
-        let mut activity = activity(tx)?;
+        let mut activity = read_merge_activity(tx)?;
         activity.version += 1;
         let entry = (tenant.clone(), user_id.clone());
         if is_frozen || has_pending_erasures {
@@ -143,18 +148,18 @@ impl UserShard {
         Ok(())
     }
 
-    fn freeze(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let visitor_key = self.key(tenant, Kind::User, &link.visitor);
+    fn freeze_visitor(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let visitor_key = self.key(tenant, RecordKind::User, &link.visitor);
         let visitor_was_known = tx.contains(&visitor_key)?;
-        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
         if visitor.merge_target.is_some() {
             return Ok(UserOutcome::Redirected);
         }
         if !visitor.visitors.is_empty() {
             return Ok(conflict("the visitor has aliases of its own; an account cannot be merged into another one"));
         }
-        if activity(tx)?.pending.len() >= PENDING_MERGES_MAX {
-            let message = format!("{PENDING_MERGES_MAX} merges are waiting for other shards; try again later");
+        if read_merge_activity(tx)?.pending.len() >= MAX_PENDING_MERGES {
+            let message = format!("{MAX_PENDING_MERGES} merges are waiting for other shards; try again later");
             return Ok(UserOutcome::Rejected(Error::overloaded(message, RETRY_AFTER_MS)));
         }
         visitor.merge_target = Some(MergeTarget {
@@ -168,18 +173,18 @@ impl UserShard {
         Ok(UserOutcome::Done)
     }
 
-    fn adopt(
+    fn accept_visitor(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: &TenantId,
         link: &MergeLink,
         profile: Option<User>,
     ) -> Result<UserOutcome> {
         // The shard remembers a decision only for a limited number of log entries, but an acceptance is also in the
         // account's own records. Without this check a merge that is resumed very late could be decided twice.
-        let mut account = self.or_new(tx, tenant, &link.account)?;
+        let mut account = self.record_or_initial(tx, tenant, &link.account)?;
         let pending_erasures = self.pending_erasures(tx, tenant, &link.account)?;
-        if account.has_adopted(link) || pending_erasures.iter().any(|erasure| erasure.link == *link) {
+        if account.has_accepted(link) || pending_erasures.iter().any(|erasure| erasure.link == *link) {
             return Ok(UserOutcome::Done);
         }
 
@@ -194,17 +199,17 @@ impl UserShard {
         if account.merge_target.is_some() {
             return Ok(conflict("the user is being merged into another account; try again"));
         }
-        if account.visitors.len() >= MERGED_MAX {
-            return Ok(conflict(format!("the user already has {MERGED_MAX} aliases, which is the limit")));
+        if account.visitors.len() >= MAX_MERGED_VISITORS {
+            return Ok(conflict(format!("the user already has {MAX_MERGED_VISITORS} aliases, which is the limit")));
         }
         let mut blocks = self.blocks(tx, tenant, &link.account)?;
         blocks.extend(visitor.blocks);
         blocks.sort();
         blocks.dedup();
-        if blocks.len() > BLOCKS_MAX {
+        if blocks.len() > MAX_BLOCKS {
             let count = blocks.len();
             return Ok(conflict(format!(
-                "the visitor and the user block {count} items together, and the limit is {BLOCKS_MAX}; unblock some"
+                "the visitor and the user block {count} items together, and the limit is {MAX_BLOCKS}; unblock some"
             )));
         }
 
@@ -213,7 +218,7 @@ impl UserShard {
             if account.attributes.contains_key(&name) {
                 continue;
             }
-            if account.attributes.len() < ATTRIBUTES_MAX {
+            if account.attributes.len() < MAX_ATTRIBUTES {
                 account.attributes.insert(name, value);
             } else {
                 progress.counts.attributes_dropped += 1;
@@ -221,11 +226,11 @@ impl UserShard {
         }
         // The visitor's own opt-out does not remove events that were collected before it, with or without a merge.
         let keeps_events = account.consent.collect;
-        account.consent = account.consent.and(visitor.consent);
-        let adopted = AdoptedVisitor { merge_id: link.merge_id, keeps_events, progress };
+        account.consent = account.consent.intersect(visitor.consent);
+        let adopted = MergedVisitor { merge_id: link.merge_id, keeps_events, progress };
         account.visitors.insert(link.visitor.clone(), adopted);
 
-        tx.put(self.key(tenant, Kind::User, &link.account), encode(&account));
+        tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
         self.put_blocks(tx, tenant, &link.account, blocks);
         self.record_merge_activity(tx, tenant, &link.account)?;
         Ok(UserOutcome::Done)
@@ -233,7 +238,7 @@ impl UserShard {
 
     fn copy_events(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         index: u64,
         tenant: &TenantId,
         link: &MergeLink,
@@ -241,7 +246,7 @@ impl UserShard {
         events: &[Event],
         next: Option<EventId>,
     ) -> Result<UserOutcome> {
-        let mut account = self.or_new(tx, tenant, &link.account)?;
+        let mut account = self.record_or_initial(tx, tenant, &link.account)?;
         let adopted = account.visitors.get_mut(&link.visitor).filter(|adopted| adopted.merge_id == link.merge_id);
         let Some(adopted) = adopted else {
             return Ok(UserOutcome::NotFound);
@@ -252,51 +257,51 @@ impl UserShard {
         }
 
         let erasures = self.erasures(tx, tenant, &link.account)?;
-        let event_prefix = self.key(tenant, Kind::Event, &link.account);
+        let event_prefix = self.key(tenant, RecordKind::Event, &link.account);
         for (offset, event) in (0u32..).zip(events) {
             if !adopted.keeps_events || erasures.covers(tenant, event) {
                 adopted.progress.counts.not_collected += 1;
                 continue;
             }
-            let record = || encode(&EventRecord::of(event, Sequence { index, offset }));
-            tx.put_new(key::event(&event_prefix, &event.event_id), true, record)?;
+            let record = || encode(&EventRecord::from_event(event, EventSequence { log_index: index, offset }));
+            tx.put_if_absent(key::event(&event_prefix, &event.event_id), true, record)?;
             adopted.progress.counts.events += 1;
         }
         adopted.progress.is_complete = next.is_none();
         adopted.progress.after = next;
 
         let progress = adopted.progress.clone();
-        tx.put(self.key(tenant, Kind::User, &link.account), encode(&account));
+        tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
         self.record_merge_activity(tx, tenant, &link.account)?;
         Ok(UserOutcome::Copied(progress))
     }
 
-    fn commit(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+    fn commit_merge(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
         if !visitor.is_visitor_of(link) || visitor.merged_into().is_some() {
             return Ok(UserOutcome::Done);
         }
         let removed = self.remove_events(tx, tenant, &link.visitor)?;
-        tx.delete(self.key(tenant, Kind::Blocks, &link.visitor));
-        self.answers(tenant, &link.visitor).expire(tx, i64::MAX)?;
+        tx.delete(self.key(tenant, RecordKind::Blocks, &link.visitor));
+        self.stored_recommendations(tenant, &link.visitor).expire(tx, i64::MAX)?;
 
-        visitor.moved = removed.newest_id_hashes.into_iter().rev().collect();
+        visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();
         visitor.consent = Consent::default();
         if let Some(target) = &mut visitor.merge_target {
             target.is_committed = true;
         }
-        tx.put(self.key(tenant, Kind::User, &link.visitor), encode(&visitor));
+        tx.put(self.key(tenant, RecordKind::User, &link.visitor), encode(&visitor));
         self.record_merge_activity(tx, tenant, &link.visitor)?;
         Ok(UserOutcome::Done)
     }
 
-    fn abort(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
-        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+    fn abort_merge(&self, tx: &mut Transaction<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
         let Some(target) = visitor.merge_target.take_if(|target| target.merge_id == link.merge_id) else {
             return Ok(UserOutcome::Done);
         };
-        let visitor_key = self.key(tenant, Kind::User, &link.visitor);
+        let visitor_key = self.key(tenant, RecordKind::User, &link.visitor);
         if target.visitor_was_known {
             tx.put(visitor_key, encode(&visitor));
         } else {
@@ -308,22 +313,27 @@ impl UserShard {
 
     fn erase_alias(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         tenant: &TenantId,
         link: &MergeLink,
         erased_ms: i64,
         consent: Consent,
     ) -> Result<UserOutcome> {
-        let mut visitor = self.or_new(tx, tenant, &link.visitor)?;
+        let mut visitor = self.record_or_initial(tx, tenant, &link.visitor)?;
         if visitor.is_visitor_of(link) {
-            visitor.consent = visitor.consent.and(consent);
+            visitor.consent = visitor.consent.intersect(consent);
             self.erase_id(tx, tenant, &link.visitor, Some(visitor), erased_ms)?;
             self.record_merge_activity(tx, tenant, &link.visitor)?;
         }
         Ok(UserOutcome::Done)
     }
 
-    fn confirm_alias_erased(&self, tx: &mut Tx<'_>, tenant: &TenantId, link: &MergeLink) -> Result<UserOutcome> {
+    fn confirm_alias_erased(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        link: &MergeLink,
+    ) -> Result<UserOutcome> {
         let mut pending = self.pending_erasures(tx, tenant, &link.account)?;
         if let Some(position) = pending.iter().position(|erasure| erasure.link == *link) {
             pending.remove(position);

@@ -4,7 +4,7 @@
 //! before or after any of them: a pending block holds, and a pending unblock or erasure does not.
 
 use crate::user::UserShard;
-use crate::view::{Tx, View};
+use crate::view::{StateView, Transaction};
 use docent_types::command::UserCommand;
 use docent_types::{ItemId, Result, TenantId, UserId};
 use std::collections::BTreeSet;
@@ -21,17 +21,17 @@ impl UserShard {
     /// Tries the `pending` commands, each with its log index, on top of `view`. Nothing is written.
     pub fn possible_blocks(
         &self,
-        view: &dyn View,
+        view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
         pending: Vec<(u64, UserCommand)>,
     ) -> Result<PossibleBlocks> {
         let mut possible = PossibleBlocks::default();
         self.add_current_blocks(view, tenant, user_id, &mut possible)?;
-        let mut tx = Tx::new(view);
+        let mut tx = Transaction::new(view);
         for (index, command) in pending {
             // These are most of the log, and change neither blocks nor merges.
-            if matches!(command, UserCommand::Append { .. } | UserCommand::StoreAnswers { .. }) {
+            if matches!(command, UserCommand::Append { .. } | UserCommand::StoreRecommendations { .. }) {
                 continue;
             }
             self.apply(&mut tx, index, command)?;
@@ -42,7 +42,7 @@ impl UserShard {
 
     fn add_current_blocks(
         &self,
-        view: &dyn View,
+        view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
         possible: &mut PossibleBlocks,

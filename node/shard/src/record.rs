@@ -3,8 +3,8 @@
 //! Records borrow from the stored bytes, because a scan decodes hundreds of thousands of events and keeps little of each.
 
 use bytes::Bytes;
-use docent_types::codec::{VERSION, other_format};
-use docent_types::error::{Error, Kind, Result};
+use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
+use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 
 /// An event's position in the shard's log. Later means newer, regardless of timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Sequence {
+pub struct EventSequence {
     /// The log index of the command.
-    pub index: u64,
+    pub log_index: u64,
     /// The event's index within the command.
     pub offset: u32,
 }
@@ -35,10 +35,10 @@ pub struct UserRecord {
     /// The account that this id is being merged into, or is an alias of.
     pub merge_target: Option<MergeTarget>,
     /// The visitors that this account has accepted. Always empty while `merge_target` is set.
-    pub visitors: BTreeMap<UserId, AdoptedVisitor>,
+    pub visitors: BTreeMap<UserId, MergedVisitor>,
     /// For an alias, hashes of the ids of the latest events that went to the account, newest last. An erasure puts them
     /// into the alias's mark.
-    pub moved: Vec<[u8; 4]>,
+    pub moved_event_hashes: Vec<[u8; 4]>,
 }
 
 /// The visitor's side of a merge.
@@ -54,7 +54,7 @@ pub struct MergeTarget {
 
 /// The account's side of a merge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdoptedVisitor {
+pub struct MergedVisitor {
     pub merge_id: u64,
     /// Whether the account allowed collection when it accepted the visitor. It decides for all of the visitor's events.
     pub keeps_events: bool,
@@ -69,14 +69,14 @@ pub struct ErasedRecord {
     /// Retained so that an erasure does not lift an opt-out.
     pub consent: Consent,
     /// Hashes of the newest erased events' ids, newest first: clients that send no times are refused by them.
-    pub event_ids: Vec<[u8; 4]>,
+    pub event_id_hashes: Vec<[u8; 4]>,
 }
 
 /// An event without what its key says.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord<'a> {
     /// The event's position in the log.
-    pub at: Sequence,
+    pub sequence: EventSequence,
     /// The event time, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
     pub item_id: &'a str,
@@ -100,9 +100,9 @@ pub struct EventRecord<'a> {
 
 impl<'a> EventRecord<'a> {
     /// The record of `event`, kept at `at`.
-    pub fn of(event: &'a Event, at: Sequence) -> EventRecord<'a> {
+    pub fn from_event(event: &'a Event, at: EventSequence) -> EventRecord<'a> {
         EventRecord {
-            at,
+            sequence: at,
             timestamp_ms: event.timestamp_ms,
             item_id: event.item_id.as_str(),
             event_type: &event.event_type,
@@ -120,7 +120,7 @@ impl<'a> EventRecord<'a> {
         Ok(Event {
             event_id,
             user_id,
-            item_id: stored(ItemId::new(self.item_id))?,
+            item_id: check_stored_id(ItemId::new(self.item_id))?,
             event_type: self.event_type.into(),
             value: self.value,
             timestamp_ms: self.timestamp_ms,
@@ -153,7 +153,7 @@ pub struct DeletedRecord {
 /// The bytes of a record.
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(64);
-    bytes.push(VERSION);
+    bytes.push(FORMAT_VERSION);
     let bytes = postcard::to_extend(record, bytes);
     Bytes::from(bytes.expect("postcard writes any record to a growing buffer"))
 }
@@ -161,38 +161,40 @@ pub fn encode<T: Serialize>(record: &T) -> Bytes {
 /// The record of `bytes`; `what` names it in the error.
 pub fn decode<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<T> {
     match bytes.split_first() {
-        None => Err(corrupt(format!("a stored {what} is empty"))),
-        Some((&found, _)) if found != VERSION => Err(other_format(&format!("a stored {what}"), found.into())),
+        None => Err(corruption_error(format!("a stored {what} is empty"))),
+        Some((&found, _)) if found != FORMAT_VERSION => {
+            Err(unsupported_format_error(&format!("a stored {what}"), found.into()))
+        }
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
             Ok((record, [])) => Ok(record),
-            Ok((_, rest)) => Err(corrupt(format!("a stored {what} has {} bytes too many", rest.len()))),
-            Err(error) => Err(corrupt(format!("a stored {what} cannot be decoded: {error}"))),
+            Ok((_, rest)) => Err(corruption_error(format!("a stored {what} has {} bytes too many", rest.len()))),
+            Err(error) => Err(corruption_error(format!("a stored {what} cannot be decoded: {error}"))),
         },
     }
 }
 
 /// Skips a record's first field, of type `T`, and returns the remaining bytes.
-pub(crate) fn decode_head<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
-    let split = bytes.split_first().filter(|(version, _)| **version == VERSION);
-    let (_, body) = split.ok_or_else(|| corrupt(format!("a stored {what} has an unknown format")))?;
+pub(crate) fn skip_first_field<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
+    let split = bytes.split_first().filter(|(version, _)| **version == FORMAT_VERSION);
+    let (_, body) = split.ok_or_else(|| corruption_error(format!("a stored {what} has an unknown format")))?;
     match postcard::take_from_bytes::<T>(body) {
         Ok((_, rest)) => Ok(rest),
-        Err(error) => Err(corrupt(format!("a stored {what} cannot be decoded: {error}"))),
+        Err(error) => Err(corruption_error(format!("a stored {what} cannot be decoded: {error}"))),
     }
 }
 
 /// The event id at the end of a key.
-pub(crate) fn event_id(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).map_err(|_| corrupt("a stored event id is not UTF-8"))
+pub(crate) fn decode_event_id(bytes: &[u8]) -> Result<&str> {
+    std::str::from_utf8(bytes).map_err(|_| corruption_error("a stored event id is not UTF-8"))
 }
 
 /// A stored id that breaks its limits is corrupt, not the client's fault.
-pub(crate) fn stored<T>(id: Result<T>) -> Result<T> {
-    id.map_err(|error| corrupt(format!("a stored id is broken: {error}")))
+pub(crate) fn check_stored_id<T>(id: Result<T>) -> Result<T> {
+    id.map_err(|error| corruption_error(format!("a stored id is broken: {error}")))
 }
 
-pub(crate) fn corrupt(message: impl Into<String>) -> Error {
-    Error::new(Kind::Corrupt, message)
+pub(crate) fn corruption_error(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::Corrupt, message)
 }
 
 #[cfg(test)]
@@ -202,15 +204,15 @@ mod tests {
 
     #[test]
     fn a_record_of_another_format_is_refused_by_number() {
-        let error = decode::<UserRecord>("user", &[VERSION + 1, 0]).unwrap_err();
-        assert_eq!(error.kind, Kind::Unsupported);
-        assert!(error.message.contains(&format!("user has format {}", VERSION + 1)), "{error}");
+        let error = decode::<UserRecord>("user", &[FORMAT_VERSION + 1, 0]).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Unsupported);
+        assert!(error.message.contains(&format!("user has format {}", FORMAT_VERSION + 1)), "{error}");
     }
 
     proptest! {
         #[test]
         fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let versioned = [&[VERSION][..], &bytes].concat();
+            let versioned = [&[FORMAT_VERSION][..], &bytes].concat();
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
                 let _ = decode::<EventRecord<'_>>("event", bytes);
@@ -229,10 +231,10 @@ mod tests {
                 event_type: kind.as_str().into(), value: value.map(f32::from), timestamp_ms,
                 session_id: session.as_deref().map(Into::into), recommendation_id: None, position: None, context, import: value.map(|value| value.unsigned_abs().into()),
             };
-            let at = Sequence { index: u64::MAX, offset: u32::MAX };
-            let bytes = encode(&EventRecord::of(&event, at));
+            let at = EventSequence { log_index: u64::MAX, offset: u32::MAX };
+            let bytes = encode(&EventRecord::from_event(&event, at));
             let record: EventRecord<'_> = decode("event", &bytes).unwrap();
-            prop_assert_eq!(record.at, at);
+            prop_assert_eq!(record.sequence, at);
             prop_assert_eq!(record.into_event(event.user_id.clone(), event.event_id.clone()).unwrap(), event);
         }
     }

@@ -4,43 +4,43 @@
 //! after the restore is stamped `base + log index`, where `base` is the newest stamp that the backup can hold: later stays newer.
 //! An item shard's counts are left out: they carry the old cluster's positions, and the user shards publish theirs anew.
 
-use crate::digest::Chain;
+use crate::digest::ContentHashChain;
 use crate::item_import::UndoRecord;
-use crate::key::{self, Kind};
+use crate::key::{self, RecordKind};
 use crate::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord, decode, encode};
-use crate::view::{Tx, View};
+use crate::view::{StateView, Transaction};
 use bytes::Bytes;
 use docent_placement::SlotHasher;
-use docent_types::command::{BackupId, RestoreEnd, RestoreOutcome, RestorePart};
+use docent_types::command::{BackupId, RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
 /// `[key length u16 LE][value length u32 LE]` before each record of a page.
-const HEAD_BYTES: usize = 6;
+const RECORD_HEADER_BYTES: usize = 6;
 
 /// The backup that a shard was restored from, and the progress of the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct RestoreLineage {
     /// Of which backup.
     pub backup: BackupId,
     /// The next part.
-    pub next: u64,
+    pub next_chunk: u64,
     /// Whether all parts are in and the shard is alive.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// The offset from log indexes to stamps.
-    pub base: u64,
+    pub sequence_base: u64,
     /// Records of content so far, and their digest.
-    records: u64,
-    content: [u8; 32],
+    record_count: u64,
+    content_digest: [u8; 32],
     /// The last key; empty while nothing was put.
     last_key: Vec<u8>,
 }
 
 /// A shard's restore status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum StoredRestoreStatus {
     /// Nothing was ever written.
     Empty,
     /// A restore is under way.
@@ -52,21 +52,21 @@ pub enum Standing {
 }
 
 /// The lineage of a shard; `None` where it was never restored.
-pub fn lineage(view: &dyn View, keyspace: Keyspace) -> Result<Option<Lineage>> {
+pub fn read_lineage(view: &dyn StateView, keyspace: Keyspace) -> Result<Option<RestoreLineage>> {
     view.get(&key::lineage(keyspace))?.map(|bytes| decode("lineage", &bytes)).transpose()
 }
 
 /// Reads the shard's restore status.
-pub fn standing(view: &dyn View, keyspace: Keyspace) -> Result<Standing> {
-    Ok(match lineage(view, keyspace)? {
-        Some(lineage) if lineage.is_whole => Standing::Restored(lineage.backup),
-        Some(lineage) => Standing::Restoring(lineage.backup, lineage.next),
-        None if is_empty(view)? => Standing::Empty,
-        None => Standing::Live,
+pub fn restore_status(view: &dyn StateView, keyspace: Keyspace) -> Result<StoredRestoreStatus> {
+    Ok(match read_lineage(view, keyspace)? {
+        Some(lineage) if lineage.is_complete => StoredRestoreStatus::Restored(lineage.backup),
+        Some(lineage) => StoredRestoreStatus::Restoring(lineage.backup, lineage.next_chunk),
+        None if is_empty(view)? => StoredRestoreStatus::Empty,
+        None => StoredRestoreStatus::Live,
     })
 }
 
-fn is_empty(view: &dyn View) -> Result<bool> {
+fn is_empty(view: &dyn StateView) -> Result<bool> {
     let mut is_empty = true;
     view.scan(b"", None, &mut |_, _| {
         is_empty = false;
@@ -76,11 +76,11 @@ fn is_empty(view: &dyn View) -> Result<bool> {
 }
 
 /// Called for each record of a page.
-pub type See<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+pub type BackupRecordVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 
 /// Records on their way into a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct BackupPage {
     /// Framed records.
     pub records: Vec<u8>,
     /// The key to resume after; `None` on the last page.
@@ -89,21 +89,26 @@ pub struct Page {
 
 /// The records after `after`, up to `bytes_max` bytes but at least one; `see` sees each. The lineage stays here, and which counts are published: the
 /// item shards of another cluster know none.
-pub fn page(view: &dyn View, after: Option<&[u8]>, bytes_max: usize, see: See<'_>) -> Result<Page> {
+pub fn read_backup_page(
+    view: &dyn StateView,
+    after: Option<&[u8]>,
+    bytes_max: usize,
+    see: BackupRecordVisitor<'_>,
+) -> Result<BackupPage> {
     // The least key above another is that key and a zero byte.
     let from = after.map_or_else(Vec::new, |after| [after, &[0]].concat());
-    let mut page = Page::default();
+    let mut page = BackupPage::default();
     let mut last = Vec::new();
     view.scan(&from, None, &mut |key, value| {
-        if key::parts(key).is_some_and(|parts| stays(parts.kind)) {
+        if key::parse(key).is_some_and(|parts| is_excluded_from_backup(parts.kind)) {
             return Ok(ControlFlow::Continue(()));
         }
-        if !page.records.is_empty() && page.records.len() + HEAD_BYTES + key.len() + value.len() > bytes_max {
+        if !page.records.is_empty() && page.records.len() + RECORD_HEADER_BYTES + key.len() + value.len() > bytes_max {
             page.last_key = Some(std::mem::take(&mut last));
             return Ok(ControlFlow::Break(()));
         }
         see(key, value)?;
-        frame(&mut page.records, key, value);
+        write_frame(&mut page.records, key, value);
         key.clone_into(&mut last);
         Ok(ControlFlow::Continue(()))
     })?;
@@ -111,25 +116,25 @@ pub fn page(view: &dyn View, after: Option<&[u8]>, bytes_max: usize, see: See<'_
 }
 
 /// Whether a backup is without it.
-fn stays(kind: Kind) -> bool {
-    use Kind::*;
+fn is_excluded_from_backup(kind: RecordKind) -> bool {
+    use RecordKind::*;
     // Stored answers must not outlive their retention, and name model versions that a backup lacks.
-    matches!(kind, Served | ServedWindow)
+    matches!(kind, StoredRecommendation | RecommendationWindow)
         // A backup is taken when no merge or erasure is half done.
         || matches!(kind, MergeActivity | PendingErasures)
-        || matches!(kind, IngestCount | UserLineage | ItemLineage | Written | WrittenAt | ItemWritten | ItemWrittenAt)
+        || matches!(kind, IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry)
 }
 
 /// Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
-fn frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.extend_from_slice(&(key.len() as u16).to_le_bytes());
     records.extend_from_slice(&(value.len() as u32).to_le_bytes());
     records.extend_from_slice(key);
     records.extend_from_slice(value);
 }
 
-fn unframe(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
-    let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
+fn read_frame(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+    let (head, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
     let key_bytes = usize::from(u16::from_le_bytes(head[..2].try_into().ok()?));
     let value_bytes = u32::from_le_bytes(head[2..].try_into().ok()?) as usize;
     let (key, rest) = rest.split_at_checked(key_bytes)?;
@@ -138,25 +143,25 @@ fn unframe(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 }
 
 /// Takes a part in: all of it or nothing.
-pub(crate) fn part(
-    tx: &mut Tx<'_>,
+pub(crate) fn apply_chunk(
+    tx: &mut Transaction<'_>,
     keyspace: Keyspace,
     hasher: SlotHasher,
-    part: &RestorePart,
+    part: &RestoreChunk,
 ) -> Result<RestoreOutcome> {
-    let known = lineage(tx, keyspace)?;
-    let mut now = match begun(tx, known, part.backup, part.seq)? {
+    let known = read_lineage(tx, keyspace)?;
+    let mut now = match lineage_for_chunk(tx, known, part.backup, part.chunk_number)? {
         Ok(now) => now,
         Err(outcome) => return Ok(outcome),
     };
-    let mut chain = Chain { records: now.records, digest: now.content };
+    let mut chain = ContentHashChain { record_count: now.record_count, digest: now.content_digest };
     let (mut rest, mut place) = (part.records.as_slice(), 0u32);
     let mut puts: Vec<(&[u8], &[u8])> = Vec::new();
     while !rest.is_empty() {
-        let Some((key, value, after)) = unframe(rest) else { return Ok(RestoreOutcome::Damaged(place)) };
+        let Some((key, value, after)) = read_frame(rest) else { return Ok(RestoreOutcome::CorruptRecord(place)) };
         let last = puts.last().map_or(now.last_key.as_slice(), |(key, _)| key);
-        if key <= last || !is_record(keyspace, hasher, key, value) {
-            return Ok(RestoreOutcome::Damaged(place));
+        if key <= last || !is_valid_record(keyspace, hasher, key, value) {
+            return Ok(RestoreOutcome::CorruptRecord(place));
         }
         chain.add(key, value)?;
         puts.push((key, value));
@@ -168,66 +173,66 @@ pub(crate) fn part(
     for (key, value) in puts {
         tx.put(key.to_vec(), Bytes::copy_from_slice(value));
     }
-    (now.records, now.content, now.next) = (chain.records, chain.digest, now.next + 1);
+    (now.record_count, now.content_digest, now.next_chunk) = (chain.record_count, chain.digest, now.next_chunk + 1);
     tx.put(key::lineage(keyspace), encode(&now));
-    Ok(RestoreOutcome::Next(now.next))
+    Ok(RestoreOutcome::NextChunk(now.next_chunk))
 }
 
 /// The lineage of the restore if it can accept part `seq` now, otherwise the outcome to report.
-fn begun(
-    view: &dyn View,
-    known: Option<Lineage>,
+fn lineage_for_chunk(
+    view: &dyn StateView,
+    known: Option<RestoreLineage>,
     backup: BackupId,
     seq: u64,
-) -> Result<std::result::Result<Lineage, RestoreOutcome>> {
-    let new = || Lineage {
+) -> Result<std::result::Result<RestoreLineage, RestoreOutcome>> {
+    let new = || RestoreLineage {
         backup,
-        next: 0,
-        is_whole: false,
-        base: 0,
-        records: 0,
-        content: Chain::default().digest,
+        next_chunk: 0,
+        is_complete: false,
+        sequence_base: 0,
+        record_count: 0,
+        content_digest: ContentHashChain::default().digest,
         last_key: Vec::new(),
     };
     Ok(match known {
         None if !is_empty(view)? => Err(RestoreOutcome::NotEmpty),
         None if seq == 0 => Ok(new()),
         None => Err(RestoreOutcome::OutOfOrder(0)),
-        Some(known) if known.backup != backup => match (known.is_whole, known.last_key.is_empty(), seq) {
+        Some(known) if known.backup != backup => match (known.is_complete, known.last_key.is_empty(), seq) {
             (true, ..) => Err(RestoreOutcome::NotEmpty),
             // The other restore put nothing in yet: it gives way.
             (false, true, 0) => Ok(new()),
             _ => Err(RestoreOutcome::OtherBackup),
         },
-        Some(known) if known.is_whole => Err(RestoreOutcome::Whole),
-        Some(known) if seq < known.next => Err(RestoreOutcome::Next(known.next)),
-        Some(known) if seq > known.next => Err(RestoreOutcome::OutOfOrder(known.next)),
+        Some(known) if known.is_complete => Err(RestoreOutcome::Complete),
+        Some(known) if seq < known.next_chunk => Err(RestoreOutcome::NextChunk(known.next_chunk)),
+        Some(known) if seq > known.next_chunk => Err(RestoreOutcome::OutOfOrder(known.next_chunk)),
         Some(known) => Ok(known),
     })
 }
 
 /// Ends the restore where everything is in.
-pub(crate) fn done(tx: &mut Tx<'_>, keyspace: Keyspace, end: &RestoreEnd) -> Result<RestoreOutcome> {
-    let known = lineage(tx, keyspace)?;
+pub(crate) fn finish_restore(tx: &mut Transaction<'_>, keyspace: Keyspace, end: &RestoreEnd) -> Result<RestoreOutcome> {
+    let known = read_lineage(tx, keyspace)?;
     let Some(known) = known else { return Ok(RestoreOutcome::OutOfOrder(0)) };
-    let now = match begun(tx, Some(known), end.backup, end.seq)? {
-        Ok(now) if now.backup == end.backup && now.next == end.seq => now,
+    let now = match lineage_for_chunk(tx, Some(known), end.backup, end.chunk_count)? {
+        Ok(now) if now.backup == end.backup && now.next_chunk == end.chunk_count => now,
         // A step that is behind: parts came after it.
-        Ok(_) | Err(RestoreOutcome::Next(_)) => return Ok(RestoreOutcome::WrongDigest),
+        Ok(_) | Err(RestoreOutcome::NextChunk(_)) => return Ok(RestoreOutcome::WrongDigest),
         Err(outcome) => return Ok(outcome),
     };
-    if (now.records, now.content) != (end.records, end.content) {
+    if (now.record_count, now.content_digest) != (end.record_count, end.content_digest) {
         return Ok(RestoreOutcome::WrongDigest);
     }
-    let whole = Lineage { is_whole: true, base: end.stamp, last_key: Vec::new(), ..now };
+    let whole = RestoreLineage { is_complete: true, sequence_base: end.max_sequence, last_key: Vec::new(), ..now };
     tx.put(key::lineage(keyspace), encode(&whole));
-    Ok(RestoreOutcome::Whole)
+    Ok(RestoreOutcome::Complete)
 }
 
 /// Whether these bytes are a record of such a shard, under the slot that its id hashes to here.
-fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -> bool {
-    let Some(parts) = key::parts(key) else { return false };
-    if parts.kind == Kind::ImportedErasureKeys {
+fn is_valid_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -> bool {
+    let Some(parts) = key::parse(key) else { return false };
+    if parts.kind == RecordKind::ImportedErasureKeys {
         return keyspace == Keyspace::Users
             && key == key::imported_erasure_keys()
             && decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok();
@@ -235,48 +240,54 @@ fn is_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -
     let Ok(tenant) = TenantId::new(parts.tenant) else { return false };
     let at_home = |id: &str| hasher.slot(&tenant, id) == parts.slot;
     let named =
-        |check: &dyn Fn(&str, &[u8]) -> bool| key::split_id(parts.rest).is_ok_and(|(id, rest)| check(&id, rest));
+        |check: &dyn Fn(&str, &[u8]) -> bool| key::split_id(parts.suffix).is_ok_and(|(id, rest)| check(&id, rest));
     let is_user = |id: &str| UserId::new(id).is_ok() && at_home(id);
     let is_item = |id: &str| ItemId::new(id).is_ok() && at_home(id);
     let is_event_id = |rest: &[u8]| std::str::from_utf8(rest).is_ok_and(|id| EventId::new(id).is_ok());
     let is_item_list = |ids: Vec<&str>| ids.into_iter().all(|id| ItemId::new(id).is_ok());
     parts.kind.keyspace() == keyspace
         && match parts.kind {
-            Kind::User => {
+            RecordKind::User => {
                 named(&|id, rest| is_user(id) && rest.is_empty()) && decode::<UserRecord>("user", value).is_ok()
             }
-            Kind::Blocks => {
+            RecordKind::Blocks => {
                 named(&|id, rest| is_user(id) && rest.is_empty())
                     && decode::<Vec<&str>>("block list", value).is_ok_and(is_item_list)
             }
-            Kind::Event => {
+            RecordKind::Event => {
                 named(&|id, rest| is_user(id) && is_event_id(rest))
                     && decode::<EventRecord<'_>>("event", value).is_ok_and(|event| ItemId::new(event.item_id).is_ok())
             }
-            Kind::Item => {
+            RecordKind::Item => {
                 named(&|id, rest| is_item(id) && rest.is_empty()) && decode::<ItemRecord>("item", value).is_ok()
             }
-            Kind::Deleted => {
+            RecordKind::Deleted => {
                 named(&|id, rest| is_item(id) && rest.is_empty())
                     && decode::<DeletedRecord>("deleted item", value).is_ok()
             }
-            Kind::ImportUndo => {
+            RecordKind::ImportUndo => {
                 named(&|id, rest| is_item(id) && rest.is_empty()) && decode::<UndoRecord>("undo log", value).is_ok()
             }
             // Which slot it belongs to nobody can tell without the id.
-            Kind::Erased => {
+            RecordKind::Erased => {
                 parts.slot.0 < key::SHARD_WIDE.0
-                    && parts.rest.len() == size_of::<u64>()
+                    && parts.suffix.len() == size_of::<u64>()
                     && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }
-            Kind::ImportedErasure => {
+            RecordKind::ImportedErasure => {
                 parts.slot == key::SHARD_WIDE
-                    && parts.rest.len() == size_of::<[u8; 16]>() + size_of::<u64>()
+                    && parts.suffix.len() == size_of::<[u8; 16]>() + size_of::<u64>()
                     && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
             }
-            Kind::ImportedErasureKeys | Kind::MergeActivity | Kind::PendingErasures => false,
-            Kind::UserLineage | Kind::ItemLineage | Kind::Served | Kind::ServedWindow => false,
-            Kind::IngestCount => false,
-            Kind::Written | Kind::WrittenAt | Kind::ItemWritten | Kind::ItemWrittenAt => false,
+            RecordKind::ImportedErasureKeys | RecordKind::MergeActivity | RecordKind::PendingErasures => false,
+            RecordKind::UserLineage
+            | RecordKind::ItemLineage
+            | RecordKind::StoredRecommendation
+            | RecordKind::RecommendationWindow => false,
+            RecordKind::IngestCount => false,
+            RecordKind::WriteOutcome
+            | RecordKind::WriteExpiry
+            | RecordKind::ItemWriteOutcome
+            | RecordKind::ItemWriteExpiry => false,
         }
 }

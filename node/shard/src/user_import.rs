@@ -3,34 +3,34 @@
 //! An update is merged with the stored attributes and then applied as [`UserCommand::ImportUsers`] in the same log
 //! entry. That command alone decides about erased users, merged users, consent and blocks.
 
-use crate::Effects;
-use crate::item_import::{COMMAND_BYTES_MAX, stopped_at};
+use crate::ApplyEffects;
+use crate::item_import::{MAX_COMMAND_READ_BYTES, overload_rejection};
 use crate::user::UserShard;
-use crate::view::Tx;
+use crate::view::Transaction;
 use docent_types::TenantId;
 use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::error::{Error, Kind, Result};
+use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::import::{RejectedUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
 
 impl UserShard {
     pub(crate) fn import_updates(
         &self,
-        tx: &mut Tx<'_>,
+        tx: &mut Transaction<'_>,
         log_index: u64,
         tenant: TenantId,
         updates: Vec<UserUpdate>,
         options: UpdateOptions,
-    ) -> Result<(UserOutcome, Effects)> {
+    ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
         let mut users_changed = Vec::new();
         let mut bytes_read = 0;
         for (index, UserUpdate { mut user, removed_attributes }) in (0..).zip(updates) {
-            if bytes_read > COMMAND_BYTES_MAX {
-                outcome.rejected.push(stopped_at(index));
+            if bytes_read > MAX_COMMAND_READ_BYTES {
+                outcome.rejected.push(overload_rejection(index));
                 break;
             }
             let mut removes_value = false;
-            for (name, value) in self.or_new(tx, &tenant, &user.user_id)?.attributes {
+            for (name, value) in self.record_or_initial(tx, &tenant, &user.user_id)?.attributes {
                 bytes_read += name.len() + value.len();
                 if user.attributes.contains_key(&name) {
                     continue;
@@ -48,25 +48,25 @@ impl UserShard {
 
             let restore_deleted = options.restore_deleted;
             let command = UserCommand::ImportUsers { tenant: tenant.clone(), users: vec![user], restore_deleted };
-            let (applied, effects) = self.carry_out(tx, log_index, command)?;
+            let (applied, effects) = self.execute(tx, log_index, command)?;
             users_changed.extend(effects.users_changed);
             match applied {
                 UserOutcome::Done => outcome.removals += u32::from(removes_value),
                 UserOutcome::Partial { redirected, .. } if !redirected.is_empty() => outcome.redirected.push(index),
-                UserOutcome::Partial { .. } => outcome.left_out.push(index),
+                UserOutcome::Partial { .. } => outcome.skipped.push(index),
                 UserOutcome::Rejected(mut error) => {
                     // The index names the update, so the field must not repeat its place in the inner command.
                     error.field = error.field.map(|field| field.trim_start_matches("users[0].").to_owned());
                     outcome.rejected.push(RejectedUpdate { index, error });
                 }
                 _ => {
-                    let error = Error::new(Kind::Internal, "importing the user had an unexpected outcome");
+                    let error = Error::new(ErrorKind::Internal, "importing the user had an unexpected outcome");
                     outcome.rejected.push(RejectedUpdate { index, error });
                 }
             }
         }
         users_changed.sort();
         users_changed.dedup();
-        Ok((UserOutcome::Updated(outcome), Effects { users_changed, ..Effects::of(tenant) }))
+        Ok((UserOutcome::Updated(outcome), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 }

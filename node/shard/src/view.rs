@@ -1,4 +1,4 @@
-//! The seam to the store: a state machine reads a [`View`] and writes a [`Batch`]; a [`Tx`] is both at once.
+//! The seam to the store: a state machine reads a [`StateView`] and writes a [`WriteBatch`]; a [`Transaction`] is both at once.
 
 use crate::key;
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
 
 /// Called for each key and value of a scan; `Break` ends it early, an error ends it and comes out.
-pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>;
+pub type ScanVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>;
 
 /// A consistent state of one shard: what it says does not change while it lives. Ordered bytewise.
 ///
 /// Errors are the store's: a failed read or a failed checksum; they stop whoever applies.
-pub trait View: Send + Sync {
+pub trait StateView: Send + Sync {
     /// The value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
 
@@ -24,21 +24,21 @@ pub trait View: Send + Sync {
     }
 
     /// Visits all keys from `from` to before `to` (`None`: to the last), ascending.
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> Result<()>;
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()>;
 
     /// Visits all keys that begin with `prefix`, ascending.
-    fn scan_prefix(&self, prefix: &[u8], visit: Visit<'_>) -> Result<()> {
+    fn scan_prefix(&self, prefix: &[u8], visit: ScanVisitor<'_>) -> Result<()> {
         self.scan(prefix, key::successor(prefix).as_deref(), visit)
     }
 }
 
 /// Writes to be committed together. Of several writes to a key the last counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct WriteBatch {
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
 }
 
-impl Batch {
+impl WriteBatch {
     pub fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.writes.insert(key, Some(value));
     }
@@ -54,7 +54,7 @@ impl Batch {
     }
 
     /// Bytes of keys and values.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
 
@@ -65,7 +65,7 @@ impl Batch {
 }
 
 /// Writes in key order; `None` removes.
-impl IntoIterator for Batch {
+impl IntoIterator for WriteBatch {
     type Item = (Vec<u8>, Option<Bytes>);
     type IntoIter = std::collections::btree_map::IntoIter<Vec<u8>, Option<Bytes>>;
 
@@ -75,24 +75,24 @@ impl IntoIterator for Batch {
 }
 
 /// A view that sees its own writes. Many commands may share one, to be committed as one batch.
-pub struct Tx<'v> {
-    base: &'v dyn View,
-    batch: Batch,
+pub struct Transaction<'v> {
+    base: &'v dyn StateView,
+    batch: WriteBatch,
 }
 
-impl<'v> Tx<'v> {
+impl<'v> Transaction<'v> {
     /// A transaction over `base`.
-    pub fn new(base: &'v dyn View) -> Tx<'v> {
-        Tx { base, batch: Batch::default() }
+    pub fn new(base: &'v dyn StateView) -> Transaction<'v> {
+        Transaction { base, batch: WriteBatch::default() }
     }
 
     /// The writes so far.
-    pub fn batch(&self) -> &Batch {
+    pub fn batch(&self) -> &WriteBatch {
         &self.batch
     }
 
     /// The value of `key`, and whether the state before this transaction has one.
-    pub fn get_both(&self, key: &[u8]) -> Result<(Option<Bytes>, bool)> {
+    pub fn get_with_base_presence(&self, key: &[u8]) -> Result<(Option<Bytes>, bool)> {
         match self.batch.writes.get(key) {
             Some(write) => Ok((write.clone(), self.base.contains(key)?)),
             None => {
@@ -114,7 +114,7 @@ impl<'v> Tx<'v> {
 
     /// Sets `key` if it has no value. `is_in_base` may be false only where the caller knows that the base has none: it saves a read.
     /// Returns whether it was set.
-    pub fn put_new(&mut self, key: Vec<u8>, is_in_base: bool, value: impl FnOnce() -> Bytes) -> Result<bool> {
+    pub fn put_if_absent(&mut self, key: Vec<u8>, is_in_base: bool, value: impl FnOnce() -> Bytes) -> Result<bool> {
         match self.batch.writes.entry(key) {
             Entry::Occupied(mut entry) => match entry.get() {
                 Some(_) => Ok(false),
@@ -144,16 +144,16 @@ impl<'v> Tx<'v> {
         Ok(())
     }
 
-    pub fn into_batch(self) -> Batch {
+    pub fn into_batch(self) -> WriteBatch {
         self.batch
     }
 
-    fn overlay(&self) -> Overlay<'_> {
-        Overlay { base: self.base, batch: &self.batch }
+    fn overlay(&self) -> OverlayView<'_> {
+        OverlayView { base: self.base, batch: &self.batch }
     }
 }
 
-impl View for Tx<'_> {
+impl StateView for Transaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.overlay().get(key)
     }
@@ -162,20 +162,20 @@ impl View for Tx<'_> {
         self.overlay().contains(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()> {
         self.overlay().scan(from, to, visit)
     }
 }
 
 /// A view with writes on top of it.
 #[derive(Clone, Copy)]
-pub struct Overlay<'a> {
-    pub base: &'a dyn View,
+pub struct OverlayView<'a> {
+    pub base: &'a dyn StateView,
     /// Writes that shadow `base`.
-    pub batch: &'a Batch,
+    pub batch: &'a WriteBatch,
 }
 
-impl View for Overlay<'_> {
+impl StateView for OverlayView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         match self.batch.writes.get(key) {
             Some(write) => Ok(write.clone()),
@@ -190,7 +190,7 @@ impl View for Overlay<'_> {
         }
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()> {
         if to.is_some_and(|to| from >= to) {
             return Ok(());
         }
@@ -227,13 +227,13 @@ impl View for Overlay<'_> {
 
 /// The in-memory fake: for tests, and the model that stores are held against.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct MemView {
+pub struct InMemoryView {
     records: BTreeMap<Vec<u8>, Bytes>,
 }
 
-impl MemView {
+impl InMemoryView {
     /// Applies the writes.
-    pub fn commit(&mut self, batch: Batch) {
+    pub fn commit(&mut self, batch: WriteBatch) {
         for (key, write) in batch {
             match write {
                 Some(value) => self.records.insert(key, value),
@@ -253,12 +253,12 @@ impl MemView {
     }
 }
 
-impl View for MemView {
+impl StateView for InMemoryView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(self.records.get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> Result<()> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()> {
         let within = |key: &[u8]| to.is_none_or(|to| key < to);
         let from = (std::ops::Bound::Included(from), std::ops::Bound::Unbounded);
         for (key, value) in self.records.range::<[u8], _>(from).take_while(|(key, _)| within(key)) {
@@ -275,19 +275,19 @@ mod tests {
     use super::*;
     use crate::conformance;
 
-    struct Fake(MemView);
+    struct Fake(InMemoryView);
 
-    impl conformance::Subject for Fake {
-        fn commit(&mut self, batch: Batch) {
+    impl conformance::StoreUnderTest for Fake {
+        fn commit(&mut self, batch: WriteBatch) {
             self.0.commit(batch);
         }
-        fn view(&self) -> Box<dyn View + '_> {
+        fn view(&self) -> Box<dyn StateView + '_> {
             Box::new(self.0.clone())
         }
     }
 
     #[test]
     fn the_fake_is_a_view() {
-        conformance::check(&mut Fake(MemView::default()));
+        conformance::check(&mut Fake(InMemoryView::default()));
     }
 }

@@ -1,10 +1,10 @@
 //! Checkpoint storage for this node's worker.
 
-use crate::parts::name;
+use crate::part_store::part_file_name;
 use docent_runtime::Platform;
-use docent_runtime::disk::{Disk, whole};
-use docent_train::{CheckpointStore, Error};
-use docent_types::Kind;
+use docent_runtime::disk::{Disk, atomic_file};
+use docent_train::{CheckpointStore, TrainError};
+use docent_types::ErrorKind;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct DiskCheckpoints {
 }
 
 /// Bytes of the largest state: 16 million rows of 64 values.
-const STATE_BYTES_MAX: u64 = 4 << 30;
+const MAX_CHECKPOINT_BYTES: u64 = 4 << 30;
 
 impl DiskCheckpoints {
     /// Opens or creates the directory and removes what an earlier process left.
@@ -26,29 +26,29 @@ impl DiskCheckpoints {
     /// The disk's.
     pub fn open(platform: &Platform, dir: &Path) -> docent_types::Result<DiskCheckpoints> {
         let checkpoints = DiskCheckpoints { disk: platform.disk.clone(), dir: dir.to_owned() };
-        let opened = checkpoints.disk.create_dir_all(dir).and_then(|()| checkpoints.remove(&|_| false));
+        let opened = checkpoints.disk.create_dir_all(dir).and_then(|()| checkpoints.remove_all_except(&|_| false));
         opened.map_err(|error| {
-            docent_types::Error::new(Kind::Internal, format!("cannot empty {}: {error}", dir.display()))
+            docent_types::Error::new(ErrorKind::Internal, format!("cannot empty {}: {error}", dir.display()))
         })?;
         Ok(checkpoints)
     }
 
-    fn remove(&self, is_kept: &dyn Fn(&str) -> bool) -> io::Result<()> {
+    fn remove_all_except(&self, is_kept: &dyn Fn(&str) -> bool) -> io::Result<()> {
         let names = self.disk.list(&self.dir)?;
         names.iter().filter(|name| !is_kept(name)).try_for_each(|name| self.disk.remove(&self.dir.join(name)))
     }
 
     fn path(&self, hash: &[u8; 32]) -> PathBuf {
-        self.dir.join(name(hash))
+        self.dir.join(part_file_name(hash))
     }
 
-    fn failed(&self, what: &str, error: &io::Error) -> Error {
-        Error::Sink(format!("cannot {what} a checkpoint in {}: {error}", self.dir.display()))
+    fn io_error(&self, what: &str, error: &io::Error) -> TrainError {
+        TrainError::Sink(format!("cannot {what} a checkpoint in {}: {error}", self.dir.display()))
     }
 }
 
 impl CheckpointStore for DiskCheckpoints {
-    fn put(&self, bytes: &[u8]) -> Result<[u8; 32], Error> {
+    fn put(&self, bytes: &[u8]) -> Result<[u8; 32], TrainError> {
         let hash = *blake3::hash(bytes).as_bytes();
         let path = self.path(&hash);
         let written = match self.disk.create(&path) {
@@ -57,19 +57,21 @@ impl CheckpointStore for DiskCheckpoints {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(error) => Err(error),
         };
-        written.map(|()| hash).map_err(|error| self.failed("write", &error))
+        written.map(|()| hash).map_err(|error| self.io_error("write", &error))
     }
 
-    fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, Error> {
-        let read = whole::read(&*self.disk, &self.path(hash), STATE_BYTES_MAX);
-        let bytes = read.map_err(|error| self.failed("read", &error))?;
+    fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, TrainError> {
+        let read = atomic_file::read(&*self.disk, &self.path(hash), MAX_CHECKPOINT_BYTES);
+        let bytes = read.map_err(|error| self.io_error("read", &error))?;
         let bytes = bytes.filter(|bytes| blake3::hash(bytes).as_bytes() == hash);
-        bytes.ok_or_else(|| Error::Sink(format!("checkpoint {} is not here as it was written", name(hash))))
+        bytes.ok_or_else(|| {
+            TrainError::Sink(format!("checkpoint {} is not here as it was written", part_file_name(hash)))
+        })
     }
 
-    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), Error> {
+    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
         let is_kept = |name: &str| blake3::Hash::from_hex(name).is_ok_and(|hash| is_kept(hash.as_bytes()));
-        self.remove(&is_kept).map_err(|error| self.failed("remove", &error))
+        self.remove_all_except(&is_kept).map_err(|error| self.io_error("remove", &error))
     }
 }
 

@@ -2,13 +2,13 @@
 //!
 //! The monitor runs on the serving runtime, so it is not itself held up by the niceness of training.
 
-use crate::membership::Coordinators;
+use crate::membership::RemoteCoordinators;
 use docent_model::parallel;
-use docent_proto::internal::coordinator::{JobReport, JobUpdate, Request};
+use docent_proto::internal::coordinator::{CoordinatorRequest, JobReport, JobUpdate};
 use docent_runtime::Deadline;
 use docent_runtime::cpu_share::{SchedulerStats, SchedulerTimes, YieldBudget};
-use docent_train::Worker;
-use docent_types::catalog::{Catalog, Job, JobState};
+use docent_train::TrainingWorker;
+use docent_types::metadata::{ClusterMetadata, JobState, TrainingJob};
 use docent_types::{NodeId, Result};
 use std::io;
 use std::sync::Arc;
@@ -27,15 +27,15 @@ const REPORTED_CHANGE_POINTS: u8 = 10;
 /// Watches the compute thread of this node while a job is running.
 pub struct CpuMonitor {
     pub node: NodeId,
-    pub worker: Arc<Worker>,
-    pub coordinators: Coordinators,
+    pub worker: Arc<TrainingWorker>,
+    pub coordinators: RemoteCoordinators,
     /// The setting `train.cpu_share_percent`.
     pub guaranteed_percent: u8,
 }
 
 impl CpuMonitor {
     /// Runs for the life of the node. Without scheduler statistics training never yields, and so keeps its share.
-    pub async fn run(self, catalog: watch::Receiver<Arc<Catalog>>) -> Result<()> {
+    pub async fn run(self, catalog: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
         let reason = match self.worker.scheduler_stats().await {
             Err(error) => error.to_string(),
             Ok(stats) => {
@@ -58,7 +58,7 @@ impl CpuMonitor {
     async fn control_yielding(
         &self,
         stats: &SchedulerStats,
-        mut catalog: watch::Receiver<Arc<Catalog>>,
+        mut catalog: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> io::Result<()> {
         let mut budget = YieldBudget::new(self.guaranteed_percent);
         let mut previous = stats.read()?;
@@ -77,14 +77,14 @@ impl CpuMonitor {
     async fn report_shortages(
         &self,
         stats: &SchedulerStats,
-        mut catalog: watch::Receiver<Arc<Catalog>>,
+        mut catalog: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> io::Result<()> {
         while wait_for_running_job(&mut catalog).await {
             let before = stats.read()?;
             tokio::time::sleep(REPORT_INTERVAL).await; // the sampling interval
             let percent = low_share(stats.read()?.since(before));
             let Some(report) = self.report_if_changed(&catalog.borrow(), percent) else { continue };
-            let request = Request::ReportJob(report);
+            let request = CoordinatorRequest::ReportJob(report);
             if let Err(error) = self.coordinators.call(&request, Deadline::after(REPORT_INTERVAL)).await {
                 tracing::debug!(%error, "the processor share of training was not reported");
             }
@@ -92,7 +92,7 @@ impl CpuMonitor {
         Ok(())
     }
 
-    fn report_if_changed(&self, catalog: &Catalog, percent: Option<u8>) -> Option<JobReport> {
+    fn report_if_changed(&self, catalog: &ClusterMetadata, percent: Option<u8>) -> Option<JobReport> {
         let job = running_job(catalog)?;
         let has_changed = match (job.low_cpu_shares.get(&self.node), percent) {
             (Some(reported), Some(measured)) => reported.abs_diff(measured) >= REPORTED_CHANGE_POINTS,
@@ -109,12 +109,12 @@ fn low_share(times: SchedulerTimes) -> Option<u8> {
     is_low.then(|| times.share_percent())
 }
 
-fn running_job(catalog: &Catalog) -> Option<&Job> {
+fn running_job(catalog: &ClusterMetadata) -> Option<&TrainingJob> {
     catalog.jobs.values().find(|job| job.state == JobState::Running)
 }
 
 /// Returns false when the node is stopping.
-async fn wait_for_running_job(catalog: &mut watch::Receiver<Arc<Catalog>>) -> bool {
+async fn wait_for_running_job(catalog: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
     catalog.wait_for(|catalog| running_job(catalog).is_some()).await.is_ok()
 }
 

@@ -11,11 +11,11 @@
 //! | [`cpu_monitor`] | the guaranteed share of the processors |
 //! | [`drive`] | runs the jobs that the catalog gives to this node |
 
-mod ask;
 pub mod checkpoints;
 pub mod cpu_monitor;
-pub mod cut;
-pub mod drive;
-pub mod exchange;
 pub mod input;
-pub mod items;
+mod input_planner;
+pub mod item_cache;
+pub mod job_runner;
+pub mod snapshot;
+pub mod transport;

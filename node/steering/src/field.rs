@@ -1,18 +1,18 @@
 //! The properties of an item that filters and caps can name, and their values.
 
 use docent_types::item::Item;
-use docent_types::limits::ID_BYTES_MAX;
-use docent_types::schema::Declared;
-use docent_types::schema::attribute::{self, AttributeType, BETWEEN_TAGS};
+use docent_types::limits::MAX_ID_BYTES;
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// Bytes of a quoted text in a filter: enough for any id.
-pub const LITERAL_BYTES_MAX: usize = ID_BYTES_MAX;
+pub const MAX_LITERAL_BYTES: usize = MAX_ID_BYTES;
 
 /// A property of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Field {
+pub enum ItemField {
     Id,
     Category,
     Published,
@@ -23,104 +23,110 @@ pub enum Field {
     Attribute(String),
 }
 
-impl Field {
+impl ItemField {
     /// The built-in field of this name, or else the attribute. A name in backticks is always an attribute.
-    pub fn named(name: &str) -> Field {
+    pub fn from_name(name: &str) -> ItemField {
         match name {
-            "id" | "item_id" => Field::Id,
-            "category" | "categories" => Field::Category,
-            "published" => Field::Published,
-            "available_from" => Field::AvailableFrom,
-            "expires_at" => Field::ExpiresAt,
-            "popularity" => Field::Popularity,
-            other => Field::Attribute(other.trim_matches('`').to_owned()),
+            "id" | "item_id" => ItemField::Id,
+            "category" | "categories" => ItemField::Category,
+            "published" => ItemField::Published,
+            "available_from" => ItemField::AvailableFrom,
+            "expires_at" => ItemField::ExpiresAt,
+            "popularity" => ItemField::Popularity,
+            other => ItemField::Attribute(other.trim_matches('`').to_owned()),
         }
     }
 
     /// The fields that an item's metadata may have values for, its id aside.
-    pub fn all_of(item: &Item) -> impl Iterator<Item = Field> {
-        let built_in = [Field::Category, Field::Published, Field::AvailableFrom, Field::ExpiresAt];
-        built_in.into_iter().chain(item.attributes.keys().cloned().map(Field::Attribute))
+    pub fn all_for_item(item: &Item) -> impl Iterator<Item = ItemField> {
+        let built_in = [ItemField::Category, ItemField::Published, ItemField::AvailableFrom, ItemField::ExpiresAt];
+        built_in.into_iter().chain(item.attributes.keys().cloned().map(ItemField::Attribute))
     }
 
     /// The type of each value; `None` for an attribute that the schema does not declare.
-    pub fn value_type(&self, declared: &Declared) -> Option<AttributeType> {
+    pub fn value_type(&self, declared: &AttributeTypes) -> Option<AttributeType> {
         match self {
-            Field::Id | Field::Category => Some(AttributeType::Text),
-            Field::Published | Field::AvailableFrom | Field::ExpiresAt => Some(AttributeType::Time),
-            Field::Popularity => Some(AttributeType::Number),
-            Field::Attribute(name) => declared.get(name).copied(),
+            ItemField::Id | ItemField::Category => Some(AttributeType::Text),
+            ItemField::Published | ItemField::AvailableFrom | ItemField::ExpiresAt => Some(AttributeType::Time),
+            ItemField::Popularity => Some(AttributeType::Number),
+            ItemField::Attribute(name) => declared.get(name).copied(),
         }
     }
 
     /// The item's values as text. Popularity is not metadata and has none.
-    pub fn texts<'a>(&self, item: &'a Item) -> Vec<Cow<'a, str>> {
+    pub fn text_values<'a>(&self, item: &'a Item) -> Vec<Cow<'a, str>> {
         let time = |ms: Option<i64>| ms.iter().map(|ms| ms.to_string().into()).collect();
         match self {
-            Field::Id => vec![item.item_id.as_str().into()],
-            Field::Category => item.categories.iter().map(Cow::from).collect(),
-            Field::Published => time(item.published_ms),
-            Field::AvailableFrom => time(item.available_from_ms),
-            Field::ExpiresAt => time(item.expires_ms),
-            Field::Popularity => Vec::new(),
-            Field::Attribute(name) => item.attributes.get(name).map(|text| clipped(text).into()).into_iter().collect(),
+            ItemField::Id => vec![item.item_id.as_str().into()],
+            ItemField::Category => item.categories.iter().map(Cow::from).collect(),
+            ItemField::Published => time(item.published_ms),
+            ItemField::AvailableFrom => time(item.available_from_ms),
+            ItemField::ExpiresAt => time(item.expires_ms),
+            ItemField::Popularity => Vec::new(),
+            ItemField::Attribute(name) => {
+                item.attributes.get(name).map(|text| truncate_value(text).into()).into_iter().collect()
+            }
         }
     }
 }
 
 /// Shards keep every value in memory. One byte more than a literal can have is enough to tell that it equals none.
-fn clipped(text: &str) -> &str {
-    if text.contains(BETWEEN_TAGS) { text } else { &text[..text.ceil_char_boundary(LITERAL_BYTES_MAX + 1)] }
+fn truncate_value(text: &str) -> &str {
+    if text.contains(TAG_SEPARATOR) { text } else { &text[..text.ceil_char_boundary(MAX_LITERAL_BYTES + 1)] }
 }
 
 /// A field as the schema reads it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Operand {
-    pub field: Field,
+pub struct FieldOperand {
+    pub field: ItemField,
     /// Each text is a list of values: `red|blue`.
     pub is_tags: bool,
 }
 
-impl Operand {
-    /// See [`Field::named`].
-    pub fn named(name: &str, declared: &Declared) -> Operand {
-        let field = Field::named(name);
-        Operand { is_tags: field.value_type(declared) == Some(AttributeType::Tags), field }
+impl FieldOperand {
+    /// See [`ItemField::named`].
+    pub fn from_name(name: &str, declared: &AttributeTypes) -> FieldOperand {
+        let field = ItemField::from_name(name);
+        FieldOperand { is_tags: field.value_type(declared) == Some(AttributeType::Tags), field }
     }
 
     /// The item's distinct values, each tag by itself. An empty text is no value.
     pub fn values(&self, item: &Item) -> std::collections::BTreeSet<String> {
-        let texts = self.field.texts(item);
+        let texts = self.field.text_values(item);
         match self.is_tags {
-            true => texts.iter().flat_map(|text| tags(text)).map(str::to_owned).collect(),
+            true => texts.iter().flat_map(|text| split_tags(text)).map(str::to_owned).collect(),
             false => texts.into_iter().filter(|text| !text.is_empty()).map(Cow::into_owned).collect(),
         }
     }
 }
 
 /// Splits a list such as `red|blue` into its trimmed, non-empty tags.
-pub fn tags(text: &str) -> impl Iterator<Item = &str> {
-    text.split(BETWEEN_TAGS).map(str::trim).filter(|tag| !tag.is_empty())
+pub fn split_tags(text: &str) -> impl Iterator<Item = &str> {
+    text.split(TAG_SEPARATOR).map(str::trim).filter(|tag| !tag.is_empty())
 }
 
 /// The numeric reading of a text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Quantity {
+pub enum NumericValue {
     None,
     /// A number, or a time in milliseconds since 1970.
     Number(f64),
     /// Latitude and longitude in degrees.
-    Place([f64; 2]),
+    Location([f64; 2]),
 }
 
-impl Quantity {
+impl NumericValue {
     /// Reads a text in the forms that the schema accepts.
-    pub fn of(text: &str) -> Quantity {
+    pub fn parse(text: &str) -> NumericValue {
         if text.starts_with(char::is_alphabetic) {
-            return Quantity::None;
+            return NumericValue::None;
         }
-        let place = || attribute::place(text).map(Quantity::Place);
-        let time = || attribute::time_ms(text).map(|ms| Quantity::Number(ms as f64));
-        attribute::number(text).map(Quantity::Number).or_else(place).or_else(time).unwrap_or(Quantity::None)
+        let place = || attribute::parse_location(text).map(NumericValue::Location);
+        let time = || attribute::parse_time_ms(text).map(|ms| NumericValue::Number(ms as f64));
+        attribute::parse_number(text)
+            .map(NumericValue::Number)
+            .or_else(place)
+            .or_else(time)
+            .unwrap_or(NumericValue::None)
     }
 }

@@ -1,7 +1,7 @@
 //! Filters and their meaning. A clause tests one value at a time, so a shard can evaluate any operator over its distinct
-//! values without knowing it: a new operator is a [`Test`] here and a line of the [grammar](crate::grammar).
+//! values without knowing it: a new operator is a [`Predicate`] here and a line of the [grammar](crate::grammar).
 
-use crate::field::{Field, Operand, Quantity, tags};
+use crate::field::{FieldOperand, ItemField, NumericValue, split_tags};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use serde::{Deserialize, Serialize};
@@ -14,49 +14,51 @@ const EARTH_RADIUS_KM: f64 = 6_371.008_8;
 
 /// A condition on one value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Test {
+pub enum Predicate {
     Exists,
     TextIn(BTreeSet<String>),
     /// The numbers ascend.
     NumberIn(Vec<f64>),
-    Compare(Order, f64),
+    Compare(ComparisonOperator, f64),
     /// The great-circle distance from a latitude and longitude, compared with kilometres.
-    Distance([f64; 2], Order, f64),
+    Distance([f64; 2], ComparisonOperator, f64),
     StartsWith(String),
 }
 
-impl Test {
-    fn holds(&self, text: &str, quantity: Quantity) -> bool {
+impl Predicate {
+    fn matches(&self, text: &str, quantity: NumericValue) -> bool {
         match (self, quantity) {
-            (Test::Exists, _) => true,
-            (Test::TextIn(texts), _) => texts.contains(text),
-            (Test::StartsWith(prefix), _) => text.starts_with(prefix),
-            (Test::NumberIn(numbers), Quantity::Number(number)) => {
+            (Predicate::Exists, _) => true,
+            (Predicate::TextIn(texts), _) => texts.contains(text),
+            (Predicate::StartsWith(prefix), _) => text.starts_with(prefix),
+            (Predicate::NumberIn(numbers), NumericValue::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)
             }
-            (Test::Compare(order, bound), Quantity::Number(number)) => order.holds(number, *bound),
-            (Test::Distance(from, order, km), Quantity::Place(to)) => order.holds(distance_km(*from, to), *km),
-            (Test::NumberIn(_) | Test::Compare(..) | Test::Distance(..), _) => false,
+            (Predicate::Compare(order, bound), NumericValue::Number(number)) => order.evaluate(number, *bound),
+            (Predicate::Distance(from, order, km), NumericValue::Location(to)) => {
+                order.evaluate(distance_km(*from, to), *km)
+            }
+            (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..), _) => false,
         }
     }
 }
 
 /// `<`, `<=`, `>=` or `>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    Below,
-    AtMost,
-    AtLeast,
-    Above,
+pub enum ComparisonOperator {
+    Less,
+    LessOrEqual,
+    GreaterOrEqual,
+    Greater,
 }
 
-impl Order {
-    fn holds(self, left: f64, right: f64) -> bool {
+impl ComparisonOperator {
+    fn evaluate(self, left: f64, right: f64) -> bool {
         match self {
-            Order::Below => left < right,
-            Order::AtMost => left <= right,
-            Order::AtLeast => left >= right,
-            Order::Above => left > right,
+            ComparisonOperator::Less => left < right,
+            ComparisonOperator::LessOrEqual => left <= right,
+            ComparisonOperator::GreaterOrEqual => left >= right,
+            ComparisonOperator::Greater => left > right,
         }
     }
 }
@@ -70,25 +72,25 @@ fn distance_km(from: [f64; 2], to: [f64; 2]) -> f64 {
 
 /// True of an item if any of its values passes the test, and so false of an item without a value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Clause {
-    pub operand: Operand,
-    pub test: Test,
+pub struct FilterClause {
+    pub operand: FieldOperand,
+    pub predicate: Predicate,
 }
 
-impl Clause {
+impl FilterClause {
     /// Tests one of the field's [texts](Field::texts).
-    pub fn holds(&self, text: &str, quantity: Quantity) -> bool {
+    pub fn matches(&self, text: &str, quantity: NumericValue) -> bool {
         match self.operand.is_tags {
-            true => tags(text).any(|tag| self.test.holds(tag, Quantity::None)),
-            false => self.test.holds(text, quantity),
+            true => split_tags(text).any(|tag| self.predicate.matches(tag, NumericValue::None)),
+            false => self.predicate.matches(text, quantity),
         }
     }
 }
 
 /// A step of a filter in postfix order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Postfix {
-    Clause(Clause),
+pub enum PostfixStep {
+    Clause(FilterClause),
     Not,
     And,
     Or,
@@ -98,18 +100,18 @@ pub enum Postfix {
 ///
 /// It is flat, so that neither decoding nor evaluating it recurses.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Filter(Vec<Postfix>);
+pub struct ItemFilter(Vec<PostfixStep>);
 
-impl Filter {
+impl ItemFilter {
     /// A filter of one clause.
-    pub fn new(operand: Operand, test: Test) -> Filter {
-        Filter(vec![Postfix::Clause(Clause { operand, test })])
+    pub fn new(operand: FieldOperand, test: Predicate) -> ItemFilter {
+        ItemFilter(vec![PostfixStep::Clause(FilterClause { operand, predicate: test })])
     }
 
     /// Allows only these items.
-    pub fn among<'a>(ids: impl IntoIterator<Item = &'a ItemId>) -> Filter {
+    pub fn from_item_ids<'a>(ids: impl IntoIterator<Item = &'a ItemId>) -> ItemFilter {
         let ids = ids.into_iter().map(ToString::to_string).collect();
-        Filter::new(Operand { field: Field::Id, is_tags: false }, Test::TextIn(ids))
+        ItemFilter::new(FieldOperand { field: ItemField::Id, is_tags: false }, Predicate::TextIn(ids))
     }
 
     /// Whether it has no clause.
@@ -118,20 +120,20 @@ impl Filter {
     }
 
     /// The field of each clause.
-    pub fn fields(&self) -> impl Iterator<Item = &Field> {
+    pub fn fields(&self) -> impl Iterator<Item = &ItemField> {
         self.0.iter().filter_map(|step| match step {
-            Postfix::Clause(clause) => Some(&clause.operand.field),
-            Postfix::Not | Postfix::And | Postfix::Or => None,
+            PostfixStep::Clause(clause) => Some(&clause.operand.field),
+            PostfixStep::Not | PostfixStep::And | PostfixStep::Or => None,
         })
     }
 
     /// Whether it needs more than an item's metadata.
     pub fn reads_popularity(&self) -> bool {
-        self.fields().any(|field| *field == Field::Popularity)
+        self.fields().any(|field| *field == ItemField::Popularity)
     }
 
     /// Evaluates it for one item (`bool`) or for many (a bitmap); `None` if it has no clause.
-    pub fn evaluate<T>(&self, mut of: impl FnMut(&Clause) -> T) -> Option<T>
+    pub fn evaluate<T>(&self, mut of: impl FnMut(&FilterClause) -> T) -> Option<T>
     where
         T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
     {
@@ -139,18 +141,18 @@ impl Filter {
         value
     }
 
-    /// Like [`Filter::evaluate`], but stops at the first clause for which `of` fails.
-    pub fn try_evaluate<T, E>(&self, mut of: impl FnMut(&Clause) -> Result<T, E>) -> Result<Option<T>, E>
+    /// Like [`ItemFilter::evaluate`], but stops at the first clause for which `of` fails.
+    pub fn try_evaluate<T, E>(&self, mut of: impl FnMut(&FilterClause) -> Result<T, E>) -> Result<Option<T>, E>
     where
         T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
     {
         let mut stack: Vec<T> = Vec::new();
         for step in &self.0 {
             let value = match step {
-                Postfix::Clause(clause) => Some(of(clause)?),
-                Postfix::Not => stack.pop().map(T::not),
-                Postfix::And => stack.pop().zip(stack.pop()).map(|(right, left)| left & right),
-                Postfix::Or => stack.pop().zip(stack.pop()).map(|(right, left)| left | right),
+                PostfixStep::Clause(clause) => Some(of(clause)?),
+                PostfixStep::Not => stack.pop().map(T::not),
+                PostfixStep::And => stack.pop().zip(stack.pop()).map(|(right, left)| left & right),
+                PostfixStep::Or => stack.pop().zip(stack.pop()).map(|(right, left)| left | right),
             };
             let Some(value) = value else { return Ok(None) };
             stack.push(value);
@@ -160,68 +162,72 @@ impl Filter {
 
     /// Whether it allows an item of this popularity.
     pub fn allows(&self, item: &Item, popularity: f32) -> bool {
-        let holds = |clause: &Clause| match &clause.operand.field {
-            Field::Popularity => clause.holds("", Quantity::Number(popularity.into())),
-            field => field.texts(item).iter().any(|text| clause.holds(text, Quantity::of(text))),
+        let holds = |clause: &FilterClause| match &clause.operand.field {
+            ItemField::Popularity => clause.matches("", NumericValue::Number(popularity.into())),
+            field => field.text_values(item).iter().any(|text| clause.matches(text, NumericValue::parse(text))),
         };
         self.evaluate(holds).unwrap_or(true)
     }
 
-    fn then(mut self, other: Filter, step: Postfix) -> Filter {
+    fn combine(mut self, other: ItemFilter, step: PostfixStep) -> ItemFilter {
         self.0.extend(other.0.into_iter().chain([step]));
         self
     }
 }
 
-impl BitAnd for Filter {
-    type Output = Filter;
+impl BitAnd for ItemFilter {
+    type Output = ItemFilter;
 
-    fn bitand(self, other: Filter) -> Filter {
+    fn bitand(self, other: ItemFilter) -> ItemFilter {
         match (self.is_empty(), other.is_empty()) {
             (true, _) => other,
             (_, true) => self,
-            _ => self.then(other, Postfix::And),
+            _ => self.combine(other, PostfixStep::And),
         }
     }
 }
 
-impl BitOr for Filter {
-    type Output = Filter;
+impl BitOr for ItemFilter {
+    type Output = ItemFilter;
 
-    fn bitor(self, other: Filter) -> Filter {
-        if self.is_empty() || other.is_empty() { Filter::default() } else { self.then(other, Postfix::Or) }
+    fn bitor(self, other: ItemFilter) -> ItemFilter {
+        if self.is_empty() || other.is_empty() { ItemFilter::default() } else { self.combine(other, PostfixStep::Or) }
     }
 }
 
-impl Not for Filter {
-    type Output = Filter;
+impl Not for ItemFilter {
+    type Output = ItemFilter;
 
-    fn not(self) -> Filter {
-        if self.is_empty() { Filter::among([]) } else { self.then(Filter::default(), Postfix::Not) }
+    fn not(self) -> ItemFilter {
+        if self.is_empty() {
+            ItemFilter::from_item_ids([])
+        } else {
+            self.combine(ItemFilter::default(), PostfixStep::Not)
+        }
     }
 }
 
 /// The part of steering that runs in a shard's scan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Selection {
-    pub filter: Filter,
+pub struct ScanFilter {
+    pub filter: ItemFilter,
     /// Factors for the scores of the items that each filter allows.
-    pub boosts: Vec<(Filter, f32)>,
+    pub boosts: Vec<(ItemFilter, f32)>,
 }
 
-impl Selection {
+impl ScanFilter {
     /// The field of each clause, those of boosts included.
-    pub fn fields(&self) -> impl Iterator<Item = &Field> {
+    pub fn fields(&self) -> impl Iterator<Item = &ItemField> {
         self.filter.fields().chain(self.boosts.iter().flat_map(|(filter, _)| filter.fields()))
     }
 
     /// The same boosts, among the items that `filter` allows too.
-    pub fn narrowed(&self, filter: Filter) -> Selection {
-        Selection { filter: self.filter.clone() & filter, boosts: self.boosts.clone() }
+    pub fn with_additional_filter(&self, filter: ItemFilter) -> ScanFilter {
+        ScanFilter { filter: self.filter.clone() & filter, boosts: self.boosts.clone() }
     }
 }
 
 /// Applies a boost. A negative score is divided, so that a factor above 1 never lowers an item.
-pub fn boosted(score: f32, factor: f32) -> f32 {
+pub fn apply_boost(score: f32, factor: f32) -> f32 {
     (if score < 0.0 { score / factor } else { score * factor }).clamp(f32::MIN, f32::MAX)
 }

@@ -3,52 +3,52 @@
 //! Both filters hold, so that no query can bring back what a scenario rules out. Every other setting of the query replaces
 //! the scenario's.
 
-use crate::field::{Field, Operand};
-use crate::filter::Selection;
-use crate::grammar::{Conjunct, Context, all, parse};
+use crate::field::{FieldOperand, ItemField};
+use crate::filter::ScanFilter;
+use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse};
+use crate::rerank::RerankOptions;
 use crate::value_kinds::AttributeComparison;
-use crate::variety::Dials;
-use docent_types::steering::{Cap, Pin, Steering};
+use docent_types::rules::{BusinessRules, Cap, Pin};
 use docent_types::{Error, Result};
 
-/// The steering of one query; see [`Steering`] for the settings.
+/// The steering of one query; see [`BusinessRules`] for the settings.
 #[derive(Clone, Debug, Default)]
-pub struct Rules {
+pub struct CompiledRules {
     pub n: Option<u32>,
     /// The parts of `selection.filter`, for explanations.
-    pub conjuncts: Vec<Conjunct>,
-    pub selection: Selection,
+    pub conjuncts: Vec<FilterConjunct>,
+    pub scan_filter: ScanFilter,
     /// The comparisons of attributes in the filters and boosts, to be checked against the values that shards hold.
     pub comparisons: Vec<AttributeComparison>,
     pub pins: Vec<Pin>,
-    pub caps: Vec<(Operand, Cap)>,
-    pub dials: Dials,
+    pub caps: Vec<(FieldOperand, Cap)>,
+    pub rerank_options: RerankOptions,
     /// The attribute that names an item's owner.
-    pub owner: Option<Operand>,
+    pub owner_attribute: Option<FieldOperand>,
     pub include_seen: Option<bool>,
     pub backfill: Option<bool>,
     /// Comparisons of the scenario that a later change of the schema contradicts. They must not take a shop's lists down.
     pub warnings: Vec<String>,
 }
 
-impl Rules {
+impl CompiledRules {
     /// Compiles a query's steering over the defaults of its scenario.
     ///
     /// # Errors
     /// `Invalid`, naming the field: `boost[1].filter`.
-    pub fn new(query: &Steering, scenario: &Steering, context: Context<'_>) -> Result<Rules> {
+    pub fn new(query: &BusinessRules, scenario: &BusinessRules, context: ParseContext<'_>) -> Result<CompiledRules> {
         query.validate()?;
-        let mut rules = Rules {
+        let mut rules = CompiledRules {
             n: query.n.or(scenario.n),
-            dials: Dials::new(query, scenario),
+            rerank_options: RerankOptions::new(query, scenario),
             pins: query.pins.as_ref().or(scenario.pins.as_ref()).cloned().unwrap_or_default(),
             include_seen: query.include_seen.or(scenario.include_seen),
             backfill: query.backfill.or(scenario.backfill),
-            ..Rules::default()
+            ..CompiledRules::default()
         };
         let mut read = |text: &str, is_stored: bool| {
             let parsed = parse(text, context)?;
-            match parsed.mismatch {
+            match parsed.type_mismatch {
                 Some(error) if is_stored => rules.warnings.push(format!("a filter of the scenario, {}", error.message)),
                 Some(error) => return Err(error),
                 None => {}
@@ -61,14 +61,14 @@ impl Rules {
                 rules.conjuncts.extend(read(text, is_stored)?);
             }
         }
-        rules.selection.filter = all(&rules.conjuncts);
+        rules.scan_filter.filter = combine_conjuncts(&rules.conjuncts);
         for (i, boost) in query.boost.as_ref().or(scenario.boost.as_ref()).into_iter().flatten().enumerate() {
-            let conjuncts =
-                read(&boost.filter, query.boost.is_none()).map_err(|error| error.at(&format!("boost[{i}]")))?;
-            rules.selection.boosts.push((all(&conjuncts), boost.factor as f32));
+            let conjuncts = read(&boost.filter, query.boost.is_none())
+                .map_err(|error| error.with_field_prefix(&format!("boost[{i}]")))?;
+            rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
         }
-        let stored = |name: &str, field: String| match Operand::named(name, context.declared) {
-            Operand { field: Field::Popularity, .. } => {
+        let stored = |name: &str, field: String| match FieldOperand::from_name(name, context.attribute_types) {
+            FieldOperand { field: ItemField::Popularity, .. } => {
                 Err(Error::invalid(field, "popularity can only be filtered by"))
             }
             operand => Ok(operand),
@@ -77,7 +77,7 @@ impl Rules {
             rules.caps.push((stored(&cap.by, format!("caps[{i}].by"))?, cap.clone()));
         }
         let owner = query.exclude_own.as_ref().or(scenario.exclude_own.as_ref());
-        rules.owner = owner.map(|name| stored(name, "exclude_own".to_owned())).transpose()?;
+        rules.owner_attribute = owner.map(|name| stored(name, "exclude_own".to_owned())).transpose()?;
         Ok(rules)
     }
 }
@@ -90,10 +90,11 @@ mod tests {
     #[test]
     fn a_type_that_changed_fails_a_query_but_only_warns_of_a_scenario() {
         let declared = [("price".to_owned(), AttributeType::Text)].into();
-        let context = Context { declared: &declared, now_ms: 0 };
-        let (cheap, none) = (Steering { filter: Some("price < 5".into()), ..Steering::default() }, Steering::default());
-        assert_eq!(Rules::new(&cheap, &none, context).unwrap_err().field.as_deref(), Some("filter"));
-        let rules = Rules::new(&none, &cheap, context).unwrap();
+        let context = ParseContext { attribute_types: &declared, now_ms: 0 };
+        let (cheap, none) =
+            (BusinessRules { filter: Some("price < 5".into()), ..BusinessRules::default() }, BusinessRules::default());
+        assert_eq!(CompiledRules::new(&cheap, &none, context).unwrap_err().field.as_deref(), Some("filter"));
+        let rules = CompiledRules::new(&none, &cheap, context).unwrap();
         assert_eq!((rules.warnings.len(), rules.conjuncts.len()), (1, 1));
     }
 }

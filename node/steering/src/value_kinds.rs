@@ -4,11 +4,11 @@
 //! attribute need not be declared and its values may be older than its declaration. So each shard reports which kinds
 //! of values it holds, and the gateway checks the filter's comparisons against them.
 
-use crate::field::Quantity;
-use docent_types::schema::attribute::{self, AttributeType, BETWEEN_TAGS};
+use crate::field::NumericValue;
+use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 
 /// Milliseconds since 1970 below this are within its first four months. Such a number is a year or seconds.
-const MILLISECONDS_MIN: f64 = 1e10;
+const MIN_PLAUSIBLE_TIMESTAMP_MS: f64 = 1e10;
 
 /// What the text of an attribute's value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum ValueKind {
     /// A date or an RFC 3339 time.
     Date,
     Flag,
-    Place,
+    Location,
     /// Several values, as in `red|blue`.
     List,
     Text,
@@ -35,22 +35,22 @@ impl ValueKind {
         ValueKind::LargeNumber,
         ValueKind::Date,
         ValueKind::Flag,
-        ValueKind::Place,
+        ValueKind::Location,
         ValueKind::List,
         ValueKind::Text,
     ];
 
-    /// Classifies a text. `quantity` must be [`Quantity::of`] the same text.
-    pub fn of(text: &str, quantity: Quantity) -> ValueKind {
+    /// Classifies a text. `quantity` must be [`NumericValue::of`] the same text.
+    pub fn classify(text: &str, quantity: NumericValue) -> ValueKind {
         match quantity {
-            Quantity::Number(_) if attribute::number(text).is_none() => ValueKind::Date,
-            Quantity::Number(number) if number.abs() < MILLISECONDS_MIN => ValueKind::SmallNumber,
-            Quantity::Number(_) => ValueKind::LargeNumber,
-            Quantity::Place(_) => ValueKind::Place,
-            Quantity::None if text.is_empty() => ValueKind::Empty,
-            Quantity::None if matches!(text, "true" | "false") => ValueKind::Flag,
-            Quantity::None if text.contains(BETWEEN_TAGS) => ValueKind::List,
-            Quantity::None => ValueKind::Text,
+            NumericValue::Number(_) if attribute::parse_number(text).is_none() => ValueKind::Date,
+            NumericValue::Number(number) if number.abs() < MIN_PLAUSIBLE_TIMESTAMP_MS => ValueKind::SmallNumber,
+            NumericValue::Number(_) => ValueKind::LargeNumber,
+            NumericValue::Location(_) => ValueKind::Location,
+            NumericValue::None if text.is_empty() => ValueKind::Empty,
+            NumericValue::None if matches!(text, "true" | "false") => ValueKind::Flag,
+            NumericValue::None if text.contains(TAG_SEPARATOR) => ValueKind::List,
+            NumericValue::None => ValueKind::Text,
         }
     }
 
@@ -61,7 +61,7 @@ impl ValueKind {
             AttributeType::Number => matches!(self, ValueKind::SmallNumber | ValueKind::LargeNumber),
             AttributeType::Time => matches!(self, ValueKind::Date | ValueKind::LargeNumber),
             AttributeType::Flag => self == ValueKind::Flag,
-            AttributeType::Place => self == ValueKind::Place,
+            AttributeType::Place => self == ValueKind::Location,
             AttributeType::Text => self != ValueKind::List,
             AttributeType::Tags | AttributeType::Vector(_) => true,
         }
@@ -123,12 +123,12 @@ impl AttributeComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grammar::{Context, parse};
+    use crate::grammar::{ParseContext, parse};
 
     fn warnings(filter: &str, values: &[&str]) -> Vec<String> {
         let declared = [("colours".to_owned(), AttributeType::Tags)].into();
-        let parsed = parse(filter, Context { declared: &declared, now_ms: 0 }).unwrap();
-        let kinds = values.iter().map(|text| ValueKind::of(text, Quantity::of(text))).collect();
+        let parsed = parse(filter, ParseContext { attribute_types: &declared, now_ms: 0 }).unwrap();
+        let kinds = values.iter().map(|text| ValueKind::classify(text, NumericValue::parse(text))).collect();
         parsed.comparisons.iter().filter_map(|comparison| comparison.warning(kinds)).collect()
     }
 

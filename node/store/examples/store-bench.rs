@@ -8,10 +8,10 @@
 
 use bytes::Bytes;
 use docent_placement::SlotHasher;
-use docent_shard::tally::words;
-use docent_shard::training::training_users;
-use docent_shard::{ItemShard, Reading, Tx, UserShard, View};
-use docent_store::{ShardStore, Store, StoreOptions};
+use docent_shard::popularity_counts::scan_user_item_signals;
+use docent_shard::training::scan_training_users;
+use docent_shard::{EventInterpretation, ItemShard, StateView, Transaction, UserShard};
+use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::event::Event;
 use docent_types::schema::Schema;
@@ -37,7 +37,7 @@ fn main() -> Done {
     }
     let dir = tempfile::tempdir()?;
     let options = StoreOptions::default();
-    let store = Store::open(dir.path(), &options)?;
+    let store = StateStore::open(dir.path(), &options)?;
     let hasher = SlotHasher::new(&[7; 16]);
     let bench = Bench { store, hasher, tenant: TenantId::default(), count: events.len() };
     bench.import(&events, batch)?;
@@ -47,7 +47,7 @@ fn main() -> Done {
     bench.snapshot()?;
     let reopening = Measure::start();
     drop(bench);
-    Store::open(dir.path(), &options)?.flush()?;
+    StateStore::open(dir.path(), &options)?.flush()?;
     reopening.print("close and open again", 1);
     Ok(())
 }
@@ -78,14 +78,14 @@ fn read(path: &str) -> Result<Vec<Event>, Box<dyn Error>> {
 }
 
 struct Bench {
-    store: Store,
+    store: StateStore,
     hasher: SlotHasher,
     tenant: TenantId,
     count: usize,
 }
 
 impl Bench {
-    fn user_shard(&self, index: u16) -> Result<ShardStore, docent_store::Error> {
+    fn user_shard(&self, index: u16) -> Result<ShardStore, docent_store::StoreError> {
         self.store.shard(ShardId { keyspace: Keyspace::Users, index })
     }
 
@@ -97,7 +97,7 @@ impl Bench {
         whole.print(&format!("apply and commit, batches of {batch}"), self.count);
         println!("  of which apply {:.2} us, commit {:.2} us of wall clock an event", self.us(apply), self.us(commit));
         let usage = self.store.usage()?;
-        println!("  {} records, {usage:?}", self.store.records()?);
+        println!("  {} records, {usage:?}", self.store.verify_and_count_records()?);
         Ok(())
     }
 
@@ -125,7 +125,7 @@ impl Bench {
                 let command = UserCommand::Append { tenant: self.tenant.clone(), events, received_ms: 0 };
                 let start = Instant::now();
                 let view = shard.view()?;
-                let mut tx = Tx::new(&view);
+                let mut tx = Transaction::new(&view);
                 machine.apply(&mut tx, index, command)?;
                 *apply += start.elapsed();
                 let start = Instant::now();
@@ -147,7 +147,7 @@ impl Bench {
         for (shard, mut item_ids) in item_ids {
             item_ids.sort();
             item_ids.dedup();
-            self.item_command(&machine, shard, ItemCommand::Ensure { tenant: self.tenant.clone(), item_ids })?;
+            self.item_command(&machine, shard, ItemCommand::CreateStubs { tenant: self.tenant.clone(), item_ids })?;
         }
         ensure.print("stubs for all items", self.count);
         let (counting, mut pairs) = (Measure::start(), 0);
@@ -157,7 +157,7 @@ impl Bench {
                 let next = numbers.len() as u32;
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
             };
-            words(&view, &self.tenant, ALL, &Schema::default(), &mut number, &mut |_, _| {
+            scan_user_item_signals(&view, &self.tenant, ALL, &Schema::default(), &mut number, &mut |_, _| {
                 pairs += 1;
                 Ok(())
             })?;
@@ -173,7 +173,7 @@ impl Bench {
     fn item_command(&self, machine: &ItemShard, index: u16, command: ItemCommand) -> Done {
         let shard = self.store.shard(ShardId { keyspace: Keyspace::Items, index })?;
         let view = shard.view()?;
-        let mut tx = Tx::new(&view);
+        let mut tx = Transaction::new(&view);
         machine.apply(&mut tx, 1, command)?;
         Ok(shard.commit(tx.into_batch(), b"1")?)
     }
@@ -189,7 +189,8 @@ impl Bench {
         for user_id in &users {
             let slot = self.hasher.slot(&self.tenant, user_id.as_str());
             let view = self.user_shard(slot.0 / (SLOTS / USER_SHARDS))?.view()?;
-            let history = machine.history(&view, &self.tenant, user_id, Reading { schema: &schema, now_ms: 0 })?;
+            let history =
+                machine.history(&view, &self.tenant, user_id, EventInterpretation { schema: &schema, now_ms: 0 })?;
             positives += history.map_or(0, |history| history.positives.len());
         }
         histories.print(&format!("history of a user ({positives} positives in all), a user"), users.len());
@@ -203,7 +204,7 @@ impl Bench {
                     numbers.len() as u32 - 1
                 }))
             };
-            training_users(&view, &self.tenant, ALL, &Schema::default(), number, &mut |user| {
+            scan_training_users(&view, &self.tenant, ALL, &Schema::default(), number, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

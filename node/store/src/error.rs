@@ -1,24 +1,23 @@
 //! Storage errors and their remedies.
 
-use docent_runtime::disk::is_damage;
-use docent_types::codec::other_format;
-use docent_types::{Kind, ShardId};
-use std::io::ErrorKind;
+use docent_runtime::disk::is_corruption;
+use docent_types::codec::unsupported_format_error;
+use docent_types::{ErrorKind, ShardId};
 use std::path::{Path, PathBuf};
 
 /// Result with this crate's error.
-pub type Result<T, E = Error> = std::result::Result<T, E>;
+pub type Result<T, E = StoreError> = std::result::Result<T, E>;
 
 /// An error of the store. After a failed write every later write fails too: the process has to end and recover.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum StoreError {
     /// An option is out of range.
     #[error("{0}")]
-    Option(String),
+    InvalidOption(String),
     /// No space left.
     #[error("no disk space left for the state in {}: free some, then restart the node", .dir.display())]
-    Full {
+    DiskFull {
         /// The store's directory.
         dir: PathBuf,
     },
@@ -43,25 +42,25 @@ pub enum Error {
         dir: PathBuf,
     },
     /// Written in another format than ours.
-    #[error("{}", other_format(.what, *.found).message)]
-    OtherFormat {
+    #[error("{}", unsupported_format_error(.subject, *.found).message)]
+    UnsupportedFormat {
         /// A description of the data being read.
-        what: String,
+        subject: String,
         found: u32,
     },
     /// Written by a version of fjall that this binary does not read.
     #[error("the state in {} was written as fjall's format {found}, which this binary does not read: run the docent that wrote it", .dir.display())]
-    Foreign {
+    UnsupportedEngineFormat {
         /// The store's directory.
         dir: PathBuf,
         /// The format as reported by fjall.
         found: String,
     },
     /// Bytes that are not as they were written.
-    #[error("{what} is corrupt: {message}")]
+    #[error("{subject} is corrupt: {message}")]
     Corrupt {
         /// A description of the data being read.
-        what: String,
+        subject: String,
         message: String,
     },
     /// The source of an installation failed; the old state stands.
@@ -69,49 +68,52 @@ pub enum Error {
     Source(docent_types::Error),
     /// The shard was destroyed while a handle to it was kept.
     #[error("the state of shard {0} was removed from this node")]
-    Destroyed(ShardId),
+    ShardDeleted(ShardId),
 }
 
-impl Error {
+impl StoreError {
     /// Classifies the error, so that a caller can decide how to react.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Error::Option(_) => Kind::Invalid,
-            Error::Full { .. } | Error::Poisoned { .. } => Kind::Unavailable,
-            Error::Locked { .. } => Kind::Conflict,
-            Error::OtherFormat { .. } | Error::Foreign { .. } => Kind::Unsupported,
-            Error::Corrupt { .. } => Kind::Corrupt,
-            Error::Source(error) => error.kind,
-            Error::Destroyed(_) => Kind::WrongShard,
-            Error::Io { .. } => Kind::Internal,
+            StoreError::InvalidOption(_) => ErrorKind::Invalid,
+            StoreError::DiskFull { .. } | StoreError::Poisoned { .. } => ErrorKind::Unavailable,
+            StoreError::Locked { .. } => ErrorKind::Conflict,
+            StoreError::UnsupportedFormat { .. } | StoreError::UnsupportedEngineFormat { .. } => ErrorKind::Unsupported,
+            StoreError::Corrupt { .. } => ErrorKind::Corrupt,
+            StoreError::Source(error) => error.kind,
+            StoreError::ShardDeleted(_) => ErrorKind::WrongShard,
+            StoreError::Io { .. } => ErrorKind::Internal,
         }
     }
 
     /// Converts a fjall error from the database in `dir`. `Corrupt` means proven damage. A failed operation alone is no
     /// proof: the process may have run out of file descriptors or memory.
-    pub(crate) fn of(dir: &Path, error: fjall::Error) -> Error {
+    pub(crate) fn from_fjall(dir: &Path, error: fjall::Error) -> StoreError {
         let dir = dir.to_owned();
-        let corrupt = |message: String| Error::Corrupt { what: format!("the state in {}", dir.display()), message };
+        let corrupt =
+            |message: String| StoreError::Corrupt { subject: format!("the state in {}", dir.display()), message };
         match &error {
             fjall::Error::Io(io) | fjall::Error::Storage(fjall::LsmError::Io(io)) => match io.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Error::Full { dir },
+                std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => StoreError::DiskFull { dir },
                 // One of the database's own files is missing, or another one names a place in it that cannot be.
-                ErrorKind::NotFound | ErrorKind::InvalidInput => corrupt(io.to_string()),
-                _ if is_damage(io) => corrupt(io.to_string()),
-                _ => Error::Io { dir, message: io.to_string() },
+                std::io::ErrorKind::NotFound | std::io::ErrorKind::InvalidInput => corrupt(io.to_string()),
+                _ if is_corruption(io) => corrupt(io.to_string()),
+                _ => StoreError::Io { dir, message: io.to_string() },
             },
-            fjall::Error::Poisoned => Error::Poisoned { dir },
-            fjall::Error::Locked => Error::Locked { dir },
-            fjall::Error::InvalidVersion(Some(version)) => Error::Foreign { dir, found: format!("{version:?}") },
+            fjall::Error::Poisoned => StoreError::Poisoned { dir },
+            fjall::Error::Locked => StoreError::Locked { dir },
+            fjall::Error::InvalidVersion(Some(version)) => {
+                StoreError::UnsupportedEngineFormat { dir, found: format!("{version:?}") }
+            }
             _ => corrupt(error.to_string()),
         }
     }
 }
 
-impl From<Error> for docent_types::Error {
-    fn from(error: Error) -> docent_types::Error {
+impl From<StoreError> for docent_types::Error {
+    fn from(error: StoreError) -> docent_types::Error {
         match error {
-            Error::Source(error) => error,
+            StoreError::Source(error) => error,
             error => docent_types::Error::new(error.kind(), error.to_string()),
         }
     }
@@ -124,17 +126,20 @@ mod tests {
     #[test]
     fn too_many_open_files_and_the_like_leave_the_store_as_it_is() {
         let of = |code| {
-            Error::of(
+            StoreError::from_fjall(
                 Path::new("/data/state"),
                 fjall::Error::Storage(fjall::LsmError::Io(std::io::Error::from_raw_os_error(code))),
             )
         };
         // Linux: EPERM, EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE, EROFS.
         for code in [1, 4, 11, 12, 13, 23, 24, 30] {
-            assert!(matches!(of(code), Error::Io { .. }), "{}", of(code));
+            assert!(matches!(of(code), StoreError::Io { .. }), "{}", of(code));
         }
-        assert!(matches!(of(5), Error::Corrupt { .. }), "a device that cannot read a sector");
-        assert!(matches!(Error::of(Path::new("/data/state"), fjall::Error::InvalidTrailer), Error::Corrupt { .. }));
+        assert!(matches!(of(5), StoreError::Corrupt { .. }), "a device that cannot read a sector");
+        assert!(matches!(
+            StoreError::from_fjall(Path::new("/data/state"), fjall::Error::InvalidTrailer),
+            StoreError::Corrupt { .. }
+        ));
     }
 
     #[test]
@@ -144,8 +149,8 @@ mod tests {
             fjall::Error::Io(std::io::ErrorKind::StorageFull.into()),
             fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::StorageFull.into())),
         ] {
-            let error = Error::of(dir, error);
-            assert!(matches!(error, Error::Full { .. }));
+            let error = StoreError::from_fjall(dir, error);
+            assert!(matches!(error, StoreError::DiskFull { .. }));
             assert_eq!(
                 error.to_string(),
                 "no disk space left for the state in /data/state: free some, then restart the node"

@@ -1,6 +1,6 @@
 //! Memory and disk limits of a node's state.
 
-use crate::error::{Error, Result};
+use crate::error::{Result, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// Limits of the one database of a node, shared by all its shards.
@@ -42,7 +42,7 @@ impl StoreOptions {
             ("files_max", self.files_max as u64, 16),
         ] {
             if value < min {
-                return Err(Error::Option(format!("store.{name} is {value}; must be at least {min}")));
+                return Err(StoreError::InvalidOption(format!("store.{name} is {value}; must be at least {min}")));
             }
         }
         Ok(())

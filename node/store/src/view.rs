@@ -1,10 +1,10 @@
 //! A shard's state at one moment, as its state machine reads it.
 
-use crate::engine::{self, Frozen, KeyRange, Table};
+use crate::engine::{self, EngineSnapshot, KeyRange, TableKind};
 use crate::error::Result;
 use crate::store::Database;
 use bytes::Bytes;
-use docent_shard::view::{View, Visit};
+use docent_shard::view::{ScanVisitor, StateView};
 use docent_types::Keyspace;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) struct StoreId(pub(crate) u32);
 
 impl StoreId {
     /// The first id from `next` on whose range lies in the table of such shards.
-    pub(crate) fn of(keyspace: Keyspace, next: u32) -> Option<StoreId> {
+    pub(crate) fn next_for_keyspace(keyspace: Keyspace, next: u32) -> Option<StoreId> {
         let parity = match keyspace {
             Keyspace::Users => 0,
             Keyspace::Items => 1,
@@ -24,8 +24,8 @@ impl StoreId {
     }
 
     /// The table that holds this range: item ranges have odd numbers.
-    pub(crate) fn table(self) -> Table {
-        if self.0 & 1 == 0 { Table::Users } else { Table::Items }
+    pub(crate) fn table(self) -> TableKind {
+        if self.0 & 1 == 0 { TableKind::Users } else { TableKind::Items }
     }
 
     /// A state's key on disk. The empty key is the applied mark.
@@ -43,7 +43,7 @@ impl StoreId {
     }
 
     /// Keys of the range from `from` to before `to`, without the mark; `None` where there can be none.
-    fn within(self, from: &[u8], to: Option<&[u8]>) -> Option<KeyRange> {
+    fn subrange(self, from: &[u8], to: Option<&[u8]>) -> Option<KeyRange> {
         let from = from.max(b"\0");
         match to {
             Some(to) if from >= to => None,
@@ -56,7 +56,7 @@ impl StoreId {
 /// A consistent view of one shard. Cheap to take, and for moments: for longer there is [`ShardView::keep`].
 pub struct ShardView {
     pub(crate) database: Arc<Database>,
-    pub(crate) frozen: Box<dyn Frozen>,
+    pub(crate) snapshot: Box<dyn EngineSnapshot>,
     pub(crate) store_id: StoreId,
 }
 
@@ -69,27 +69,29 @@ impl ShardView {
     /// The same view for minutes and hours. Costs the memory of the write buffers of its moment, 32 MiB or so, and the disk of what is overwritten
     /// meanwhile; reads of single records are slower.
     #[must_use]
-    pub fn keep(&self) -> ShardView {
-        ShardView { database: self.database.clone(), frozen: self.frozen.keep(), store_id: self.store_id }
+    pub fn pin(&self) -> ShardView {
+        ShardView { database: self.database.clone(), snapshot: self.snapshot.pin(), store_id: self.store_id }
     }
 
     fn read(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.frozen.get(self.store_id.table(), &self.store_id.key(key)).map_err(|error| self.database.error(error))
+        self.snapshot
+            .get(self.store_id.table(), &self.store_id.key(key))
+            .map_err(|error| self.database.handle_engine_error(error))
     }
 
     /// Visits everything behind the key `after` in order, without the mark.
-    pub(crate) fn records(&self, after: &[u8], visit: engine::Visit<'_>) -> Result<()> {
+    pub(crate) fn scan_after(&self, after: &[u8], visit: engine::RecordVisitor<'_>) -> Result<()> {
         let range = (Bound::Excluded(self.store_id.key(after)), self.store_id.range().1);
-        let scanned = self.frozen.scan(self.store_id.table(), range, &mut |key, value| visit(&key[4..], value));
-        scanned.map_err(|error| self.database.error(error))
+        let scanned = self.snapshot.scan(self.store_id.table(), range, &mut |key, value| visit(&key[4..], value));
+        scanned.map_err(|error| self.database.handle_engine_error(error))
     }
 
-    fn fail(&self, error: fjall::Error) -> docent_types::Error {
-        self.database.error(error).into()
+    fn handle_engine_error(&self, error: fjall::Error) -> docent_types::Error {
+        self.database.handle_engine_error(error).into()
     }
 }
 
-impl View for ShardView {
+impl StateView for ShardView {
     fn get(&self, key: &[u8]) -> docent_types::Result<Option<Bytes>> {
         match key.is_empty() {
             true => Ok(None),
@@ -101,14 +103,14 @@ impl View for ShardView {
         match key.is_empty() {
             true => Ok(false),
             false => {
-                let found = self.frozen.contains(self.store_id.table(), &self.store_id.key(key));
-                found.map_err(|error| self.fail(error))
+                let found = self.snapshot.contains(self.store_id.table(), &self.store_id.key(key));
+                found.map_err(|error| self.handle_engine_error(error))
             }
         }
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) -> docent_types::Result<()> {
-        let Some(range) = self.store_id.within(from, to) else { return Ok(()) };
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> docent_types::Result<()> {
+        let Some(range) = self.store_id.subrange(from, to) else { return Ok(()) };
         let mut outcome = Ok(());
         let mut seen = |key: &[u8], value: &[u8]| match visit(&key[4..], value) {
             Ok(flow) => flow,
@@ -117,7 +119,7 @@ impl View for ShardView {
                 ControlFlow::Break(())
             }
         };
-        self.frozen.scan(self.store_id.table(), range, &mut seen).map_err(|error| self.fail(error))?;
+        self.snapshot.scan(self.store_id.table(), range, &mut seen).map_err(|error| self.handle_engine_error(error))?;
         outcome
     }
 }

@@ -1,7 +1,7 @@
 //! Blobs on their way between hosts: what they are read from, and how they are read.
 use crate::{
-    Error,
-    message::{PAGE_BYTES_MAX, Reading},
+    TrainError,
+    message::{BlobStream, MAX_PAGE_BYTES},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{StreamExt, stream};
@@ -9,45 +9,49 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use zerocopy::IntoBytes;
 
 /// Largest blob that a host accepts from another: 16 GiB, far beyond what fits a training host.
-const BLOB_BYTES_MAX: u64 = 16 << 30;
+const MAX_BLOB_BYTES: u64 = 16 << 30;
 /// Maximum allocation for an announced length before the bytes arrive: 64 MiB.
-pub const BELIEVED_BYTES: usize = 64 << 20;
-const ATTEMPTS: u32 = 4;
+pub const MAX_PREALLOCATED_BYTES: usize = 64 << 20;
+const MAX_ATTEMPTS: u32 = 4;
 
 /// Appends some of a blob's rows.
-type Pack = Box<dyn Fn(Range<usize>, &mut Vec<u8>) -> Result<(), Error> + Send + Sync>;
+type RowPacker = Box<dyn Fn(Range<usize>, &mut Vec<u8>) -> Result<(), TrainError> + Send + Sync>;
 
 /// The source of a blob: bytes in one or more parts, rows packed a page at a time as they are sent, or selected rows of
 /// a table sent in place.
-pub enum Content {
-    Parts(Vec<Bytes>),
-    Rows { count: usize, row_bytes: usize, pack: Pack },
+pub enum BlobContent {
+    Chunks(Vec<Bytes>),
+    Rows { count: usize, row_bytes: usize, pack: RowPacker },
     Table { table: Bytes, row_bytes: usize, list: Arc<Vec<u32>> },
 }
 
 /// Rows that others read while they stay where they are.
-struct Shared(Arc<Vec<f32>>);
+struct SharedRows(Arc<Vec<f32>>);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for SharedRows {
     fn as_ref(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
 /// Rows as bytes, where they lie.
-pub fn shared(rows: Arc<Vec<f32>>) -> Bytes {
-    Bytes::from_owner(Shared(rows))
+pub fn rows_as_bytes(rows: Arc<Vec<f32>>) -> Bytes {
+    Bytes::from_owner(SharedRows(rows))
 }
 
-impl From<Bytes> for Content {
+impl From<Bytes> for BlobContent {
     fn from(whole: Bytes) -> Self {
-        Self::Parts(vec![whole])
+        Self::Chunks(vec![whole])
     }
 }
 
-impl Content {
+impl BlobContent {
     /// `count` rows of `row_bytes`, where `push` appends row `n`.
-    pub fn of_rows(count: usize, row_bytes: usize, push: impl Fn(usize, &mut Vec<u8>) + Send + Sync + 'static) -> Self {
+    pub fn from_rows(
+        count: usize,
+        row_bytes: usize,
+        push: impl Fn(usize, &mut Vec<u8>) + Send + Sync + 'static,
+    ) -> Self {
         let pack = move |rows: Range<usize>, bytes: &mut Vec<u8>| {
             rows.for_each(|row| push(row, bytes));
             Ok(())
@@ -56,25 +60,25 @@ impl Content {
     }
 
     /// The rows of `list`, of `dim` values each; zeros for those that are beyond the table.
-    pub fn of_table(rows: Arc<Vec<f32>>, dim: usize, list: Arc<Vec<u32>>) -> Self {
-        Self::Table { table: shared(rows), row_bytes: dim * size_of::<f32>(), list }
+    pub fn from_table(rows: Arc<Vec<f32>>, dim: usize, list: Arc<Vec<u32>>) -> Self {
+        Self::Table { table: rows_as_bytes(rows), row_bytes: dim * size_of::<f32>(), list }
     }
 
     fn len(&self) -> usize {
         match self {
-            Self::Parts(parts) => parts.iter().map(Bytes::len).sum(),
+            Self::Chunks(parts) => parts.iter().map(Bytes::len).sum(),
             Self::Rows { count, row_bytes, .. } => count * row_bytes,
             Self::Table { list, row_bytes, .. } => list.len() * row_bytes,
         }
     }
 
     /// The page that starts at `offset`.
-    fn page(&self, offset: usize) -> Result<Bytes, Error> {
+    fn page(&self, offset: usize) -> Result<Bytes, TrainError> {
         match self {
-            Self::Parts(parts) => Ok(page_of_parts(parts, offset, PAGE_BYTES_MAX.min(self.len() - offset))),
+            Self::Chunks(parts) => Ok(page_from_chunks(parts, offset, MAX_PAGE_BYTES.min(self.len() - offset))),
             Self::Rows { count, row_bytes, pack } => {
                 let first = offset / row_bytes;
-                let end = (*count).min(first + (PAGE_BYTES_MAX / row_bytes).max(1));
+                let end = (*count).min(first + (MAX_PAGE_BYTES / row_bytes).max(1));
                 let mut bytes = Vec::with_capacity((end - first) * row_bytes);
                 pack(first..end, &mut bytes)?;
                 Ok(Bytes::from(bytes).slice(offset % row_bytes..))
@@ -86,17 +90,17 @@ impl Content {
     }
 
     /// All of it, for a reader on this host; parts that are there are not copied.
-    pub fn parts(self) -> Result<Vec<Bytes>, Error> {
+    pub fn into_chunks(self) -> Result<Vec<Bytes>, TrainError> {
         match self {
-            Self::Parts(parts) => Ok(parts),
-            others => Ok(vec![others.whole()?]),
+            Self::Chunks(parts) => Ok(parts),
+            others => Ok(vec![others.into_bytes()?]),
         }
     }
 
     /// All of it at once, for a reader on this host.
-    pub fn whole(self) -> Result<Bytes, Error> {
+    pub fn into_bytes(self) -> Result<Bytes, TrainError> {
         match self {
-            Self::Parts(parts) => Ok(page_of_parts(&parts, 0, parts.iter().map(Bytes::len).sum())),
+            Self::Chunks(parts) => Ok(page_from_chunks(&parts, 0, parts.iter().map(Bytes::len).sum())),
             Self::Rows { count, row_bytes, pack } => {
                 let mut bytes = Vec::with_capacity(count * row_bytes);
                 pack(0..count, &mut bytes)?;
@@ -112,10 +116,10 @@ impl Content {
 
     /// Streams pages from `offset`. Holds at most one page besides the source, and releases the source with the last
     /// page.
-    pub(crate) fn read(self, offset: u64) -> Result<Reading, Error> {
+    pub(crate) fn into_stream(self, offset: u64) -> Result<BlobStream, TrainError> {
         let len = self.len();
         let start = usize::try_from(offset).ok().filter(|start| *start <= len);
-        let start = start.ok_or_else(|| Error::Invalid(format!("offset {offset} lies beyond {len} bytes")))?;
+        let start = start.ok_or_else(|| TrainError::Invalid(format!("offset {offset} lies beyond {len} bytes")))?;
         // What is wrong with the request is said before the stream.
         let first = self.page(start)?;
         let next = start + first.len();
@@ -127,12 +131,12 @@ impl Content {
             Some((page, goes_on.then_some((content, next))))
         });
         let first = stream::iter((!first.is_empty()).then_some(Ok(first)));
-        Ok(Reading { bytes: (len - start) as u64, pages: first.chain(rest).boxed() })
+        Ok(BlobStream { size_bytes: (len - start) as u64, pages: first.chain(rest).boxed() })
     }
 }
 
 /// The next `len` bytes of `parts` from `offset` on: from where they lie if one part has them all, or else copied.
-fn page_of_parts(parts: &[Bytes], mut offset: usize, len: usize) -> Bytes {
+fn page_from_chunks(parts: &[Bytes], mut offset: usize, len: usize) -> Bytes {
     let mut page = Vec::new();
     for part in parts {
         if offset >= part.len() {
@@ -164,7 +168,7 @@ fn push_row(table: &[u8], row_bytes: usize, row: u32, bytes: &mut Vec<u8>) {
 /// The rows that `list` begins with, a page of them: neighbours from where they lie, others copied. Always a whole page, as each costs its sender and its
 /// reader more than the copy does (decision 0028).
 fn table_page(table: &Bytes, row_bytes: usize, list: &[u32]) -> Bytes {
-    let list = &list[..list.len().min((PAGE_BYTES_MAX / row_bytes).max(1))];
+    let list = &list[..list.len().min((MAX_PAGE_BYTES / row_bytes).max(1))];
     let are_neighbours = list.windows(2).all(|two| two[0].checked_add(1) == Some(two[1]));
     let start = list.first().map_or(0, |row| *row as usize * row_bytes);
     let end = start + list.len() * row_bytes;
@@ -178,12 +182,12 @@ fn table_page(table: &Bytes, row_bytes: usize, list: &[u32]) -> Bytes {
 
 /// A blob that comes piece by piece. One piece is not copied.
 #[derive(Default)]
-struct Pieces {
+struct BlobAssembler {
     first: Bytes,
     all: Vec<u8>,
 }
 
-impl Pieces {
+impl BlobAssembler {
     /// Takes the next piece of a blob of `total` bytes.
     fn push(&mut self, total: u64, piece: Bytes) {
         if self.all.is_empty() && self.first.is_empty() {
@@ -191,7 +195,7 @@ impl Pieces {
             return;
         }
         if self.all.is_empty() {
-            self.all.reserve_exact(BELIEVED_BYTES.min(total as usize));
+            self.all.reserve_exact(MAX_PREALLOCATED_BYTES.min(total as usize));
             self.all.extend_from_slice(&std::mem::take(&mut self.first));
         }
         self.all.extend_from_slice(&piece);
@@ -203,12 +207,12 @@ impl Pieces {
 }
 
 /// Reads a whole blob from `node` through `open` (given the offset).
-pub(crate) async fn fetch<F>(node: u64, open: impl FnMut(u64) -> F) -> Result<Bytes, Error>
+pub(crate) async fn fetch<F>(node: u64, open: impl FnMut(u64) -> F) -> Result<Bytes, TrainError>
 where
-    F: Future<Output = Result<Reading, Error>>,
+    F: Future<Output = Result<BlobStream, TrainError>>,
 {
-    let mut pieces = Pieces::default();
-    fetch_each(node, 1, open, |_, total, piece| {
+    let mut pieces = BlobAssembler::default();
+    fetch_chunks(node, 1, open, |_, total, piece| {
         pieces.push(total, piece);
         Ok(())
     })
@@ -218,38 +222,38 @@ where
 
 /// Reads a blob of units of `unit` bytes as it comes: `take` has whole units with their offset and the blob's length, in order. Where a stream breaks, the
 /// rest is asked for, a few times if nothing comes. Gives the blob's length.
-pub(crate) async fn fetch_each<F>(
+pub(crate) async fn fetch_chunks<F>(
     node: u64,
     unit: usize,
     mut open: impl FnMut(u64) -> F,
-    mut take: impl FnMut(u64, u64, Bytes) -> Result<(), Error>,
-) -> Result<u64, Error>
+    mut take: impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
+) -> Result<u64, TrainError>
 where
-    F: Future<Output = Result<Reading, Error>>,
+    F: Future<Output = Result<BlobStream, TrainError>>,
 {
     let (mut offset, mut attempt) = (0, 1);
     loop {
         let before = offset;
-        let error = match fetch_on(node, unit, open(offset), &mut offset, &mut take).await {
+        let error = match consume_stream(node, unit, open(offset), &mut offset, &mut take).await {
             Err(error) if error.is_retryable() => error,
             outcome => return outcome,
         };
         attempt = if offset > before { 1 } else { attempt + 1 };
-        pause(error, attempt).await?;
+        back_off(error, attempt).await?;
     }
 }
 
 /// Takes what comes of one stream, which starts at `offset`; moves that on.
-async fn fetch_on(
+async fn consume_stream(
     node: u64,
     unit: usize,
-    open: impl Future<Output = Result<Reading, Error>>,
+    open: impl Future<Output = Result<BlobStream, TrainError>>,
     offset: &mut u64,
-    take: &mut impl FnMut(u64, u64, Bytes) -> Result<(), Error>,
-) -> Result<u64, Error> {
-    let malformed = |reason: &str| Error::Malformed { node, reason: reason.to_owned() };
-    let Reading { bytes, mut pages } = open.await?;
-    let total = offset.checked_add(bytes).filter(|total| *total <= BLOB_BYTES_MAX);
+    take: &mut impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
+) -> Result<u64, TrainError> {
+    let malformed = |reason: &str| TrainError::Malformed { node, reason: reason.to_owned() };
+    let BlobStream { size_bytes: bytes, mut pages } = open.await?;
+    let total = offset.checked_add(bytes).filter(|total| *total <= MAX_BLOB_BYTES);
     let total = total.ok_or_else(|| malformed("a blob is too large"))?;
     let mut rest = BytesMut::new();
     while let Some(page) = pages.next().await {
@@ -280,9 +284,9 @@ async fn fetch_on(
 }
 
 /// Repeats a call that failed on the way, a few times.
-pub(crate) async fn retry<T, F>(mut call: impl FnMut() -> F) -> Result<T, Error>
+pub(crate) async fn retry<T, F>(mut call: impl FnMut() -> F) -> Result<T, TrainError>
 where
-    F: Future<Output = Result<T, Error>>,
+    F: Future<Output = Result<T, TrainError>>,
 {
     let mut attempt = 1;
     loop {
@@ -291,13 +295,13 @@ where
             outcome => return outcome,
         };
         attempt += 1;
-        pause(error, attempt).await?;
+        back_off(error, attempt).await?;
     }
 }
 
 /// Waits before the given attempt; fails with what ended the one before, when that was the last.
-async fn pause(error: Error, attempt: u32) -> Result<(), Error> {
-    if attempt > ATTEMPTS {
+async fn back_off(error: TrainError, attempt: u32) -> Result<(), TrainError> {
+    if attempt > MAX_ATTEMPTS {
         return Err(error);
     }
     tracing::debug!(%error, attempt, "training call is repeated");
@@ -313,18 +317,18 @@ mod tests {
 
     const BLOB: &[u8] = b"0123456789";
 
-    fn broken() -> Error {
-        Error::Peer { node: 7, reason: "broken".into() }
+    fn broken() -> TrainError {
+        TrainError::Peer { node: 7, reason: "broken".into() }
     }
 
     /// A stream that announces so many bytes and brings these pieces.
-    fn reading(bytes: usize, pieces: Vec<Result<&'static [u8], Error>>) -> Reading {
+    fn reading(bytes: usize, pieces: Vec<Result<&'static [u8], TrainError>>) -> BlobStream {
         let pages = pieces.into_iter().map(|piece| piece.map(Bytes::from_static)).collect::<Vec<_>>();
-        Reading { bytes: bytes as u64, pages: stream::iter(pages).boxed() }
+        BlobStream { size_bytes: bytes as u64, pages: stream::iter(pages).boxed() }
     }
 
     /// Reads a blob in two-byte units. Returns the bytes and the offsets at which streams were opened.
-    async fn taken(open: impl Fn(usize) -> Result<Reading, Error>) -> (Result<Vec<u8>, Error>, Vec<u64>) {
+    async fn taken(open: impl Fn(usize) -> Result<BlobStream, TrainError>) -> (Result<Vec<u8>, TrainError>, Vec<u64>) {
         let (asked, mut got) = (RefCell::new(Vec::new()), Vec::new());
         let call = |offset: u64| {
             asked.borrow_mut().push(offset);
@@ -336,7 +340,7 @@ mod tests {
             got.extend_from_slice(&bytes);
             Ok(())
         };
-        let outcome = fetch_each(7, 2, call, take).await;
+        let outcome = fetch_chunks(7, 2, call, take).await;
         (outcome.map(|total| assert_eq!(total, 10)).map(|()| got), asked.into_inner())
     }
 
@@ -369,9 +373,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_host_that_never_answers_is_asked_a_few_times() {
         let (got, asked) = taken(|_| Err(broken())).await;
-        assert_eq!((got, asked.len()), (Err(broken()), ATTEMPTS as usize));
-        let (got, asked) = taken(|_| Err(Error::NotOpen { job: 3 })).await;
-        assert_eq!((got, asked.len()), (Err(Error::NotOpen { job: 3 }), 1));
+        assert_eq!((got, asked.len()), (Err(broken()), MAX_ATTEMPTS as usize));
+        let (got, asked) = taken(|_| Err(TrainError::NotOpen { job: 3 })).await;
+        assert_eq!((got, asked.len()), (Err(TrainError::NotOpen { job: 3 }), 1));
     }
 
     #[tokio::test]
@@ -383,39 +387,39 @@ mod tests {
             ("beyond all memory", usize::MAX, b"12"),
         ];
         for (what, bytes, piece) in wrong {
-            let got = fetch_each(7, 2, |_| async { Ok(reading(bytes, vec![Ok(piece)])) }, |_, _, _| Ok(())).await;
-            assert!(matches!(got, Err(Error::Malformed { node: 7, .. })), "{what}: {got:?}");
+            let got = fetch_chunks(7, 2, |_| async { Ok(reading(bytes, vec![Ok(piece)])) }, |_, _, _| Ok(())).await;
+            assert!(matches!(got, Err(TrainError::Malformed { node: 7, .. })), "{what}: {got:?}");
         }
     }
 
     /// All pages from `offset` on.
-    async fn pages(content: Content, offset: u64) -> Vec<u8> {
-        let mut reading = content.read(offset).unwrap();
+    async fn pages(content: BlobContent, offset: u64) -> Vec<u8> {
+        let mut reading = content.into_stream(offset).unwrap();
         let mut got = Vec::new();
         while let Some(page) = reading.pages.next().await {
             let page = page.unwrap();
-            assert!(!page.is_empty() && page.len() <= PAGE_BYTES_MAX);
+            assert!(!page.is_empty() && page.len() <= MAX_PAGE_BYTES);
             got.extend_from_slice(&page);
         }
-        assert_eq!(reading.bytes as usize, got.len());
+        assert_eq!(reading.size_bytes as usize, got.len());
         got
     }
 
     #[tokio::test]
     async fn content_is_read_from_any_offset() {
-        let count = PAGE_BYTES_MAX / 8 + 5;
-        let content = || Content::of_rows(count, 16, |row, bytes| bytes.extend((row as u128).to_le_bytes()));
-        let whole = content().whole().unwrap();
+        let count = MAX_PAGE_BYTES / 8 + 5;
+        let content = || BlobContent::from_rows(count, 16, |row, bytes| bytes.extend((row as u128).to_le_bytes()));
+        let whole = content().into_bytes().unwrap();
         assert_eq!(whole.len(), count * 16);
-        for offset in [0, 1, 15, 16, 17, PAGE_BYTES_MAX, whole.len() - 17, whole.len() - 1, whole.len()] {
+        for offset in [0, 1, 15, 16, 17, MAX_PAGE_BYTES, whole.len() - 17, whole.len() - 1, whole.len()] {
             assert_eq!(pages(content(), offset as u64).await, whole[offset..], "{offset}");
-            for at in [0, 1, PAGE_BYTES_MAX + 3, whole.len() - 5] {
+            for at in [0, 1, MAX_PAGE_BYTES + 3, whole.len() - 5] {
                 let parts = vec![whole.slice(..at), Bytes::new(), whole.slice(at..)];
-                assert_eq!(pages(Content::Parts(parts), offset as u64).await, whole[offset..], "{offset} of {at}");
+                assert_eq!(pages(BlobContent::Chunks(parts), offset as u64).await, whole[offset..], "{offset} of {at}");
             }
         }
         for offset in [whole.len() as u64 + 1, u64::MAX] {
-            assert!(matches!(content().read(offset), Err(Error::Invalid(_))), "{offset}");
+            assert!(matches!(content().into_stream(offset), Err(TrainError::Invalid(_))), "{offset}");
         }
     }
 
@@ -435,11 +439,11 @@ mod tests {
         for list in lists {
             let expected: Vec<u8> = list.iter().flat_map(|at| row(*at)).flat_map(f32::to_le_bytes).collect();
             let list = Arc::new(list);
-            let content = || Content::of_table(table.clone(), DIM, list.clone());
+            let content = || BlobContent::from_table(table.clone(), DIM, list.clone());
             assert_eq!(pages(content(), 0).await, expected);
             let middle = expected.len() / 3;
             assert_eq!(pages(content(), middle as u64).await, expected[middle..]);
-            assert_eq!(content().whole().unwrap(), expected);
+            assert_eq!(content().into_bytes().unwrap(), expected);
         }
         assert_eq!(Arc::strong_count(&table), 1, "what was sent is let go of");
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 /// An error of a worker, a peer or a driver.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Error {
+pub enum TrainError {
     /// The request belongs to an older epoch or run of the job: its sender is a zombie and must stop.
     #[error("training job {job} is at epoch {epoch} run {run} here; the request's is older")]
     Stale {
@@ -19,7 +19,7 @@ pub enum Error {
     NotOpen { job: u64 },
     /// The request came before the phase that it needs.
     #[error("training request {request} came out of turn: {reason}")]
-    OutOfTurn {
+    OutOfOrder {
         request: String,
         /// The unmet precondition.
         reason: String,
@@ -62,30 +62,30 @@ pub enum Error {
     Internal(String),
 }
 
-impl Error {
+impl TrainError {
     /// Whether the same call may succeed when repeated as it is.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Peer { .. } | Self::Overloaded)
     }
 
-    /// Creates an [`Error::OutOfTurn`].
-    pub fn out_of_turn(request: &str, reason: &str) -> Self {
-        Self::OutOfTurn { request: request.to_owned(), reason: reason.to_owned() }
+    /// Creates an [`Error::OutOfOrder`].
+    pub fn out_of_order(request: &str, reason: &str) -> Self {
+        Self::OutOfOrder { request: request.to_owned(), reason: reason.to_owned() }
     }
 }
 
-impl From<docent_model::Error> for Error {
-    fn from(error: docent_model::Error) -> Self {
+impl From<docent_model::ModelError> for TrainError {
+    fn from(error: docent_model::ModelError) -> Self {
         match error {
-            docent_model::Error::Stopped => Self::Cancelled,
-            docent_model::Error::Setting { .. } => Self::Invalid(error.to_string()),
+            docent_model::ModelError::Stopped => Self::Cancelled,
+            docent_model::ModelError::InvalidSetting { .. } => Self::Invalid(error.to_string()),
             other => Self::Internal(other.to_string()),
         }
     }
 }
 
-impl From<docent_types::Error> for Error {
+impl From<docent_types::Error> for TrainError {
     fn from(error: docent_types::Error) -> Self {
         Self::Invalid(error.message)
     }

@@ -1,7 +1,7 @@
 //! The distributed trainer: models over the nodes that hold the events (design.md section 5, study distributed.md 3).
 //!
-//! A [`Driver`] leads a job; a [`Worker`] on every host does the work. They speak [`TrainRequest`] and [`TrainResponse`]
-//! through the [`Peers`] seam, and read users and items through [`UserInput`] and [`ItemInput`].
+//! A [`TrainingDriver`] leads a job; a [`TrainingWorker`] on every host does the work. They speak [`TrainRequest`] and [`TrainResponse`]
+//! through the [`WorkerTransport`] seam, and read users and items through [`UserInput`] and [`ItemInput`].
 //!
 //! **Invariants.** Work is split over 64 virtual workers (64 slots each) of users and of items, and hosts only *host*
 //! them: the same input, settings and seed give the same parts, byte for byte, on any number of hosts and for any
@@ -21,37 +21,37 @@
 //! | [`blob`] | streams of bytes between hosts: what they are read from, and how they are read |
 //! | [`load`], [`link`], [`wire`] | pure: building sorted input, exchanging adjacency, numbers as bytes |
 
+pub mod algorithm;
 pub mod blob;
 pub mod driver;
 pub mod error;
-pub mod family;
 pub mod input;
-pub mod link;
-pub mod load;
+pub mod item_interner;
 pub mod message;
-pub mod numbers;
 pub mod packed;
 pub mod plan;
+pub mod shuffle;
 pub mod timeline;
+pub mod user_side;
 pub mod wire;
 pub mod worker;
 
-pub use driver::Driver;
-pub use error::Error;
+pub use driver::TrainingDriver;
+pub use error::TrainError;
 pub use input::{CheckpointStore, ItemInfo, ItemInput, PartSink, PartSource, Positive, UserHistory, UserInput};
-pub use message::{Peers, ReadRequest, Reading, TrainRequest, TrainResponse};
-pub use numbers::ItemNumbers;
+pub use item_interner::ItemInterner;
+pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};
 pub use plan::{
-    Checkpoints, Comparison, Earlier, Evaluate, HoldOut, Hosts, Incumbent, JobPlan, JobSettings, Outcome, PartInfo,
-    Progress, Rivals,
+    CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
+    PartRef, PopularityBaseline, PublishedPart, TrainingProgress, WorkerAssignment,
 };
-pub use worker::Worker;
+pub use worker::TrainingWorker;
 
 /// Virtual workers of each keyspace.
-pub const VWORKERS: u16 = 64;
+pub const VIRTUAL_WORKERS: u16 = 64;
 /// Slots of each keyspace (design.md section 3).
 pub const SLOTS: u16 = 4096;
 /// Slots of one virtual worker, a contiguous range.
-pub const SLOTS_OF_VWORKER: u16 = SLOTS / VWORKERS;
+pub const SLOTS_PER_VIRTUAL_WORKER: u16 = SLOTS / VIRTUAL_WORKERS;
 /// Longest external id in bytes.
-pub const ID_BYTES_MAX: usize = 256;
+pub const MAX_ID_BYTES: usize = 256;

@@ -10,7 +10,7 @@ thread_local! {
 }
 
 /// Runs `decode` on `message`'s bytes; fields that lie in it become slices of it, and keep all of it alive.
-pub fn within<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
+pub fn with_shared_buffer<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
     /// Puts back what was there, however `decode` ends.
     struct Restore(Option<Bytes>);
     impl Drop for Restore {
@@ -23,7 +23,7 @@ pub fn within<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
 }
 
 /// A slice of what is decoded from, or else a copy.
-fn shared(bytes: &[u8]) -> Bytes {
+fn slice_or_copy(bytes: &[u8]) -> Bytes {
     MESSAGE.with_borrow(|message| {
         let inside = |message: &&Bytes| {
             let (all, part) = (message.as_ptr_range(), bytes.as_ptr_range());
@@ -56,7 +56,7 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, 
             formatter.write_str("bytes")
         }
         fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Bytes, E> {
-            Ok(shared(bytes))
+            Ok(slice_or_copy(bytes))
         }
         fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Bytes, E> {
             Ok(bytes.into())
@@ -84,11 +84,11 @@ mod tests {
         let message = Message { before: 7, rows: Bytes::from_static(b"rows"), none: Bytes::new() };
         let bytes = Bytes::from(postcard::to_stdvec(&message).unwrap());
         let is_inside = |rows: &Bytes| bytes.as_ptr_range().contains(&rows.as_ptr());
-        let shared: Message = within(&bytes, |bytes| postcard::from_bytes(bytes).unwrap());
+        let shared: Message = with_shared_buffer(&bytes, |bytes| postcard::from_bytes(bytes).unwrap());
         assert!(is_inside(&shared.rows));
         // Of another message meanwhile, and once it is over.
         let other = Bytes::copy_from_slice(&bytes);
-        let inner: Message = within(&other, |_| postcard::from_bytes(&bytes).unwrap());
+        let inner: Message = with_shared_buffer(&other, |_| postcard::from_bytes(&bytes).unwrap());
         let copied: Message = postcard::from_bytes(&bytes).unwrap();
         for message in [&inner, &copied] {
             assert!(!is_inside(&message.rows));

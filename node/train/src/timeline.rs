@@ -1,41 +1,41 @@
 //! Pure: users' positives in the order of time, for families that [ask for it](crate::family::Trainable::is_ordered).
-use crate::{Positive, load::ItemKey};
-use docent_types::context::Circumstances;
+use crate::{Positive, user_side::ItemKey};
+use docent_types::context::UserSideFeatures;
 use std::{cmp::Reverse, sync::Arc};
 
 /// One user's positives, oldest first. Of equal times the lower id is the newer, as in serving: the order of the log must
 /// not count.
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub struct UserTimeline {
     /// The user's id.
     pub id: Arc<str>,
     /// Empty for a [newcomer](crate::family::Trainable::has_newcomers).
     pub trained: Vec<Positive>,
     pub held_out: Vec<Positive>,
-    pub circumstances: Option<Arc<Circumstances>>,
+    pub side_features: Option<Arc<UserSideFeatures>>,
 }
 
 /// The timelines of a host's users.
 #[derive(Debug, Default)]
-pub struct Timelines {
+pub struct UserTimelines {
     /// By row; empty unless a family of the job asks for the order.
-    pub users: Vec<Timeline>,
+    pub users: Vec<UserTimeline>,
     /// A positive's item is its place here. Unlike touched items, these keep their numbers when some are not admitted.
     pub items: Arc<Vec<ItemKey>>,
 }
 
-impl Timeline {
+impl UserTimeline {
     pub(crate) fn new(
         id: Arc<str>,
         mut parts: [Vec<Positive>; 2],
-        circumstances: Option<Arc<Circumstances>>,
+        circumstances: Option<Arc<UserSideFeatures>>,
         items: &[ItemKey],
     ) -> Self {
         for part in &mut parts {
             part.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&items[positive.item as usize].1)));
         }
         let [trained, held_out] = parts;
-        Self { id, trained, held_out, circumstances }
+        Self { id, trained, held_out, side_features: circumstances }
     }
 
     /// Whether the trained positives differ in time. Those of a file without times do not.
@@ -44,22 +44,22 @@ impl Timeline {
     }
 
     /// Whether it tells more than which items the user likes.
-    pub(crate) fn is_beyond_ids(&self) -> bool {
+    pub(crate) fn has_side_information(&self) -> bool {
         let mut times = self.trained.iter().chain(&self.held_out).map(|positive| positive.last_ts_ms);
-        self.circumstances.is_some() || times.next().is_some_and(|first| times.any(|time| time != first))
+        self.side_features.is_some() || times.next().is_some_and(|first| times.any(|time| time != first))
     }
 }
 
-impl Timelines {
+impl UserTimelines {
     /// The id of a positive's item.
-    pub fn id(&self, positive: &Positive) -> &str {
+    pub fn item_id(&self, positive: &Positive) -> &str {
         &self.items[positive.item as usize].1
     }
 
     /// The same with nothing held out.
-    pub(crate) fn whole(&self) -> Self {
-        let whole = |Timeline { id, trained, held_out, circumstances }: &Timeline| {
-            Timeline::new(
+    pub(crate) fn without_holdout(&self) -> Self {
+        let whole = |UserTimeline { id, trained, held_out, side_features: circumstances }: &UserTimeline| {
+            UserTimeline::new(
                 id.clone(),
                 [[&trained[..], held_out].concat(), Vec::new()],
                 circumstances.clone(),

@@ -1,5 +1,5 @@
 //! Numbers as they lie in the bytes between hosts.
-use crate::Error;
+use crate::TrainError;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use zerocopy::IntoBytes;
@@ -31,13 +31,13 @@ pub fn extend_floats(bytes: &[u8], values: &mut Vec<f32>) {
 }
 
 /// All whole numbers in `bytes`.
-pub fn floats(bytes: &[u8]) -> Vec<f32> {
+pub fn unpack_floats(bytes: &[u8]) -> Vec<f32> {
     let mut values = Vec::with_capacity(bytes.len() / 4);
     extend_floats(bytes, &mut values);
     values
 }
 
-pub fn numbers(bytes: &[u8]) -> impl Iterator<Item = u32> {
+pub fn unpack_u32s(bytes: &[u8]) -> impl Iterator<Item = u32> {
     bytes.as_chunks().0.iter().map(|four| u32::from_le_bytes(*four))
 }
 
@@ -45,13 +45,13 @@ pub fn pack_doubles(values: &[f64]) -> Bytes {
     Bytes::copy_from_slice(values.as_bytes())
 }
 
-pub fn doubles(bytes: &[u8]) -> Vec<f64> {
+pub fn unpack_doubles(bytes: &[u8]) -> Vec<f64> {
     bytes.as_chunks().0.iter().map(|eight| f64::from_le_bytes(*eight)).collect()
 }
 
 /// A blob that begins with `head`; there is room for so many bytes behind it, which begin at a multiple of four.
-pub fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Error> {
-    let head = postcard::to_stdvec(head).map_err(|error| Error::Internal(error.to_string()))?;
+pub fn blob_with_header<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, TrainError> {
+    let head = postcard::to_stdvec(head).map_err(|error| TrainError::Internal(error.to_string()))?;
     let mut blob = Vec::with_capacity((LENGTH_BYTES + head.len()).next_multiple_of(4) + room);
     blob.extend((head.len() as u64).to_le_bytes());
     blob.extend(head);
@@ -60,22 +60,22 @@ pub fn headed<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, Error> {
 }
 
 /// The length of a blob's header in bytes; `None` until its length prefix has arrived.
-pub fn head_bytes(blob: &[u8]) -> Option<usize> {
-    let len = usize::try_from(Reader(blob).u64()?).unwrap_or(usize::MAX);
+pub fn header_len(blob: &[u8]) -> Option<usize> {
+    let len = usize::try_from(ByteReader(blob).u64()?).unwrap_or(usize::MAX);
     Some(len.saturating_add(LENGTH_BYTES).checked_next_multiple_of(4).unwrap_or(usize::MAX))
 }
 
 /// The head of such a blob and what is behind it.
 pub fn split_header<T: DeserializeOwned>(blob: &Bytes) -> Option<(T, Bytes)> {
-    let (head, _) = blob.split_at_checked(head_bytes(blob)?)?;
+    let (head, _) = blob.split_at_checked(header_len(blob)?)?;
     Some((postcard::from_bytes(&head[LENGTH_BYTES..]).ok()?, blob.slice(head.len()..)))
 }
 
 /// Takes fields off the front of bytes from outside; none when they are too few.
 #[derive(Clone, Copy)]
-pub struct Reader<'a>(pub &'a [u8]);
+pub struct ByteReader<'a>(pub &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     pub fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;

@@ -1,11 +1,11 @@
 //! Errors on the wire: as a detail in an answer, and as a gRPC status whose metadata keeps what the status code loses.
 
 use crate::v1;
-use docent_types::{Error, Kind};
+use docent_types::{Error, ErrorKind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-/// Metadata key of [`Kind::name`].
+/// Metadata key of [`ErrorKind::name`].
 pub const KIND_KEY: &str = "docent-error-kind";
 /// Metadata key of the field at fault, escaped where it is not plain ASCII.
 pub const FIELD_KEY: &str = "docent-error-field";
@@ -26,7 +26,7 @@ impl From<Error> for v1::ErrorDetail {
 impl From<v1::ErrorDetail> for Error {
     fn from(detail: v1::ErrorDetail) -> Error {
         Error {
-            kind: Kind::from_name(&detail.kind),
+            kind: ErrorKind::from_name(&detail.kind),
             message: detail.message,
             field: super::absent_if_empty(detail.field),
             retry_after_ms: detail.retry_after_ms,
@@ -36,24 +36,24 @@ impl From<v1::ErrorDetail> for Error {
 }
 
 /// The gRPC code of a kind.
-pub fn code(kind: Kind) -> Code {
+pub fn grpc_code(kind: ErrorKind) -> Code {
     match kind {
-        Kind::Invalid => Code::InvalidArgument,
-        Kind::NotFound => Code::NotFound,
-        Kind::Conflict => Code::FailedPrecondition,
-        Kind::Unauthenticated => Code::Unauthenticated,
-        Kind::NotLeader | Kind::WrongShard | Kind::Unavailable => Code::Unavailable,
-        Kind::Overloaded => Code::ResourceExhausted,
-        Kind::DeadlineExceeded | Kind::Unknown => Code::DeadlineExceeded,
-        Kind::Unsupported => Code::Unimplemented,
-        Kind::Corrupt => Code::DataLoss,
+        ErrorKind::Invalid => Code::InvalidArgument,
+        ErrorKind::NotFound => Code::NotFound,
+        ErrorKind::Conflict => Code::FailedPrecondition,
+        ErrorKind::Unauthenticated => Code::Unauthenticated,
+        ErrorKind::NotLeader | ErrorKind::WrongShard | ErrorKind::Unavailable => Code::Unavailable,
+        ErrorKind::Overloaded => Code::ResourceExhausted,
+        ErrorKind::DeadlineExceeded | ErrorKind::Unknown => Code::DeadlineExceeded,
+        ErrorKind::Unsupported => Code::Unimplemented,
+        ErrorKind::Corrupt => Code::DataLoss,
         _ => Code::Internal,
     }
 }
 
 /// The status of an error.
-pub fn status(error: Error) -> Status {
-    let mut status = Status::new(code(error.kind), error.message);
+pub fn to_status(error: Error) -> Status {
+    let mut status = Status::new(grpc_code(error.kind), error.message);
     let metadata = status.metadata_mut();
     metadata.insert(KIND_KEY, MetadataValue::from_static(error.kind.name()));
     if let Some(field) = error.field.and_then(|field| field.escape_default().to_string().parse().ok()) {
@@ -68,7 +68,7 @@ pub fn status(error: Error) -> Status {
 /// The error of a status, from Docent or from the transport below it.
 pub fn from_status(status: &Status) -> Error {
     let text = |key: &str| status.metadata().get(key).and_then(|value| value.to_str().ok());
-    let kind = text(KIND_KEY).map_or_else(|| kind_of(status.code()), Kind::from_name);
+    let kind = text(KIND_KEY).map_or_else(|| kind_for_code(status.code()), ErrorKind::from_name);
     Error {
         kind,
         message: status.message().to_owned(),
@@ -79,18 +79,18 @@ pub fn from_status(status: &Status) -> Error {
 }
 
 /// The error kind for a gRPC status that lacks our metadata.
-fn kind_of(code: Code) -> Kind {
+fn kind_for_code(code: Code) -> ErrorKind {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => Kind::Invalid,
-        Code::NotFound => Kind::NotFound,
-        Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => Kind::Conflict,
-        Code::Unauthenticated | Code::PermissionDenied => Kind::Unauthenticated,
-        Code::Unavailable => Kind::Unavailable,
-        Code::ResourceExhausted => Kind::Overloaded,
-        Code::DeadlineExceeded | Code::Cancelled => Kind::DeadlineExceeded,
-        Code::Unimplemented => Kind::Unsupported,
-        Code::DataLoss => Kind::Corrupt,
-        _ => Kind::Internal,
+        Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
+        Code::NotFound => ErrorKind::NotFound,
+        Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => ErrorKind::Conflict,
+        Code::Unauthenticated | Code::PermissionDenied => ErrorKind::Unauthenticated,
+        Code::Unavailable => ErrorKind::Unavailable,
+        Code::ResourceExhausted => ErrorKind::Overloaded,
+        Code::DeadlineExceeded | Code::Cancelled => ErrorKind::DeadlineExceeded,
+        Code::Unimplemented => ErrorKind::Unsupported,
+        Code::DataLoss => ErrorKind::Corrupt,
+        _ => ErrorKind::Internal,
     }
 }
 
@@ -103,26 +103,26 @@ mod tests {
         let errors = [
             Error::invalid("events[3].user_id", "user id is empty"),
             Error::overloaded("too many requests", 250),
-            Error::new(Kind::Unknown, "no answer in time"),
-            Error::new(Kind::DeadlineExceeded, "no answer in time"),
-            Error::new(Kind::Corrupt, "bad bytes"),
+            Error::new(ErrorKind::Unknown, "no answer in time"),
+            Error::new(ErrorKind::DeadlineExceeded, "no answer in time"),
+            Error::new(ErrorKind::Corrupt, "bad bytes"),
         ];
         for error in errors {
-            assert_eq!(from_status(&status(error.clone())), error);
+            assert_eq!(from_status(&to_status(error.clone())), error);
             assert_eq!(Error::from(v1::ErrorDetail::from(error.clone())), error);
         }
     }
 
     #[test]
     fn a_field_that_is_no_header_text_does_not_lose_the_error() {
-        let back = from_status(&status(Error::invalid("context.\u{e9}\n", "too long")));
-        assert_eq!(back.kind, Kind::Invalid);
+        let back = from_status(&to_status(Error::invalid("context.\u{e9}\n", "too long")));
+        assert_eq!(back.kind, ErrorKind::Invalid);
         assert_eq!(back.field.as_deref(), Some("context.\\u{e9}\\n"));
     }
 
     #[test]
     fn a_status_of_the_transport_gets_a_kind() {
-        assert_eq!(from_status(&Status::unavailable("connection refused")).kind, Kind::Unavailable);
-        assert_eq!(from_status(&Status::out_of_range("too large")).kind, Kind::Invalid);
+        assert_eq!(from_status(&Status::unavailable("connection refused")).kind, ErrorKind::Unavailable);
+        assert_eq!(from_status(&Status::out_of_range("too large")).kind, ErrorKind::Invalid);
     }
 }

@@ -1,21 +1,21 @@
 //! The register of imports, and the updates that imports make to items and users.
 
 use crate::v1;
-use docent_types::import::{Import, ItemUpdate, REMOVED_FIELDS_MAX, UndoProgress, UpdateOutcome, UserUpdate};
+use docent_types::import::{ImportEntry, ItemUpdate, MAX_REMOVED_FIELDS, UndoProgress, UpdateOutcome, UserUpdate};
 use docent_types::item::{ItemChange, ItemState};
 use docent_types::{Error, SLOTS, event};
 
-impl From<Import> for v1::Import {
-    fn from(import: Import) -> v1::Import {
-        let Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
+impl From<ImportEntry> for v1::Import {
+    fn from(import: ImportEntry) -> v1::Import {
+        let ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
         v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
     }
 }
 
-impl From<v1::Import> for Import {
-    fn from(import: v1::Import) -> Import {
+impl From<v1::Import> for ImportEntry {
+    fn from(import: v1::Import) -> ImportEntry {
         let v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
-        Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
+        ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
     }
 }
 
@@ -68,11 +68,11 @@ impl TryFrom<v1::UserUpdate> for UserUpdate {
 }
 
 fn check_removed_attributes(names: &[String]) -> Result<(), Error> {
-    if names.len() > REMOVED_FIELDS_MAX {
-        let message = format!("{} attributes are removed; at most {REMOVED_FIELDS_MAX}", names.len());
+    if names.len() > MAX_REMOVED_FIELDS {
+        let message = format!("{} attributes are removed; at most {MAX_REMOVED_FIELDS}", names.len());
         return Err(Error::invalid("removed_attributes", message));
     }
-    names.iter().try_for_each(|name| event::name("removed_attributes", name))
+    names.iter().try_for_each(|name| event::validate_name("removed_attributes", name))
 }
 
 impl From<UpdateOutcome> for v1::ImportUpdatesResponse {
@@ -82,7 +82,7 @@ impl From<UpdateOutcome> for v1::ImportUpdatesResponse {
             .into_iter()
             .map(|update| v1::RejectedUpdate { index: update.index, error: Some(update.error.into()) })
             .collect();
-        v1::ImportUpdatesResponse { left_out: outcome.left_out, rejected, removals: outcome.removals }
+        v1::ImportUpdatesResponse { left_out: outcome.skipped, rejected, removals: outcome.removals }
     }
 }
 

@@ -1,45 +1,45 @@
 //! Requests for recommendations and their answers.
 
-use super::steering::{given, steering};
-use super::{absent_if_empty, item_ids};
+use super::rules::{non_empty, rules_from_proto};
+use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
 use docent_types::query::{
-    Among, Answer, BasketEvent, Coverage, Degraded, Explanation, Feature, ModelRef, Reason, Recommend, RecommendedItem,
-    Source, Subject, Verdict,
+    BasketEvent, Coverage, Degradation, ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef,
+    PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RecommendationReason, RecommendedItem,
 };
-use docent_types::{Error, ItemId, Kind, NodeId, Result, UserId, limits};
+use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
 /// Items of an answer when the client does not say.
-pub const ANSWER_ITEMS_DEFAULT: u32 = 10;
+pub const DEFAULT_PAGE_SIZE: u32 = 10;
 /// The longest deadline a client can ask for.
-pub const DEADLINE_MS_MAX: u32 = 60_000;
+pub const MAX_DEADLINE_MS: u32 = 60_000;
 
 /// Checks how many items are wanted: 1 to 1,000.
-pub fn count(n: u32) -> Result<u32> {
+pub fn validate_page_size(n: u32) -> Result<u32> {
     match n {
-        1..=limits::ANSWER_ITEMS_MAX => Ok(n),
-        _ => Err(Error::invalid("n", format!("n is {n}; it must be 1 to {}", limits::ANSWER_ITEMS_MAX))),
+        1..=limits::MAX_RESPONSE_ITEMS => Ok(n),
+        _ => Err(Error::invalid("n", format!("n is {n}; it must be 1 to {}", limits::MAX_RESPONSE_ITEMS))),
     }
 }
 
-/// Like [`count`], where 0 means [`ANSWER_ITEMS_DEFAULT`]: proto3 cannot tell 0 from absent.
-pub fn count_or_default(n: u32) -> Result<u32> {
-    if n == 0 { Ok(ANSWER_ITEMS_DEFAULT) } else { count(n) }
+/// Like [`count`], where 0 means [`DEFAULT_PAGE_SIZE`]: proto3 cannot tell 0 from absent.
+pub fn page_size_or_default(n: u32) -> Result<u32> {
+    if n == 0 { Ok(DEFAULT_PAGE_SIZE) } else { validate_page_size(n) }
 }
 
 /// Checks a client's deadline; 0 means the node's default.
-pub fn deadline_ms(deadline_ms: u32) -> Result<u32> {
+pub fn validate_deadline_ms(deadline_ms: u32) -> Result<u32> {
     match deadline_ms {
-        0..=DEADLINE_MS_MAX => Ok(deadline_ms),
-        _ => Err(Error::invalid("deadline_ms", format!("deadline_ms is {deadline_ms}; at most {DEADLINE_MS_MAX}"))),
+        0..=MAX_DEADLINE_MS => Ok(deadline_ms),
+        _ => Err(Error::invalid("deadline_ms", format!("deadline_ms is {deadline_ms}; at most {MAX_DEADLINE_MS}"))),
     }
 }
 
 /// The longest window of what is popular: ten years.
-pub const WINDOW_DAYS_MAX: u32 = 3_660;
+pub const MAX_WINDOW_DAYS: u32 = 3_660;
 
 /// Reads a window of what is popular: days as in `7d`, or weeks as in `2w`.
-pub fn window(text: &str) -> Result<u32> {
+pub fn parse_window(text: &str) -> Result<u32> {
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
     let number = number.parse::<u32>().ok().filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()));
     let days = match unit {
@@ -48,129 +48,131 @@ pub fn window(text: &str) -> Result<u32> {
         _ => None,
     };
     let bad = || Error::invalid("window", "window must be days or weeks, as in 7d or 2w");
-    window_days(days.ok_or_else(bad)?)
+    validate_window_days(days.ok_or_else(bad)?)
 }
 
 /// Checks a window of what is popular, in days.
-pub fn window_days(days: u32) -> Result<u32> {
+pub fn validate_window_days(days: u32) -> Result<u32> {
     match days {
-        1..=WINDOW_DAYS_MAX => Ok(days),
-        _ => Err(Error::invalid("window", format!("window is {days} days; it must be 1 to {WINDOW_DAYS_MAX}"))),
+        1..=MAX_WINDOW_DAYS => Ok(days),
+        _ => Err(Error::invalid("window", format!("window is {days} days; it must be 1 to {MAX_WINDOW_DAYS}"))),
     }
 }
 
 /// Checks a category of which items are wanted.
-pub fn category(category: String) -> Result<String> {
-    docent_types::event::name("category", &category)?;
+pub fn validate_category(category: String) -> Result<String> {
+    docent_types::event::validate_name("category", &category)?;
     Ok(category)
 }
 
 /// Checks the excluded ids of a query.
-pub fn exclude_ids(ids: Vec<String>) -> Result<Vec<ItemId>> {
-    if ids.len() > limits::EXCLUDE_MAX {
+pub fn parse_exclude_ids(ids: Vec<String>) -> Result<Vec<ItemId>> {
+    if ids.len() > limits::MAX_EXCLUDED_ITEMS {
         return Err(Error::invalid(
             "exclude_ids",
-            format!("{} excluded ids; at most {}", ids.len(), limits::EXCLUDE_MAX),
+            format!("{} excluded ids; at most {}", ids.len(), limits::MAX_EXCLUDED_ITEMS),
         ));
     }
-    item_ids("exclude_ids", ids)
+    parse_item_ids("exclude_ids", ids)
 }
 
 /// The error for a reserved field that is set.
-pub fn reserved(field: &str) -> Error {
+pub fn reserved_field_error(field: &str) -> Error {
     Error {
         field: Some(field.to_owned()),
-        ..Error::new(Kind::Unsupported, format!("{field} is reserved and not implemented yet; leave it out"))
+        ..Error::new(ErrorKind::Unsupported, format!("{field} is reserved and not implemented yet; leave it out"))
     }
 }
 
-impl TryFrom<v1::RecommendRequest> for Recommend {
+impl TryFrom<v1::RecommendRequest> for RecommendRequest {
     type Error = Error;
 
     /// Checks every field; reserved ones are refused as unsupported.
-    fn try_from(request: v1::RecommendRequest) -> Result<Recommend> {
+    fn try_from(request: v1::RecommendRequest) -> Result<RecommendRequest> {
         if request.min_coverage.is_some() {
-            return Err(reserved("min_coverage"));
+            return Err(reserved_field_error("min_coverage"));
         }
-        let ids = |field, ids| given(ids).map(|ids| item_ids(field, ids)).transpose();
+        let ids = |field, ids| non_empty(ids).map(|ids| parse_item_ids(field, ids)).transpose();
         let event = |(i, v1::BasketEvent { item_id, r#type, value, timestamp_ms })| {
-            let item_id = ItemId::new(item_id).map_err(|error| error.at(&format!("events[{i}]")))?;
+            let item_id = ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("events[{i}]")))?;
             Ok(BasketEvent { item_id, event_type: absent_if_empty(r#type), value, timestamp_ms })
         };
-        let events = given(request.events.into_iter().enumerate().map(event).collect::<Result<_>>()?);
+        let events = non_empty(request.events.into_iter().enumerate().map(event).collect::<Result<_>>()?);
         let user_id = absent_if_empty(request.user_id).map(UserId::new).transpose()?;
-        Ok(Recommend {
-            subject: Subject::of(user_id, ids("item_ids", request.item_ids)?, events)?,
+        Ok(RecommendRequest {
+            subject: QuerySubject::from_request_fields(user_id, ids("item_ids", request.item_ids)?, events)?,
             scenario: absent_if_empty(request.scenario),
-            steering: steering(request.n, request.filter, request.emphasis)?,
+            rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             context: request.context.into_iter().collect(),
             candidates: ids("candidates", request.candidates)?,
             cursor: absent_if_empty(request.cursor),
-            exclude_ids: exclude_ids(request.exclude_ids)?,
+            exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             explain: request.explain,
             profile: request.profile,
-            deadline_ms: deadline_ms(request.deadline_ms)?,
+            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
             session: absent_if_empty(request.session),
         })
     }
 }
 
-impl TryFrom<v1::SimilarRequest> for Recommend {
+impl TryFrom<v1::SimilarRequest> for RecommendRequest {
     type Error = Error;
 
-    fn try_from(request: v1::SimilarRequest) -> Result<Recommend> {
-        Ok(Recommend {
+    fn try_from(request: v1::SimilarRequest) -> Result<RecommendRequest> {
+        Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
-            steering: steering(request.n, request.filter, request.emphasis)?,
+            rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
-            exclude_ids: exclude_ids(request.exclude_ids)?,
-            deadline_ms: deadline_ms(request.deadline_ms)?,
-            ..Recommend::new(Subject::Similar(ItemId::new(request.item_id)?))
+            exclude_ids: parse_exclude_ids(request.exclude_ids)?,
+            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            ..RecommendRequest::new(QuerySubject::Similar(ItemId::new(request.item_id)?))
         })
     }
 }
 
-impl TryFrom<v1::PopularRequest> for Recommend {
+impl TryFrom<v1::PopularRequest> for RecommendRequest {
     type Error = Error;
 
-    fn try_from(request: v1::PopularRequest) -> Result<Recommend> {
-        let among = Among {
-            window_days: (request.window_days > 0).then(|| window_days(request.window_days)).transpose()?,
-            category: absent_if_empty(request.category).map(category).transpose()?,
+    fn try_from(request: v1::PopularRequest) -> Result<RecommendRequest> {
+        let among = PopularityScope {
+            window_days: (request.window_days > 0).then(|| validate_window_days(request.window_days)).transpose()?,
+            category: absent_if_empty(request.category).map(validate_category).transpose()?,
         };
-        Ok(Recommend {
+        Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
-            steering: steering(request.n, request.filter, request.emphasis)?,
+            rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
-            exclude_ids: exclude_ids(request.exclude_ids)?,
-            deadline_ms: deadline_ms(request.deadline_ms)?,
-            ..Recommend::new(Subject::Popular(among))
+            exclude_ids: parse_exclude_ids(request.exclude_ids)?,
+            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            ..RecommendRequest::new(QuerySubject::Popular(among))
         })
     }
 }
 
-impl TryFrom<v1::OnboardingRequest> for Recommend {
+impl TryFrom<v1::OnboardingRequest> for RecommendRequest {
     type Error = Error;
 
-    fn try_from(request: v1::OnboardingRequest) -> Result<Recommend> {
-        Ok(Recommend {
+    fn try_from(request: v1::OnboardingRequest) -> Result<RecommendRequest> {
+        Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
-            steering: steering(request.n, request.filter, request.emphasis)?,
+            rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
-            exclude_ids: exclude_ids(request.exclude_ids)?,
-            deadline_ms: deadline_ms(request.deadline_ms)?,
-            ..Recommend::new(Subject::Onboarding(absent_if_empty(request.user_id).map(UserId::new).transpose()?))
+            exclude_ids: parse_exclude_ids(request.exclude_ids)?,
+            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            ..RecommendRequest::new(QuerySubject::Onboarding(
+                absent_if_empty(request.user_id).map(UserId::new).transpose()?,
+            ))
         })
     }
 }
 
 /// The wire's name of a source.
-fn source_name(source: Source) -> &'static str {
+fn source_name(source: ItemSource) -> &'static str {
     match source {
-        Source::Model => "model",
-        Source::Popular => "popular",
-        Source::Similar => "similar",
-        Source::Pinned => "pinned",
+        ItemSource::Model => "model",
+        ItemSource::Popular => "popular",
+        ItemSource::Similar => "similar",
+        ItemSource::Pinned => "pinned",
     }
 }
 
@@ -187,9 +189,9 @@ impl From<RecommendedItem> for v1::RecommendedItem {
     }
 }
 
-impl From<Reason> for v1::Reason {
-    fn from(reason: Reason) -> v1::Reason {
-        let Reason { item_id, title, contribution } = reason;
+impl From<RecommendationReason> for v1::Reason {
+    fn from(reason: RecommendationReason) -> v1::Reason {
+        let RecommendationReason { item_id, title, contribution } = reason;
         v1::Reason { item_id: item_id.into(), title: title.unwrap_or_default(), contribution }
     }
 }
@@ -200,28 +202,28 @@ impl From<ModelRef> for v1::ModelRef {
     }
 }
 
-impl From<Degraded> for v1::Degraded {
-    fn from(degraded: Degraded) -> v1::Degraded {
+impl From<Degradation> for v1::Degradation {
+    fn from(degraded: Degradation) -> v1::Degradation {
         let (what, shard, node) = match degraded {
-            Degraded::MissingShard { shard } => ("missing_shard", shard, NodeId(0)),
-            Degraded::UserState { shard } => ("user_state", shard, NodeId(0)),
-            Degraded::StaleItems { shard, node } => ("stale_items", shard, node),
+            Degradation::MissingShard { shard } => ("missing_shard", shard, NodeId(0)),
+            Degradation::UserState { shard } => ("user_state", shard, NodeId(0)),
+            Degradation::StaleItems { shard, node } => ("stale_items", shard, node),
         };
-        v1::Degraded { what: what.to_owned(), shard: shard.to_string(), node: node.0 }
+        v1::Degradation { kind: what.to_owned(), shard: shard.to_string(), node: node.0 }
     }
 }
 
-impl TryFrom<v1::Degraded> for Degraded {
+impl TryFrom<v1::Degradation> for Degradation {
     type Error = Error;
 
     /// Refuses names that this binary does not know.
-    fn try_from(degraded: v1::Degraded) -> Result<Degraded> {
-        let shard = super::shard_id(&degraded.shard)?;
-        match degraded.what.as_str() {
-            "missing_shard" => Ok(Degraded::MissingShard { shard }),
-            "user_state" => Ok(Degraded::UserState { shard }),
-            "stale_items" => Ok(Degraded::StaleItems { shard, node: NodeId(degraded.node) }),
-            other => Err(Error::invalid("what", format!("unknown degradation {other:?}"))),
+    fn try_from(degraded: v1::Degradation) -> Result<Degradation> {
+        let shard = super::parse_shard_id(&degraded.shard)?;
+        match degraded.kind.as_str() {
+            "missing_shard" => Ok(Degradation::MissingShard { shard }),
+            "user_state" => Ok(Degradation::UserState { shard }),
+            "stale_items" => Ok(Degradation::StaleItems { shard, node: NodeId(degraded.node) }),
+            other => Err(Error::invalid("kind", format!("unknown degradation {other:?}"))),
         }
     }
 }
@@ -251,8 +253,8 @@ impl TryFrom<v1::Coverage> for Coverage {
     }
 }
 
-impl From<Answer> for v1::RecommendResponse {
-    fn from(answer: Answer) -> v1::RecommendResponse {
+impl From<RecommendResponse> for v1::RecommendResponse {
+    fn from(answer: RecommendResponse) -> v1::RecommendResponse {
         v1::RecommendResponse {
             recommendation_id: answer.recommendation_id,
             items: answer.items.into_iter().map(Into::into).collect(),
@@ -269,8 +271,8 @@ impl From<Answer> for v1::RecommendResponse {
     }
 }
 
-impl From<Result<Answer>> for v1::RecommendResult {
-    fn from(result: Result<Answer>) -> v1::RecommendResult {
+impl From<Result<RecommendResponse>> for v1::RecommendResult {
+    fn from(result: Result<RecommendResponse>) -> v1::RecommendResult {
         match result {
             Ok(answer) => v1::RecommendResult { answer: Some(answer.into()), error: None },
             Err(error) => v1::RecommendResult { answer: None, error: Some(error.into()) },
@@ -278,24 +280,24 @@ impl From<Result<Answer>> for v1::RecommendResult {
     }
 }
 
-impl From<Explanation> for v1::Explanation {
-    fn from(explanation: Explanation) -> v1::Explanation {
-        let Explanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
-        let feature = |Feature { name, value, contribution }| v1::Feature { name, value, contribution };
+impl From<ItemExplanation> for v1::Explanation {
+    fn from(explanation: ItemExplanation) -> v1::Explanation {
+        let ItemExplanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
+        let feature = |FeatureContribution { name, value, contribution }| v1::Feature { name, value, contribution };
         let features = features.into_iter().map(feature).collect();
         let verdict = match verdict {
-            Verdict::Recommended => "recommended",
-            Verdict::TakenDown => "taken_down",
-            Verdict::Unavailable => "unavailable",
-            Verdict::Blocked => "blocked",
-            Verdict::Excluded => "excluded",
-            Verdict::Seen => "seen",
-            Verdict::Own => "own",
-            Verdict::Filtered => "filtered",
-            Verdict::Fatigued => "fatigued",
-            Verdict::Capped => "capped",
-            Verdict::Outranked => "outranked",
-            Verdict::Unscored => "unscored",
+            ExplainVerdict::Recommended => "recommended",
+            ExplainVerdict::TakenDown => "taken_down",
+            ExplainVerdict::Unavailable => "unavailable",
+            ExplainVerdict::Blocked => "blocked",
+            ExplainVerdict::Excluded => "excluded",
+            ExplainVerdict::Seen => "seen",
+            ExplainVerdict::Own => "own",
+            ExplainVerdict::Filtered => "filtered",
+            ExplainVerdict::Fatigued => "fatigued",
+            ExplainVerdict::Capped => "capped",
+            ExplainVerdict::Outranked => "outranked",
+            ExplainVerdict::Unscored => "unscored",
         };
         let (scored, model, coverage) = (scored.map(Into::into), Some(model.into()), Some(coverage.into()));
         v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, features, model, coverage }
@@ -313,19 +315,20 @@ mod tests {
 
     #[test]
     fn n_of_zero_means_ten_and_other_values_are_checked() {
-        assert_eq!(Recommend::try_from(request()).unwrap().steering.n, None);
+        assert_eq!(RecommendRequest::try_from(request()).unwrap().rules.n, None);
         assert_eq!(
-            Recommend::try_from(v1::RecommendRequest { n: 1_000, ..request() }).unwrap().steering.n,
+            RecommendRequest::try_from(v1::RecommendRequest { n: 1_000, ..request() }).unwrap().rules.n,
             Some(1_000)
         );
-        let error = Recommend::try_from(v1::RecommendRequest { n: 1_001, ..request() }).unwrap_err();
+        let error = RecommendRequest::try_from(v1::RecommendRequest { n: 1_001, ..request() }).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("n"));
     }
 
     #[test]
     fn a_reserved_field_is_refused_as_unsupported_by_name() {
-        let error = Recommend::try_from(v1::RecommendRequest { min_coverage: Some(1.0), ..request() }).unwrap_err();
-        assert_eq!((error.kind, error.field.as_deref()), (Kind::Unsupported, Some("min_coverage")));
+        let error =
+            RecommendRequest::try_from(v1::RecommendRequest { min_coverage: Some(1.0), ..request() }).unwrap_err();
+        assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Unsupported, Some("min_coverage")));
     }
 
     #[test]
@@ -336,9 +339,9 @@ mod tests {
             answered: 3,
             items: 99,
             degraded: vec![
-                Degraded::MissingShard { shard },
-                Degraded::UserState { shard: ShardId { keyspace: Keyspace::Users, index: 1 } },
-                Degraded::StaleItems { shard, node: NodeId(5) },
+                Degradation::MissingShard { shard },
+                Degradation::UserState { shard: ShardId { keyspace: Keyspace::Users, index: 1 } },
+                Degradation::StaleItems { shard, node: NodeId(5) },
             ],
         };
         assert_eq!(Coverage::try_from(v1::Coverage::from(coverage.clone())).unwrap(), coverage);

@@ -1,19 +1,21 @@
-//! The schema of events. The messages have the shape of people's form of it, [`Form`].
+//! The schema of events. The messages have the shape of people's form of it, [`SchemaSpec`].
 
 use crate::v1;
-use docent_types::schema::feature::FeatureForm;
-use docent_types::schema::form::{Form, Hiding, Holding, TypeForm};
-use docent_types::schema::{Meaning, Schema};
+use docent_types::schema::feature::FeatureSpec;
+use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, HidePolicySpec, SchemaSpec};
+use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Error, Result};
 use std::collections::BTreeMap;
 
-const MEANINGS: [Meaning; 4] = [Meaning::Positive, Meaning::Negative, Meaning::Neutral, Meaning::Impression];
+const FEEDBACK_KINDS: [FeedbackKind; 4] =
+    [FeedbackKind::Positive, FeedbackKind::Negative, FeedbackKind::Neutral, FeedbackKind::Impression];
 
-impl From<Form> for v1::Schema {
-    fn from(form: Form) -> v1::Schema {
+impl From<SchemaSpec> for v1::Schema {
+    fn from(form: SchemaSpec) -> v1::Schema {
         let types = form.types.into_iter().map(|(name, declared)| (name, declared.into()));
-        let text = |(name, holding): (String, Holding)| (name, holding.0.to_string());
-        let feature = |(name, FeatureForm { of, measure, days })| (name, v1::DeclaredFeature { of, measure, days });
+        let text = |(name, holding): (String, AttributeTypeSpec)| (name, holding.0.to_string());
+        let feature =
+            |(name, FeatureSpec { scope: of, measure, days })| (name, v1::DeclaredFeature { scope: of, measure, days });
         v1::Schema {
             revision: form.revision,
             types: types.collect(),
@@ -27,12 +29,12 @@ impl From<Form> for v1::Schema {
 
 impl From<&Schema> for v1::Schema {
     fn from(schema: &Schema) -> v1::Schema {
-        Form::from(schema).into()
+        SchemaSpec::from(schema).into()
     }
 }
 
-impl From<TypeForm> for v1::EventType {
-    fn from(form: TypeForm) -> v1::EventType {
+impl From<EventTypeSpec> for v1::EventType {
+    fn from(form: EventTypeSpec) -> v1::EventType {
         v1::EventType {
             meaning: form.meaning.name().to_owned(),
             weight: form.weight,
@@ -46,47 +48,53 @@ impl From<TypeForm> for v1::EventType {
     }
 }
 
-impl TryFrom<v1::Schema> for Form {
+impl TryFrom<v1::Schema> for SchemaSpec {
     type Error = Error;
 
-    fn try_from(schema: v1::Schema) -> Result<Form> {
+    fn try_from(schema: v1::Schema) -> Result<SchemaSpec> {
         let declared = |(name, declared): (String, v1::EventType)| {
-            let form = TypeForm::try_from(declared).map_err(|error| error.at(&format!("types.{name}")))?;
+            let form =
+                EventTypeSpec::try_from(declared).map_err(|error| error.with_field_prefix(&format!("types.{name}")))?;
             Ok((name, form))
         };
-        let feature = |(name, v1::DeclaredFeature { of, measure, days })| (name, FeatureForm { of, measure, days });
-        Ok(Form {
+        let feature =
+            |(name, v1::DeclaredFeature { scope: of, measure, days })| (name, FeatureSpec { scope: of, measure, days });
+        Ok(SchemaSpec {
             revision: schema.revision,
             types: schema.types.into_iter().map(declared).collect::<Result<_>>()?,
-            item_attributes: holding("item_attributes", schema.item_attributes)?,
-            user_attributes: holding("user_attributes", schema.user_attributes)?,
+            item_attributes: parse_attribute_types("item_attributes", schema.item_attributes)?,
+            user_attributes: parse_attribute_types("user_attributes", schema.user_attributes)?,
             features: schema.features.into_iter().map(feature).collect(),
             recommendations: schema.recommendations.map(Into::into),
         })
     }
 }
 
-fn holding(field: &str, declared: BTreeMap<String, String>) -> Result<BTreeMap<String, Holding>> {
+fn parse_attribute_types(
+    field: &str,
+    declared: BTreeMap<String, String>,
+) -> Result<BTreeMap<String, AttributeTypeSpec>> {
     let one = |(name, text): (String, String)| match text.parse() {
-        Ok(held) => Ok((name, Holding(held))),
+        Ok(held) => Ok((name, AttributeTypeSpec(held))),
         Err(why) => Err(Error::invalid(format!("{field}.{name}"), why)),
     };
     declared.into_iter().map(one).collect()
 }
 
-impl TryFrom<v1::EventType> for TypeForm {
+impl TryFrom<v1::EventType> for EventTypeSpec {
     type Error = Error;
 
-    fn try_from(declared: v1::EventType) -> Result<TypeForm> {
-        let meaning = MEANINGS.into_iter().find(|meaning| meaning.name() == declared.meaning);
+    fn try_from(declared: v1::EventType) -> Result<EventTypeSpec> {
+        let meaning = FEEDBACK_KINDS.into_iter().find(|meaning| meaning.name() == declared.meaning);
         let unknown = || Error::invalid("meaning", "meaning must be positive, negative, neutral or impression");
         let scale = match (declared.scale_min, declared.scale_max) {
             (Some(min), Some(max)) => Some([min, max]),
             (None, None) => None,
             _ => return Err(Error::invalid("scale", "a scale needs scale_min and scale_max")),
         };
-        let hides: Option<Result<Hiding, String>> = (!declared.hides.is_empty()).then(|| declared.hides.parse());
-        Ok(TypeForm {
+        let hides: Option<Result<HidePolicySpec, String>> =
+            (!declared.hides.is_empty()).then(|| declared.hides.parse());
+        Ok(EventTypeSpec {
             meaning: meaning.ok_or_else(unknown)?,
             weight: declared.weight,
             scale,
@@ -104,9 +112,9 @@ mod tests {
 
     #[test]
     fn a_schema_survives_the_wire_and_a_mistake_is_named() {
-        let form = Form::from(&Schema::default());
-        assert_eq!(Form::try_from(v1::Schema::from(form.clone())), Ok(form));
-        let field = |declared: v1::EventType| TypeForm::try_from(declared).unwrap_err().field.unwrap();
+        let form = SchemaSpec::from(&Schema::default());
+        assert_eq!(SchemaSpec::try_from(v1::Schema::from(form.clone())), Ok(form));
+        let field = |declared: v1::EventType| EventTypeSpec::try_from(declared).unwrap_err().field.unwrap();
         let positive = || v1::EventType { meaning: "positive".into(), ..v1::EventType::default() };
         assert_eq!(field(v1::EventType::default()), "meaning");
         assert_eq!(field(v1::EventType { scale_min: Some(1.0), ..positive() }), "scale");

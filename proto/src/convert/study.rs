@@ -2,54 +2,54 @@
 
 use crate::v1;
 use docent_types::Result;
-use docent_types::study::{Dimension, Studied, Study, Trial, Values};
-use docent_types::training::Families;
+use docent_types::study::{SearchDimension, SearchRange, Study, StudyState, StudyTrial};
+use docent_types::training::AlgorithmRegistry;
 
 /// Trials when their number is not given.
-pub const TRIALS: u32 = 20;
+pub const DEFAULT_TRIALS: u32 = 20;
 /// The metric when it is not given.
-pub const METRIC: &str = "ndcg@20";
+pub const DEFAULT_METRIC: &str = "ndcg@20";
 
 /// A study; `Invalid` for settings that none of `families` takes.
-pub fn study(given: v1::Study, families: &Families) -> Result<Study> {
+pub fn study_from_proto(given: v1::Study, families: &AlgorithmRegistry) -> Result<Study> {
     Ok(Study {
         name: given.name,
-        settings: families.settings(super::catalog::settings(given.settings.as_ref()))?,
+        settings: families.parse_settings(super::metadata::settings_from_proto(given.settings.as_ref()))?,
         space: given.space.into_iter().map(Into::into).collect(),
-        trials: if given.trials == 0 { TRIALS } else { given.trials },
-        metric: if given.metric.is_empty() { METRIC.to_owned() } else { given.metric },
+        trials: if given.trials == 0 { DEFAULT_TRIALS } else { given.trials },
+        metric: if given.metric.is_empty() { DEFAULT_METRIC.to_owned() } else { given.metric },
     })
 }
 
-impl From<v1::Dimension> for Dimension {
-    fn from(given: v1::Dimension) -> Dimension {
+impl From<v1::Dimension> for SearchDimension {
+    fn from(given: v1::Dimension) -> SearchDimension {
         let values = match given.one_of.is_empty() {
-            true => Values::Between { low: given.low, high: given.high, is_log: given.log },
-            false => Values::OneOf(given.one_of),
+            true => SearchRange::Between { low: given.low, high: given.high, is_log: given.log },
+            false => SearchRange::OneOf(given.one_of),
         };
-        Dimension { setting: given.setting, values }
+        SearchDimension { setting: given.setting, values }
     }
 }
 
-impl From<&Dimension> for v1::Dimension {
-    fn from(dimension: &Dimension) -> v1::Dimension {
+impl From<&SearchDimension> for v1::Dimension {
+    fn from(dimension: &SearchDimension) -> v1::Dimension {
         let (mut view, setting) = (v1::Dimension::default(), dimension.setting.clone());
         match &dimension.values {
-            Values::Between { low, high, is_log } => (view.low, view.high, view.log) = (*low, *high, *is_log),
-            Values::OneOf(values) => view.one_of.clone_from(values),
+            SearchRange::Between { low, high, is_log } => (view.low, view.high, view.log) = (*low, *high, *is_log),
+            SearchRange::OneOf(values) => view.one_of.clone_from(values),
         }
         v1::Dimension { setting, ..view }
     }
 }
 
-impl From<&Studied> for v1::Study {
-    fn from(studied: &Studied) -> v1::Study {
+impl From<&StudyState> for v1::Study {
+    fn from(studied: &StudyState) -> v1::Study {
         let study = &studied.study;
-        let trial = |trial: &Trial| v1::Trial {
+        let trial = |trial: &StudyTrial| v1::Trial {
             job: trial.job,
             values: study.space.iter().map(|dimension| dimension.setting.clone()).zip(trial.values.clone()).collect(),
             score: trial.score,
-            is_over: trial.is_over,
+            is_finished: trial.is_finished,
         };
         v1::Study {
             name: study.name.clone(),
@@ -57,9 +57,9 @@ impl From<&Studied> for v1::Study {
             space: study.space.iter().map(Into::into).collect(),
             trials: study.trials,
             metric: study.metric.clone(),
-            tried: studied.trials.iter().map(trial).collect(),
+            trial_results: studied.trials.iter().map(trial).collect(),
             best_job: studied.best_job.unwrap_or_default(),
-            is_over: studied.is_over(),
+            is_finished: studied.is_finished(),
             created_ms: studied.created_ms,
         }
     }

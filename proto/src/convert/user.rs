@@ -1,10 +1,10 @@
 //! Profiles, consent, users.
 
-use super::item_ids;
+use super::parse_item_ids;
 use crate::v1;
-use docent_types::limits::ERASED_EVENT_IDS_MAX;
+use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::merge::ErasureMark;
-use docent_types::user::{Consent, Profile, User, UserChange};
+use docent_types::user::{Consent, User, UserChange, UserProfile};
 use docent_types::{Error, UserId};
 use std::collections::BTreeMap;
 
@@ -20,18 +20,18 @@ impl From<v1::Consent> for Consent {
     }
 }
 
-impl From<Profile> for v1::Profile {
-    fn from(profile: Profile) -> v1::Profile {
+impl From<UserProfile> for v1::Profile {
+    fn from(profile: UserProfile) -> v1::Profile {
         v1::Profile { user_id: profile.user_id.into(), attributes: profile.attributes }
     }
 }
 
-impl TryFrom<v1::Profile> for Profile {
+impl TryFrom<v1::Profile> for UserProfile {
     type Error = Error;
 
     /// Checks the id and the attributes.
-    fn try_from(profile: v1::Profile) -> Result<Profile, Error> {
-        let profile = Profile { user_id: UserId::new(profile.user_id)?, attributes: profile.attributes };
+    fn try_from(profile: v1::Profile) -> Result<UserProfile, Error> {
+        let profile = UserProfile { user_id: UserId::new(profile.user_id)?, attributes: profile.attributes };
         profile.validate()?;
         Ok(profile)
     }
@@ -69,8 +69,8 @@ impl TryFrom<v1::ChangeUserRequest> for UserChange {
             collect: request.collect,
             recommend: request.recommend,
             train: request.train,
-            block: item_ids("block", request.block)?,
-            unblock: item_ids("unblock", request.unblock)?,
+            block: parse_item_ids("block", request.block)?,
+            unblock: parse_item_ids("unblock", request.unblock)?,
         })
     }
 }
@@ -84,7 +84,7 @@ impl TryFrom<v1::User> for User {
             user_id: UserId::new(user.user_id)?,
             attributes: user.attributes,
             consent: user.consent.map(Consent::from).ok_or_else(|| Error::invalid("consent", "consent is missing"))?,
-            blocks: item_ids("blocks", user.blocks)?,
+            blocks: parse_item_ids("blocks", user.blocks)?,
             events: user.events,
             merged_into: Some(user.merged_into).filter(|into| !into.is_empty()).map(UserId::new).transpose()?,
             merged: user.merged.into_iter().map(UserId::new).collect::<Result<_, _>>()?,
@@ -113,8 +113,8 @@ impl TryFrom<v1::Erasure> for ErasureMark {
         let Ok(hash_key) = <[u8; 16]>::try_from(&erasure.hash_key[..]) else {
             return Err(Error::invalid("hash_key", "hash_key must have 16 bytes"));
         };
-        if erasure.event_hashes.len() > ERASED_EVENT_IDS_MAX {
-            let message = format!("{} event hashes; at most {ERASED_EVENT_IDS_MAX}", erasure.event_hashes.len());
+        if erasure.event_hashes.len() > MAX_ERASED_EVENT_IDS {
+            let message = format!("{} event hashes; at most {MAX_ERASED_EVENT_IDS}", erasure.event_hashes.len());
             return Err(Error::invalid("event_hashes", message));
         }
         let consent = erasure.consent.ok_or_else(|| Error::invalid("consent", "consent is missing"))?;
@@ -147,7 +147,7 @@ mod tests {
             last_erased_ms: Some(9),
         };
         assert_eq!(User::try_from(v1::User::from(user.clone())).unwrap(), user);
-        let profile = Profile { user_id: user.user_id, attributes: user.attributes };
-        assert_eq!(Profile::try_from(v1::Profile::from(profile.clone())).unwrap(), profile);
+        let profile = UserProfile { user_id: user.user_id, attributes: user.attributes };
+        assert_eq!(UserProfile::try_from(v1::Profile::from(profile.clone())).unwrap(), profile);
     }
 }

@@ -1,24 +1,24 @@
 //! Requests from members to the coordinator. Any coordinator accepts a request; a follower answers `NotLeader` with a
 //! hint.
 
-use docent_types::catalog::{Activation, Job, ModelPart, Replica, Step, TrafficSplit};
-use docent_types::health::Problem;
-use docent_types::import::Import;
+use docent_types::health::HealthProblem;
+use docent_types::import::ImportEntry;
+use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
 use docent_types::placement::{PlacementChange, PlannedMove};
-use docent_types::schedule::Schedule;
+use docent_types::rules::ScenarioChanges;
+use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
-use docent_types::steering::ScenarioChanges;
 use docent_types::study::Study;
-use docent_types::training::{Algorithm, TrainSettings};
-use docent_types::{ClusterId, NodeId, Position, ReplicaId, ShardId};
+use docent_types::training::{AlgorithmSettings, TrainSettings};
+use docent_types::{ClusterId, LogPosition, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Request {
+pub enum CoordinatorRequest {
     /// A new node asks in with the cluster's token, or a known one returns.
-    Join(Join),
+    Join(JoinRequest),
     /// A node is alive, and what it has staged.
     Heartbeat(Heartbeat),
     /// A status report from a job's driver.
@@ -32,17 +32,17 @@ pub enum Request {
     /// Make the previous version live.
     Rollback,
     /// Change where replicas live.
-    Place {
+    ChangePlacement {
         change: PlacementChange,
         /// Only tell what it would lead to.
         is_dry_run: bool,
     },
     /// Training that begins by itself from now on.
-    SetSchedule(Schedule),
+    SetSchedule(TrainingSchedule),
     /// It no longer does.
     RemoveSchedule(String),
     /// The events ever accepted by the user shards that a node leads, told while a schedule waits for events.
-    TellEvents {
+    ReportEventCounts {
         node: NodeId,
         /// By user shard.
         events: Vec<(ShardId, u64)>,
@@ -52,27 +52,27 @@ pub enum Request {
     /// Forget a search and end its trial.
     RemoveStudy(String),
     /// A node whose process has just started asks, before it opens a replica, whether its disk has what it had.
-    Return {
+    CheckReplicaLogs {
         node: NodeId,
         /// The last log index of each shard on the node's disk.
         logs: Vec<(ShardId, u64)>,
     },
     /// A coordinator asks another one how it stands. Every coordinator answers.
-    Greet(Greeting),
+    Handshake(HandshakeRequest),
     /// Lists problems that need an operator's attention; see `docent_types::health`.
-    Problems,
+    ListProblems,
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// An import begins, or what became of it.
-    RecordImport(Import),
+    RecordImport(ImportEntry),
     ChangeScenarios(ScenarioChanges),
     /// Starts, changes or ends the split.
     SetSplit(Option<TrafficSplit>),
 }
 
-/// See [`Request::Join`].
+/// See [`CoordinatorRequest::Join`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Join {
+pub struct JoinRequest {
     /// The cluster's join token.
     pub token: String,
     /// A random number that a node draws once and keeps: a repeated join (its first answer was lost) gets the same id.
@@ -87,22 +87,22 @@ pub struct Join {
     pub zone: String,
 }
 
-/// See [`Request::Heartbeat`].
+/// See [`CoordinatorRequest::Heartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub node: NodeId,
     /// Versions that this node's replicas hold, verified and probed.
-    pub staged: Vec<(u64, Vec<ShardId>)>,
+    pub staged_versions: Vec<(u64, Vec<ShardId>)>,
     /// Versions that it cannot stage, and why.
-    pub refused: Vec<(u64, String)>,
+    pub failed_versions: Vec<(u64, String)>,
     /// The replicas that it has, each as it is.
     pub replicas: Vec<ReplicaReport>,
     /// Replicas of the catalog's graves that are gone from its disk.
-    pub buried: Vec<ReplicaId>,
+    pub deleted_replicas: Vec<ReplicaId>,
     /// The settings whose limits this node has reached within the last minute.
-    pub limits: Vec<String>,
+    pub reached_limits: Vec<String>,
     /// Types of events that came to this node within the last day although the schema does not declare them.
-    pub undeclared: Vec<String>,
+    pub undeclared_types: Vec<String>,
 }
 
 /// A replica as its node sees it.
@@ -110,37 +110,37 @@ pub struct Heartbeat {
 pub struct ReplicaReport {
     pub shard: ShardId,
     pub replica: ReplicaId,
-    pub condition: Condition,
+    pub condition: ReplicaCondition,
 }
 
 /// A replica's role or failure, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
+pub enum ReplicaCondition {
     /// Running, but not the leader.
-    Follows,
+    Follower,
     /// Leads its group.
-    Leads(Membership),
+    Leader(GroupMembership),
     /// Can never take part again, and why: its log or its state is damaged or gone.
     Lost(String),
 }
 
 /// A group's membership as its leader has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct GroupMembership {
     /// The leader's term.
     pub term: u64,
     /// The log index of the membership.
     pub index: u64,
     /// Whether that entry is committed, and no change of voters is half done: only then the rest is a fact.
-    pub is_settled: bool,
-    pub voters: Vec<Replica>,
+    pub is_stable: bool,
+    pub voters: Vec<ReplicaPlacement>,
     /// The log index up to which each replica is known to have what is committed.
     pub acknowledged: Vec<(ReplicaId, u64)>,
     /// The commit index.
-    pub committed: u64,
+    pub commit_index: u64,
 }
 
-/// See [`Request::ReportJob`].
+/// See [`CoordinatorRequest::ReportJob`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobReport {
     pub job: u64,
@@ -154,9 +154,9 @@ pub struct JobReport {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobUpdate {
     /// It goes on.
-    Step(Step),
+    Progress(ProgressSample),
     /// Fixes the data-dependent settings for this attempt and all later ones.
-    Decided(Algorithm),
+    SettingsResolved(AlgorithmSettings),
     /// This attempt failed.
     Failed {
         error: String,
@@ -174,7 +174,7 @@ pub enum JobUpdate {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainedModel {
     /// The log positions at which the training data was cut.
-    pub cut: Vec<Position>,
+    pub snapshot_positions: Vec<LogPosition>,
     /// The model's rows, partitioned by slot range.
     pub parts: Vec<ModelPart>,
     /// Gramian and the rest.
@@ -183,9 +183,9 @@ pub struct TrainedModel {
     pub metrics: BTreeMap<String, f64>,
 }
 
-/// See [`Request::Greet`].
+/// See [`CoordinatorRequest::Handshake`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Greeting {
+pub struct HandshakeRequest {
     /// The sender of the greeting.
     pub coordinator: NodeId,
     /// The replica of the catalog that lies in its directory.
@@ -194,63 +194,63 @@ pub struct Greeting {
     pub is_new: bool,
 }
 
-/// A coordinator's state, sent in reply to a [`Greeting`].
+/// A coordinator's state, sent in reply to a [`HandshakeRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GreetReply {
+pub struct HandshakeResponse {
     /// The replica in its directory.
     pub replica: u64,
     /// Whether that has a log. A cluster is born where none has.
     pub has_log: bool,
     /// The leader's record of the sender; only a leader sets it.
-    pub of_you: Option<Known>,
+    pub peer_record: Option<PeerRecord>,
 }
 
 /// A coordinator's replica as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct PeerRecord {
     /// Whether it belongs to the group.
     pub is_member: bool,
     /// The log index up to which it once had what is committed.
     pub acknowledged: Option<u64>,
 }
 
-/// The answer to a [`Request`].
+/// The answer to a [`CoordinatorRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Response {
+pub enum CoordinatorResponse {
     /// Reply to `Join`.
     Joined {
         cluster: ClusterId,
         /// The node's id.
         node: NodeId,
     },
-    /// To `Heartbeat`, `ReportJob`, `TellEvents` and changes of schedules and studies: the catalog's index, so that a watcher knows when it lags.
-    Index(u64),
+    /// To `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies: the catalog's index, so that a watcher knows when it lags.
+    MetadataIndex(u64),
     /// To `StartTraining` and `CancelJob`.
-    Job(Box<Job>),
+    Job(Box<TrainingJob>),
     /// To `Activate` and `Rollback`.
-    Activated(Activation),
-    /// To `Place`: the moves that it leads to.
+    Activated(ModelActivation),
+    /// To `ChangePlacement`: the moves that it leads to.
     Moves(Vec<PlannedMove>),
-    /// Reply to `Return`.
-    Outdated {
+    /// Reply to `CheckReplicaLogs`.
+    StaleReplicas {
         /// Replicas whose logs were longer once, and how long. They must not take part again.
         replicas: Vec<(ShardId, ReplicaId, u64)>,
         /// Whether there may be more in a moment: a shard has to have another leader before one of its replicas can be spared.
-        is_open: bool,
+        may_have_more: bool,
     },
-    /// Reply to `Greet`.
-    Greeted(GreetReply),
+    /// Reply to `Handshake`.
+    Handshake(HandshakeResponse),
     /// To `Problems`, the worst first.
-    Problems(Vec<Problem>),
+    Problems(Vec<HealthProblem>),
     /// To `SetSchema`: the revision that has these types.
-    Revision(u64),
+    SchemaRevision(u64),
     /// To `RecordImport`: its number.
-    Import(u32),
+    ImportNumber(u32),
 }
 
 /// A catalog watch: the stream opens with the catalog as it is and goes on with each newer one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Watch {
+pub struct WatchRequest {
     /// The index that the watcher has.
-    pub after: u64,
+    pub after_index: u64,
 }

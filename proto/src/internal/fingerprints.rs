@@ -31,13 +31,13 @@ impl Serialize for Fingerprints {
 
 impl<'de> Deserialize<'de> for Fingerprints {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_bytes(Packed)
+        deserializer.deserialize_bytes(FingerprintsVisitor)
     }
 }
 
-struct Packed;
+struct FingerprintsVisitor;
 
-impl Visitor<'_> for Packed {
+impl Visitor<'_> for FingerprintsVisitor {
     type Value = Fingerprints;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -17,7 +17,7 @@ pub mod shard;
 /// The handler that an envelope is addressed to. The numbers are on the wire: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
-pub enum Service {
+pub enum ServiceId {
     /// Handles [`coordinator::Request`].
     Coordinator = 1,
     /// Handles [`shard::Request`].
@@ -26,16 +26,16 @@ pub enum Service {
     Train = 3,
     /// [`parts::Request`], as a fetch.
     Parts = 4,
-    /// [`coordinator::Watch`], as a fetch: a stream of catalogs.
-    Catalog = 5,
+    /// [`coordinator::WatchRequest`], as a fetch: a stream of catalogs.
+    MetadataWatch = 5,
     /// [`shard::Export`], as a fetch.
     Export = 6,
 }
 
-impl Service {
+impl ServiceId {
     /// The service of a wire number.
-    pub fn from_number(number: u32) -> Option<Service> {
-        use Service::*;
-        [Coordinator, Shard, Train, Parts, Catalog, Export].into_iter().find(|service| *service as u32 == number)
+    pub fn from_number(number: u32) -> Option<ServiceId> {
+        use ServiceId::*;
+        [Coordinator, Shard, Train, Parts, MetadataWatch, Export].into_iter().find(|service| *service as u32 == number)
     }
 }

@@ -2,28 +2,28 @@
 //! that one node serves.
 
 use super::fingerprints::Fingerprints;
-use super::query::Query;
+use super::query::EncodedQuery;
 use bytes::Bytes;
-use docent_types::catalog::Replica;
 use docent_types::codec;
 use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, UserOutcome};
-use docent_types::context::Context;
+use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
-use docent_types::outcomes::Outcomes;
-use docent_types::query::{Among, Feature, ScoredItem};
+use docent_types::metadata::ReplicaPlacement;
+use docent_types::outcomes::OutcomesByGroup;
+use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
+use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
-use docent_types::served::Followed;
 use docent_types::user::{Consent, User};
-use docent_types::{Error, EventId, ItemId, NodeId, Position, ReplicaId, ShardId, TenantId, UserId};
+use docent_types::{Error, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A request to a node about shards that it hosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Request {
+pub enum ShardRequest {
     /// Propose to the user shard's log; leader only.
     WriteUsers { shard: ShardId, command: UserCommand },
     /// Propose to the item shard's log; leader only.
@@ -46,12 +46,12 @@ pub enum Request {
         tenant: TenantId,
         user_id: UserId,
         /// The most [`UserState::opinions`] to return.
-        opinions: u32,
+        max_history_sample: u32,
         /// The model version to make a query for; 0 asks for none.
         version: u64,
         /// The revision of the newest schema that the asker has seen.
-        schema: u64,
-        context: Context,
+        schema_revision: u64,
+        context: RequestContext,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
     ReplicaBlocks { shard: ShardId, tenant: TenantId, user_id: UserId },
@@ -68,19 +68,19 @@ pub enum Request {
         reasons: u32,
     },
     /// The best items of each shard for what is looked for; any replica.
-    Search(Search),
+    Search(SearchRequest),
     /// Looks up items by id; any replica.
-    Read(Read),
+    ReadItems(ItemReadRequest),
     /// Counts the users of one shard who like each item; leader only.
-    Tallies {
+    GetPopularityCounts {
         shard: ShardId,
         /// Virtual workers of items, each with the digest of what the asker has; 0 for nothing. What is the same is left out of the answer.
-        known: Vec<(u16, u64)>,
+        known_digests: Vec<(u16, u64)>,
     },
     /// Reads the applied index of each hosted replica of these shards; a take-down waits on it.
-    Applied { shards: Vec<ShardId> },
+    GetAppliedIndexes { shards: Vec<ShardId> },
     /// Marks the state of every shard that this node leads in its log and pins it, as the input of a training job's attempt.
-    Cut {
+    CreateTrainingSnapshot {
         job: u64,
         /// The attempt; an older one's pins are dropped.
         epoch: u64,
@@ -94,7 +94,7 @@ pub enum Request {
         index: u64,
     },
     /// Reads the shard's restore status; leader only, linearizable.
-    Standing { shard: ShardId },
+    GetRestoreStatus { shard: ShardId },
     /// Reads this replica's log position and leader; any replica.
     ReplicaLog { shard: ShardId },
     /// Makes this replica the shard's only one, because the majority is lost for good.
@@ -103,107 +103,107 @@ pub enum Request {
         /// The replica that an operator chose.
         replica: ReplicaId,
         /// The replica's last log index, as seen by the operator.
-        last: u64,
+        last_index: u64,
     },
     /// Pins replicas at the marks of a cut, or goes on holding them for a newer attempt; any replica.
-    Pin {
+    PinTrainingSnapshot {
         job: u64,
         /// The attempt that reads them.
         epoch: u64,
         /// The marks, one a shard; what the job held elsewhere is dropped.
-        positions: Vec<Position>,
+        positions: Vec<LogPosition>,
         /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
     /// A user's newest `n` stored answers from a time on; leader only, linearizable.
-    Served { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
+    ListStoredRecommendations { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
     /// Counts the outcomes of the answers stored from a time on; leader only.
     Outcomes { shard: ShardId, tenant: TenantId, since_ms: i64 },
     /// Lists a job's pins, whichever attempt made them.
-    Pinned { job: u64 },
+    ListPinnedShards { job: u64 },
     /// Makes a query from a history that is not stored; any replica of the item shard, as it has the version.
-    FoldIn { shard: ShardId, basket: FoldIn },
+    FoldIn { shard: ShardId, basket: FoldInRequest },
     /// Reads what is needed to continue the merge or the erasure of an id; leader only.
     MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
     /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
     Snapshot { shard: ShardId, snapshot_id: u64, step: SnapshotStep },
 }
 
-impl Request {
-    /// The command of an encoded [`Request::WriteUsers`] as the log takes it: its events keep the bytes that the gateway gave them.
+impl ShardRequest {
+    /// The command of an encoded [`ShardRequest::WriteUsers`] as the log takes it: its events keep the bytes that the gateway gave them.
     ///
     /// # Errors
     /// `Corrupt` if `body` is too short.
     pub fn user_command(body: &[u8]) -> Result<Bytes, Error> {
         // The number of the variant and the shard stand before it.
-        codec::after::<(u32, ShardId)>("a write to a user shard", body)
+        codec::encoded_tail::<(u32, ShardId)>("a write to a user shard", body)
     }
 }
 
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Search {
+pub struct SearchRequest {
     pub tenant: TenantId,
-    pub wanted: Wanted,
+    pub source: RetrievalSource,
     /// Number of results per shard.
     pub n: u32,
     /// The shards and what each must not return.
-    pub shards: Vec<ShardFilter>,
-    /// Filter and boosts: an encoded `docent_steering::filter::Selection`, which is also the key that shards cache by.
-    pub selection: Option<Query>,
+    pub shards: Vec<ShardExclusions>,
+    /// Filter and boosts: an encoded `docent_steering::filter::ScanFilter`, which is also the key that shards cache by.
+    pub scan_filter: Option<EncodedQuery>,
 }
 
 /// The retrieval source of a search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Wanted {
+pub enum RetrievalSource {
     /// A model version's best matches for a query.
     Model {
         /// Shards answer with this version or not at all.
         version: u64,
         /// Made by the same version.
-        query: Query,
+        query: EncodedQuery,
     },
     /// The most popular items.
-    Popular(Among),
+    Popular(PopularityScope),
 }
 
 /// A question about some items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Read {
+pub struct ItemReadRequest {
     pub tenant: TenantId,
-    pub what: What,
+    pub kind: ReadKind,
     /// Item ids, grouped by shard.
     pub shards: Vec<(ShardId, Vec<ItemId>)>,
 }
 
 /// The data to read for each item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum What {
+pub enum ReadKind {
     /// The inputs of each item's score for a query.
     Features {
         version: u64,
-        query: Query,
+        query: EncodedQuery,
     },
     Metadata,
     /// The data that a model version stores for them.
-    Kept {
+    Payload {
         version: u64,
         /// Selects the data; encoded by the model family.
-        question: Query,
+        payload_kind: EncodedQuery,
     },
     /// Queries that find what is like each of them.
-    Alike {
+    SimilarItemsQuery {
         version: u64,
     },
-    /// Their [`Traits`]; version 0 has no rows.
-    Traits {
+    /// Their [`RerankFeatures`]; version 0 has no rows.
+    RerankFeatures {
         version: u64,
     },
 }
 
 /// The data by which items are compared with each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Traits {
+pub struct RerankFeatures {
     /// `None` if the version lacks the item, or its family has no rows.
     pub row: Option<Vec<f32>>,
     /// Kept events with the item.
@@ -216,20 +216,20 @@ pub struct ReplicaLog {
     pub replica: ReplicaId,
     pub term: u64,
     /// The last entry of its log.
-    pub last: u64,
+    pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
     /// The last entry that it knows to be committed.
-    pub committed: u64,
+    pub commit_index: u64,
     /// The leader known to this replica.
     pub leader: Option<NodeId>,
     /// The voters according to this replica's log.
-    pub voters: Vec<Replica>,
+    pub voters: Vec<ReplicaPlacement>,
 }
 
 /// A shard and the ids (all of that shard) that it must not return.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardFilter {
+pub struct ShardExclusions {
     pub shard: ShardId,
     /// Items to exclude, sorted by id.
     pub exclude: Vec<ItemId>,
@@ -240,19 +240,19 @@ pub struct ShardFilter {
 /// Every asked shard with its own outcome.
 pub type PerShard<T> = Vec<(ShardId, Result<T, Error>)>;
 
-/// The answer to a [`Request`], of the same name.
+/// The answer to a [`ShardRequest`], of the same name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Response {
+pub enum ShardResponse {
     /// Reply to `WriteUsers`.
     WroteUsers {
         /// The log position of the committed write.
-        position: Position,
+        position: LogPosition,
         outcome: UserOutcome,
     },
     /// Reply to `WriteItems`.
     WroteItems {
         /// The log position of the committed write.
-        position: Position,
+        position: LogPosition,
         outcome: ItemOutcome,
         /// Nodes that may show the shard's items: a take-down waits for them, whatever its gateway's catalog says.
         holders: Vec<NodeId>,
@@ -264,42 +264,42 @@ pub enum Response {
     UserState(UserState),
     ReplicaBlocks(ReplicaBlocks),
     /// To `Explain`: for each candidate its strongest history items and their contributions.
-    Explained(Vec<Vec<(ItemId, f32)>>),
-    /// The answer to [`What::Features`].
-    Features(PerShard<Vec<Vec<Feature>>>),
+    Contributions(Vec<Vec<(ItemId, f32)>>),
+    /// The answer to [`ReadKind::Features`].
+    Features(PerShard<Vec<Vec<FeatureContribution>>>),
     /// Reply to `Search`.
     Hits(PerShard<ShardHits>),
     /// To `Tallies`: what differs, or some of it; the asker asks again until nothing does.
-    Tallies(Vec<TallyPart>),
+    PopularityCounts(Vec<PopularityCountsChunk>),
     /// To `Read` of metadata: `None` where there is no such item.
     Items(PerShard<Vec<Option<ItemState>>>),
     /// To `Read` of what a version keeps: `None` where it does not have the item.
-    Kept(PerShard<Vec<Option<Vec<f32>>>>),
+    Payloads(PerShard<Vec<Option<Vec<f32>>>>),
     /// To `Read` of what is alike: `None` where the version has nothing to look for.
-    Alike(PerShard<Vec<Option<Query>>>),
-    Traits(PerShard<Vec<Traits>>),
-    Applied(PerShard<u64>),
-    /// To `Cut`, `Pin` and `Pinned`: the pinned positions. To `Cut` those of the shards that this node leads alone.
-    Cut(Vec<Position>),
+    SimilarItemsQueries(PerShard<Vec<Option<EncodedQuery>>>),
+    RerankFeatures(PerShard<Vec<RerankFeatures>>),
+    AppliedIndexes(PerShard<u64>),
+    /// To `Cut`, `Pin` and `ListPinnedShards`: the pinned positions. To `Cut` those of the shards that this node leads alone.
+    SnapshotPositions(Vec<LogPosition>),
     Digest(StateDigest),
-    Standing(Standing),
+    RestoreStatus(RestoreStatus),
     ReplicaLog(ReplicaLog),
     /// To `Recover`: the log index from which on the replica is alone.
     Recovered(u64),
-    Served(Vec<Followed>),
-    Outcomes(Outcomes),
+    StoredRecommendations(Vec<RecommendationWithEvents>),
+    Outcomes(OutcomesByGroup),
     /// To `FoldIn`.
-    Folded(PerShard<Folded>),
+    FoldIn(PerShard<FoldInResponse>),
     MergeState(MergeState),
-    /// The answer to [`Request::Snapshot`].
+    /// The answer to [`ShardRequest::Snapshot`].
     MergeActivity(MergeActivity),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TallyPart {
+pub struct PopularityCountsChunk {
     /// The virtual worker of the items.
-    pub worker: u16,
+    pub virtual_worker: u16,
     /// Of `items`; 0 where there are none.
     pub digest: u64,
     /// A list of ids with their `docent_shard::tally::Tally`, by id, as `docent_shard::record` writes it; nothing where there are none.
@@ -319,7 +319,7 @@ pub struct StateDigest {
 
 /// A shard's restore status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum RestoreStatus {
     /// Nothing was ever written.
     Empty,
     /// A restore is under way: of this backup, with this part next.
@@ -332,11 +332,11 @@ pub enum Standing {
 
 /// The end of a shard's state on its way into a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateEnd {
+pub struct BackupTrailer {
     /// The log index that the state is of.
-    pub position: u64,
+    pub log_index: u64,
     /// The newest stamp that a record can have.
-    pub stamp: u64,
+    pub max_sequence: u64,
     /// Of all records sent.
     pub digest: StateDigest,
 }
@@ -361,21 +361,21 @@ pub struct UserState {
     /// If `recommend` is off, `query` and `hidden` are withheld.
     pub consent: Consent,
     /// The query for the requested model version, if it can derive one from the history.
-    pub query: Option<Query>,
+    pub query: Option<EncodedQuery>,
     /// Items that the user's events hide now, by item shard. None where `recommend` is off.
     pub hidden: Vec<(ShardId, Fingerprints)>,
     /// An even sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
-    pub opinions: Vec<(ItemId, bool)>,
+    pub history_sample: Vec<(ItemId, bool)>,
     /// Blocked items, sorted by id: these hold whatever else is allowed.
     pub blocks: Vec<ItemId>,
     /// The applied position that this reflects.
-    pub position: Position,
+    pub position: LogPosition,
     /// The user to query instead. If set, all other fields are those of an unknown user.
     pub merged_into: Option<UserId>,
     /// The query could not be made in time although the user has a history: consent, hidden items and blocks hold all the same.
-    pub is_unsolved: bool,
+    pub has_fold_in_failed: bool,
     /// Keys of the context that had no effect.
-    pub ignored: Vec<String>,
+    pub ignored_context_keys: Vec<String>,
     /// Items that step back, with their impressions since the last positive event.
     pub fatigued: BTreeMap<ItemId, u32>,
 }
@@ -388,11 +388,11 @@ pub struct ShardHits {
     /// Items the shard could have returned before the filter: live, and in the model when scanned.
     pub items: u64,
     /// The replica's applied index.
-    pub applied: u64,
+    pub applied_index: u64,
     /// The replica is more than a second behind its leader.
     pub is_stale: bool,
     /// Attributes that the selection names and no item of the shard has.
-    pub absent: Vec<String>,
+    pub missing_attributes: Vec<String>,
     /// For each other attribute that the selection names, the kinds of values that it has on this shard, as the bits of
     /// `docent_steering::value_kinds::ValueKinds`.
     pub value_kinds: Vec<(String, u8)>,
@@ -424,17 +424,17 @@ pub struct ShardSnapshot {
 
 /// An export of one shard, as a stream of [`ExportPage`]s; leader only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Export {
+pub struct ExportShardRequest {
     pub shard: ShardId,
     pub tenant: TenantId,
-    pub what: ExportWhat,
+    pub kind: ExportKind,
     /// The snapshot to read; `None` for the current state. A follower that holds the snapshot answers too.
     pub snapshot: Option<ShardSnapshot>,
 }
 
 /// The data to export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExportWhat {
+pub enum ExportKind {
     /// Events of a user shard.
     Events {
         /// Of this import alone.
@@ -470,18 +470,18 @@ pub enum ExportPage {
     /// Framed records, in key order.
     State(Vec<u8>),
     /// The last page of a state.
-    StateEnd(StateEnd),
+    BackupTrailer(BackupTrailer),
     Erasures(Vec<ErasureMark>),
 }
 
 /// A basket or an anonymous session, for a model version to read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FoldIn {
+pub struct FoldInRequest {
     pub tenant: TenantId,
     pub version: u64,
     /// Items with the weight of a like (negative for a dislike) and its time in milliseconds since 1970.
-    pub words: Vec<(ItemId, f32, i64)>,
-    pub context: Context,
+    pub signals: Vec<(ItemId, f32, i64)>,
+    pub context: RequestContext,
     /// Items to find reasons for.
     pub candidates: Vec<ItemId>,
     /// Reasons for each candidate.
@@ -490,12 +490,12 @@ pub struct FoldIn {
 
 /// The answer to a [`FoldIn`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Folded {
+pub struct FoldInResponse {
     /// `None` if the version can make nothing of these items.
-    pub query: Option<Query>,
+    pub query: Option<EncodedQuery>,
     /// Keys of the context that had no effect.
-    pub ignored: Vec<String>,
-    /// As [`Response::Explained`].
+    pub ignored_context_keys: Vec<String>,
+    /// As [`ShardResponse::Contributions`].
     pub reasons: Vec<Vec<(ItemId, f32)>>,
 }
 
@@ -508,8 +508,10 @@ mod tests {
     fn a_command_is_cut_out_of_its_request_as_it_would_be_encoded() {
         let (tenant, user_id) = (TenantId::default(), UserId::new("ada").unwrap());
         let command = UserCommand::SetConsent { tenant, user_id, consent: Consent::default() };
-        let request =
-            Request::WriteUsers { shard: ShardId { keyspace: Keyspace::Users, index: 300 }, command: command.clone() };
-        assert_eq!(Request::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));
+        let request = ShardRequest::WriteUsers {
+            shard: ShardId { keyspace: Keyspace::Users, index: 300 },
+            command: command.clone(),
+        };
+        assert_eq!(ShardRequest::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));
     }
 }

@@ -1,15 +1,17 @@
 //! Encodes the identity workload's calls as HTTP requests, and decodes the responses.
 
-use crate::http::{self, NoAnswer};
-use crate::reading;
-use docent_trial::history::{Answer, IdentityCall, IdentityOutcome, Missing, Outcome, UserState};
+use crate::http::{self, HttpFailure};
+use crate::response_decoder;
+use docent_trial::history::{
+    CallOutcome, CallResponse, IdentityCall, IdentityOutcome, RecordedDegradationKind, RecordedUserState,
+};
 use serde_json::{Value, json};
 
 /// The item id used in every event. The main workload must not use it, because its checkers count events per item.
 const EVENT_ITEM: &str = "welcome";
 /// The number of items to request. It covers most of the catalog, so a blocked item would appear if the block were
 /// ignored.
-const ANSWER_ITEMS: u32 = 12;
+const RESPONSE_ITEMS: u32 = 12;
 
 pub(super) struct HttpRequest {
     pub(super) method: &'static str,
@@ -39,14 +41,14 @@ pub(super) fn encode(user: &str, call: &IdentityCall) -> HttpRequest {
         IdentityCall::SetAttribute {} => request("PATCH", user_path, Some(json!({ "attributes": { "mark": "1" } }))),
         IdentityCall::Erase {} => request("DELETE", user_path, None),
         IdentityCall::Recommend {} => {
-            request("POST", "/v1/recommend".to_owned(), Some(json!({ "user_id": user, "n": ANSWER_ITEMS })))
+            request("POST", "/v1/recommend".to_owned(), Some(json!({ "user_id": user, "n": RESPONSE_ITEMS })))
         }
         IdentityCall::ReadUser {} => request("GET", user_path, None),
         IdentityCall::ReadAnswers {} => request("GET", format!("{user_path}/recommendations/history"), None),
     }
 }
 
-pub(super) fn decode(call: &IdentityCall, response: &Result<http::Answer, NoAnswer>) -> IdentityOutcome {
+pub(super) fn decode(call: &IdentityCall, response: &Result<http::HttpResponse, HttpFailure>) -> IdentityOutcome {
     let response = match response {
         Ok(response) => response,
         Err(failure) if failure.is_unsent => return IdentityOutcome::Rejected { message: failure.kind.to_owned() },
@@ -61,8 +63,8 @@ pub(super) fn decode(call: &IdentityCall, response: &Result<http::Answer, NoAnsw
             Some(IdentityOutcome::Absent {})
         }
         (IdentityCall::ReadUser {}, 200) => user_state(body).map(IdentityOutcome::User),
-        (IdentityCall::Recommend {}, 200) => answer(body),
-        (IdentityCall::ReadAnswers {}, 200) => stored_answers(body).map(IdentityOutcome::StoredAnswers),
+        (IdentityCall::Recommend {}, 200) => decode_recommendation(body),
+        (IdentityCall::ReadAnswers {}, 200) => decode_stored_recommendations(body).map(IdentityOutcome::StoredAnswers),
         (_, 200) => Some(IdentityOutcome::Done {}),
         // Merges and erasures take several steps, so any other error may come after the first of them.
         _ => None,
@@ -70,35 +72,35 @@ pub(super) fn decode(call: &IdentityCall, response: &Result<http::Answer, NoAnsw
     outcome.unwrap_or(IdentityOutcome::Unknown { message })
 }
 
-fn event_outcome(response: &http::Answer) -> IdentityOutcome {
-    match reading::event_outcomes(1, response).remove(0) {
-        Outcome::Ok(Answer::Event { outcome, .. }) if outcome.is_kept() => IdentityOutcome::Done {},
-        Outcome::Ok(answer) => IdentityOutcome::Rejected { message: format!("{answer:?}") },
-        Outcome::Rejected(refusal) => IdentityOutcome::Rejected { message: refusal.message },
-        Outcome::Unknown(refusal) => IdentityOutcome::Unknown { message: refusal.message },
+fn event_outcome(response: &http::HttpResponse) -> IdentityOutcome {
+    match response_decoder::decode_event_outcomes(1, response).remove(0) {
+        CallOutcome::Ok(CallResponse::Event { outcome, .. }) if outcome.is_stored() => IdentityOutcome::Done {},
+        CallOutcome::Ok(answer) => IdentityOutcome::Rejected { message: format!("{answer:?}") },
+        CallOutcome::Rejected(refusal) => IdentityOutcome::Rejected { message: refusal.message },
+        CallOutcome::Unknown(refusal) => IdentityOutcome::Unknown { message: refusal.message },
     }
 }
 
-fn user_state(body: &Value) -> Option<UserState> {
-    Some(UserState {
-        consent: reading::consent(&body["consent"])?,
-        blocks: reading::texts(&body["blocks"])?,
+fn user_state(body: &Value) -> Option<RecordedUserState> {
+    Some(RecordedUserState {
+        consent: response_decoder::decode_consent(&body["consent"])?,
+        blocks: response_decoder::decode_strings(&body["blocks"])?,
         merged_into: body["merged_into"].as_str().map(str::to_owned),
-        merged: reading::texts(&body["merged"])?,
+        merged: response_decoder::decode_strings(&body["merged"])?,
     })
 }
 
-fn answer(body: &Value) -> Option<IdentityOutcome> {
-    let listing = reading::listing(body)?;
+fn decode_recommendation(body: &Value) -> Option<IdentityOutcome> {
+    let listing = response_decoder::decode_recommendation(body)?;
     Some(IdentityOutcome::Answer {
         recommendation_id: body["recommendation_id"].as_str()?.to_owned(),
-        is_personal: listing.is_personal(),
-        has_user_state: !listing.misses(Missing::UserState),
+        is_personal: listing.is_personalized(),
+        has_user_state: !listing.has_degradation(RecordedDegradationKind::UserState),
         items: listing.items.into_iter().map(|item| item.id).collect(),
     })
 }
 
-fn stored_answers(body: &Value) -> Option<Vec<String>> {
+fn decode_stored_recommendations(body: &Value) -> Option<Vec<String>> {
     let answers = body["recommendations"].as_array()?;
     answers.iter().map(|answer| answer["recommendation_id"].as_str().map(str::to_owned)).collect()
 }

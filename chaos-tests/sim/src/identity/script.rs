@@ -1,13 +1,13 @@
 //! Generates one person's calls: events under each id, merges with calls that race against them, and later reads.
 
-use crate::chance::Chance;
+use crate::rng::SimRng;
 use crate::workload;
-use docent_trial::history::{ConsentFlag, IdentityCall, SnapshotSource};
+use docent_trial::history::{ConsentFlag, IdentityCall, UserSnapshotSource};
 
 /// The calls of a race start within this many milliseconds, which is about as long as a merge takes.
 const RACE_MS: u64 = 30;
 /// The time after which a gateway has written a response to the recommendation store, in milliseconds.
-const ANSWER_STORED_MS: u64 = 250;
+const RECOMMENDATION_STORE_DELAY_MS: u64 = 250;
 
 /// The sets of merges to choose from. Each merge is a pair of indexes into the person's ids: (visitor, account).
 const MERGE_PATTERNS: &[&[(usize, usize)]] = &[
@@ -28,25 +28,25 @@ const MERGE_PATTERNS: &[&[(usize, usize)]] = &[
     &[(0, 1), (1, 2), (2, 0)],
 ];
 
-pub(super) enum Action {
+pub(super) enum ScriptAction {
     Call { user: String, call: IdentityCall },
-    Snapshot(SnapshotSource),
+    Snapshot(UserSnapshotSource),
 }
 
-pub(super) struct Step {
+pub(super) struct ScriptStep {
     /// The time from the start of the stage.
     pub(super) delay_ms: u64,
-    pub(super) action: Action,
+    pub(super) action: ScriptAction,
 }
 
 /// One person's ids and calls. The steps of a stage run concurrently, and the stages run in order.
 pub(super) struct PersonScript {
     pub(super) ids: Vec<String>,
-    pub(super) stages: Vec<Vec<Step>>,
+    pub(super) stages: Vec<Vec<ScriptStep>>,
 }
 
 struct ScriptBuilder<'a> {
-    chance: &'a mut Chance,
+    rng: &'a mut SimRng,
     ids: Vec<String>,
     /// The events so far, each with the index of the id that sends it.
     events: Vec<(usize, String)>,
@@ -56,11 +56,11 @@ struct ScriptBuilder<'a> {
 
 impl PersonScript {
     /// Generates the script of a person whose ids begin with `name`.
-    pub(super) fn generate(name: &str, chance: &mut Chance) -> PersonScript {
+    pub(super) fn generate(name: &str, chance: &mut SimRng) -> PersonScript {
         let merges = *chance.pick(MERGE_PATTERNS);
         let last_index = merges.iter().map(|(visitor, account)| *visitor.max(account)).max().unwrap_or_default();
         let ids = (0..=last_index).map(|index| format!("{name}-{index}")).collect();
-        let mut builder = ScriptBuilder { chance, ids, events: Vec::new(), next_block: 0 };
+        let mut builder = ScriptBuilder { rng: chance, ids, events: Vec::new(), next_block: 0 };
         let stages = vec![
             builder.first_events(),
             builder.before_merges(),
@@ -74,10 +74,10 @@ impl PersonScript {
 
 impl ScriptBuilder<'_> {
     /// Sends a first event for most ids. One id in five gets none, and stays unknown to the cluster.
-    fn first_events(&mut self) -> Vec<Step> {
+    fn first_events(&mut self) -> Vec<ScriptStep> {
         let mut steps = Vec::new();
         for index in 0..self.ids.len() {
-            if self.chance.percent(80) {
+            if self.rng.with_probability_percent(80) {
                 steps.push(self.new_event(index));
             }
         }
@@ -85,26 +85,26 @@ impl ScriptBuilder<'_> {
     }
 
     /// Stores a recommendation for the first visitor, and sometimes adds a block, an opt-out or an erasure.
-    fn before_merges(&mut self) -> Vec<Step> {
+    fn before_merges(&mut self) -> Vec<ScriptStep> {
         let mut steps = vec![
             self.step(0, IdentityCall::Recommend {}),
-            Step { delay_ms: ANSWER_STORED_MS, ..self.step(0, IdentityCall::ReadAnswers {}) },
+            ScriptStep { delay_ms: RECOMMENDATION_STORE_DELAY_MS, ..self.step(0, IdentityCall::ReadAnswers {}) },
         ];
         let index = self.any_index();
-        if self.chance.percent(40) {
+        if self.rng.with_probability_percent(40) {
             steps.push(self.new_block(index));
         }
-        if self.chance.percent(25) {
+        if self.rng.with_probability_percent(25) {
             steps.push(self.opt_out(index));
         }
-        if self.chance.percent(15) {
-            steps.push(Step { delay_ms: 2 * RACE_MS, ..self.step(index, IdentityCall::Erase {}) });
+        if self.rng.with_probability_percent(15) {
+            steps.push(ScriptStep { delay_ms: 2 * RACE_MS, ..self.step(index, IdentityCall::Erase {}) });
         }
         steps
     }
 
-    fn race(&mut self, merges: &[(usize, usize)]) -> Vec<Step> {
-        let mut steps: Vec<Step> = merges.iter().map(|merge| self.merge(*merge)).collect();
+    fn race(&mut self, merges: &[(usize, usize)]) -> Vec<ScriptStep> {
+        let mut steps: Vec<ScriptStep> = merges.iter().map(|merge| self.merge(*merge)).collect();
         // Merges start early and close together, so that they overlap and the other calls can hit any of their steps.
         for step in &mut steps {
             step.delay_ms /= 3;
@@ -114,48 +114,48 @@ impl ScriptBuilder<'_> {
         for _ in 0..2 {
             steps.push(self.any_call());
         }
-        if self.chance.percent(20) {
+        if self.rng.with_probability_percent(20) {
             let index = self.any_index();
             steps.push(self.step(index, IdentityCall::Erase {}));
         }
-        if self.chance.percent(40) {
+        if self.rng.with_probability_percent(40) {
             steps.push(self.snapshot());
         }
         steps
     }
 
-    fn after_merges(&mut self, merges: &[(usize, usize)]) -> Vec<Step> {
+    fn after_merges(&mut self, merges: &[(usize, usize)]) -> Vec<ScriptStep> {
         let mut steps = vec![self.any_call(), self.any_call()];
-        if self.chance.percent(20) {
-            let merge = *self.chance.pick(merges);
+        if self.rng.with_probability_percent(20) {
+            let merge = *self.rng.pick(merges);
             steps.push(self.merge(merge));
         }
-        if self.chance.percent(25) {
+        if self.rng.with_probability_percent(25) {
             let index = self.any_index();
             steps.push(self.step(index, IdentityCall::Erase {}));
-            if self.chance.percent(40) {
+            if self.rng.with_probability_percent(40) {
                 steps.push(self.snapshot());
             }
         }
         steps
     }
 
-    fn reads(&mut self) -> Vec<Step> {
+    fn reads(&mut self) -> Vec<ScriptStep> {
         let index = self.any_index();
         vec![self.step(0, IdentityCall::Recommend {}), self.step(index, IdentityCall::ReadUser {})]
     }
 
-    fn any_call(&mut self) -> Step {
+    fn any_call(&mut self) -> ScriptStep {
         let index = self.any_index();
-        match self.chance.below(100) {
+        match self.rng.below(100) {
             0..25 => self.opt_out(index),
             25..40 => self.new_block(index),
             40..50 => self.step(index, IdentityCall::Recommend {}),
             50..55 => self.step(0, IdentityCall::ReadAnswers {}),
             55..65 => self.step(index, IdentityCall::ReadUser {}),
             65..85 if !self.events.is_empty() => {
-                let (sender, event_id) = self.chance.pick(&self.events).clone();
-                if self.chance.percent(50) {
+                let (sender, event_id) = self.rng.pick(&self.events).clone();
+                if self.rng.with_probability_percent(50) {
                     self.step(sender, IdentityCall::Event { event_id })
                 } else {
                     self.step(sender, IdentityCall::TakeBack { event_id })
@@ -166,20 +166,20 @@ impl ScriptBuilder<'_> {
     }
 
     fn any_index(&mut self) -> usize {
-        self.chance.below(self.ids.len() as u64) as usize
+        self.rng.below(self.ids.len() as u64) as usize
     }
 
-    fn merge(&mut self, (visitor, account): (usize, usize)) -> Step {
+    fn merge(&mut self, (visitor, account): (usize, usize)) -> ScriptStep {
         self.step(visitor, IdentityCall::Merge { account: self.ids[account].clone() })
     }
 
-    fn new_event(&mut self, index: usize) -> Step {
+    fn new_event(&mut self, index: usize) -> ScriptStep {
         let event_id = format!("{}-event-{}", self.ids[index], self.events.len());
         self.events.push((index, event_id.clone()));
         self.step(index, IdentityCall::Event { event_id })
     }
 
-    fn new_block(&mut self, index: usize) -> Step {
+    fn new_block(&mut self, index: usize) -> ScriptStep {
         let item = workload::item(self.next_block);
         self.next_block += 1;
         self.step(index, IdentityCall::Block { item })
@@ -187,20 +187,20 @@ impl ScriptBuilder<'_> {
 
     /// Opts out of one flag, most often `train`, because the other two make the checkers accept missing events and
     /// stored recommendations.
-    fn opt_out(&mut self, index: usize) -> Step {
+    fn opt_out(&mut self, index: usize) -> ScriptStep {
         let flags = [ConsentFlag::Train, ConsentFlag::Train, ConsentFlag::Recommend, ConsentFlag::Collect];
-        let flag = *self.chance.pick(&flags);
+        let flag = *self.rng.pick(&flags);
         self.step(index, IdentityCall::OptOut { flag })
     }
 
-    fn snapshot(&mut self) -> Step {
-        let source = *self.chance.pick(SnapshotSource::ALL);
+    fn snapshot(&mut self) -> ScriptStep {
+        let source = *self.rng.pick(UserSnapshotSource::ALL);
         // It starts early, because a node takes up to 20 ms to pick it up.
-        Step { delay_ms: self.chance.below(RACE_MS / 3), action: Action::Snapshot(source) }
+        ScriptStep { delay_ms: self.rng.below(RACE_MS / 3), action: ScriptAction::Snapshot(source) }
     }
 
-    fn step(&mut self, index: usize, call: IdentityCall) -> Step {
+    fn step(&mut self, index: usize, call: IdentityCall) -> ScriptStep {
         let user = self.ids[index].clone();
-        Step { delay_ms: self.chance.below(RACE_MS), action: Action::Call { user, call } }
+        ScriptStep { delay_ms: self.rng.below(RACE_MS), action: ScriptAction::Call { user, call } }
     }
 }

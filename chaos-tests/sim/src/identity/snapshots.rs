@@ -1,19 +1,19 @@
 //! Takes a backup or an export through a node's gateway, and extracts the identity workload's users and events. A backup
 //! is restored into empty shards first, so the checkers see what a restored cluster would have.
 
-use crate::audit::Slot;
-use crate::member::Errand;
+use crate::audit::ResultSlot;
+use crate::member::HostTask;
 use docent_gateway::Gateway;
-use docent_gateway::backup::StatePage;
-use docent_gateway::export::ReadAt;
+use docent_gateway::backup::ShardStatePage;
+use docent_gateway::export::ExportReadPoint;
 use docent_gateway::snapshot::UserSnapshot;
 use docent_placement::SlotHasher;
-use docent_shard::{MemView, Tx, UserShard, View, key};
-use docent_trial::history::{Consent, SnapshotSource, StoredEvent, UserState};
-use docent_types::command::{BackupId, RestoreEnd, RestoreOutcome, RestorePart, UserCommand, UserOutcome};
+use docent_shard::{InMemoryView, StateView, Transaction, UserShard, key};
+use docent_trial::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
+use docent_types::command::{BackupId, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::user::User;
-use docent_types::{Error, Keyspace, Kind, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, TenantId, UserId};
 use futures::{FutureExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,9 +21,9 @@ use std::time::Duration;
 
 /// The identity workload's part of a backup or an export.
 #[derive(Clone, Default)]
-pub(super) struct Contents {
-    pub(super) users: BTreeMap<String, UserState>,
-    pub(super) events: Vec<StoredEvent>,
+pub(super) struct SnapshotContents {
+    pub(super) users: BTreeMap<String, RecordedUserState>,
+    pub(super) events: Vec<SnapshotEvent>,
 }
 
 #[derive(Clone)]
@@ -40,13 +40,17 @@ impl From<Error> for SnapshotError {
     }
 }
 
-type SnapshotResult = std::result::Result<Contents, SnapshotError>;
+type SnapshotResult = std::result::Result<SnapshotContents, SnapshotError>;
 
 /// Returns a host task that takes a backup or an export. It leaves `slot` empty if that takes longer than `timeout`.
-pub(super) fn errand(source: SnapshotSource, timeout: Duration, slot: Slot<SnapshotResult>) -> Errand {
+pub(super) fn snapshot_task(
+    source: UserSnapshotSource,
+    timeout: Duration,
+    slot: ResultSlot<SnapshotResult>,
+) -> HostTask {
     Box::new(move |gateway| {
         async move {
-            if let Ok(result) = tokio::time::timeout(timeout, take(&gateway, source)).await {
+            if let Ok(result) = tokio::time::timeout(timeout, take_snapshot(&gateway, source)).await {
                 slot.fill(result);
             }
         }
@@ -54,35 +58,38 @@ pub(super) fn errand(source: SnapshotSource, timeout: Duration, slot: Slot<Snaps
     })
 }
 
-async fn take(gateway: &Gateway, source: SnapshotSource) -> SnapshotResult {
+async fn take_snapshot(gateway: &Gateway, source: UserSnapshotSource) -> SnapshotResult {
     let snapshot = gateway.create_snapshot().await?;
     let contents = match source {
-        SnapshotSource::Backup => backup(gateway, &snapshot).await,
-        SnapshotSource::Export => export(gateway, &snapshot).await,
+        UserSnapshotSource::Backup => backup(gateway, &snapshot).await,
+        UserSnapshotSource::Export => export(gateway, &snapshot).await,
     };
     gateway.release_snapshot(snapshot.id).await?;
     contents
 }
 
 async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
-    let users: Vec<User> = gateway.export_users(ReadAt::Snapshot(snapshot.clone())).await?.try_concat().await?;
+    let users: Vec<User> =
+        gateway.export_users(ExportReadPoint::Snapshot(snapshot.clone())).await?.try_concat().await?;
     let events: Vec<Event> =
-        gateway.export_events(None, ReadAt::Snapshot(snapshot.clone())).await?.try_concat().await?;
-    let mut contents = Contents::default();
+        gateway.export_events(None, ExportReadPoint::Snapshot(snapshot.clone())).await?.try_concat().await?;
+    let mut contents = SnapshotContents::default();
     users.into_iter().for_each(|user| contents.add_user(user));
     events.iter().for_each(|event| contents.add_event(event));
     Ok(contents)
 }
 
 async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
-    let catalog = gateway.placement().await?;
-    let cluster = catalog.cluster.as_ref().ok_or_else(|| Error::new(Kind::Unavailable, "there is no cluster yet"))?;
+    let catalog = gateway.describe_placement().await?;
+    let cluster =
+        catalog.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
     let machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
-    let mut contents = Contents::default();
+    let mut contents = SnapshotContents::default();
     let shards: Vec<ShardId> = catalog.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
     for shard in shards {
-        let pages: Vec<StatePage> = gateway.backup_shard(shard, Some(snapshot.clone())).await?.try_collect().await?;
-        if !matches!(pages.last(), Some(StatePage::End(_))) {
+        let pages: Vec<ShardStatePage> =
+            gateway.backup_shard(shard, Some(snapshot.clone())).await?.try_collect().await?;
+        if !matches!(pages.last(), Some(ShardStatePage::End(_))) {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }
         restore(machine, pages)
@@ -93,47 +100,49 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
 }
 
 /// Applies the commands of a restore to an empty shard.
-fn restore(machine: UserShard, pages: Vec<StatePage>) -> Result<MemView> {
+fn restore(machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMemoryView> {
     let backup = BackupId::default();
-    let mut view = MemView::default();
+    let mut view = InMemoryView::default();
     let mut last_outcome = UserOutcome::Done;
     // An empty first page starts the restore, even for a shard without records.
-    let pages = std::iter::once(StatePage::Records(Vec::new())).chain(pages);
+    let pages = std::iter::once(ShardStatePage::Records(Vec::new())).chain(pages);
     for (seq, page) in (0..).zip(pages) {
         let command = match page {
-            StatePage::Records(records) => UserCommand::Restore(RestorePart { backup, seq, records }),
-            StatePage::End(end) => UserCommand::RestoreDone(RestoreEnd {
+            ShardStatePage::Records(records) => {
+                UserCommand::Restore(RestoreChunk { backup, chunk_number: seq, records })
+            }
+            ShardStatePage::End(end) => UserCommand::RestoreDone(RestoreEnd {
                 backup,
-                seq,
-                stamp: end.stamp,
-                records: end.digest.records,
-                content: end.digest.content,
+                chunk_count: seq,
+                max_sequence: end.max_sequence,
+                record_count: end.digest.records,
+                content_digest: end.digest.content,
             }),
         };
-        let mut tx = Tx::new(&view);
+        let mut tx = Transaction::new(&view);
         (last_outcome, _) = machine.apply(&mut tx, seq + 1, command)?;
         let batch = tx.into_batch();
         view.commit(batch);
-        if !matches!(last_outcome, UserOutcome::Restore(RestoreOutcome::Next(_))) {
+        if !matches!(last_outcome, UserOutcome::Restore(RestoreOutcome::NextChunk(_))) {
             break;
         }
     }
     match last_outcome {
-        UserOutcome::Restore(RestoreOutcome::Whole) => Ok(view),
-        outcome => Err(Error::new(Kind::Corrupt, format!("the restore ended with {outcome:?}"))),
+        UserOutcome::Restore(RestoreOutcome::Complete) => Ok(view),
+        outcome => Err(Error::new(ErrorKind::Corrupt, format!("the restore ended with {outcome:?}"))),
     }
 }
 
-impl Contents {
-    fn add_shard(&mut self, machine: UserShard, view: &MemView) -> Result<()> {
+impl SnapshotContents {
+    fn add_shard(&mut self, machine: UserShard, view: &InMemoryView) -> Result<()> {
         // Event keys are scanned too, so that events without a user record are not overlooked.
         let mut user_ids = BTreeSet::new();
         view.scan(b"", None, &mut |record_key, _| {
-            if let Some(parts) = key::parts(record_key)
-                && matches!(parts.kind, key::Kind::User | key::Kind::Event)
+            if let Some(parts) = key::parse(record_key)
+                && matches!(parts.kind, key::RecordKind::User | key::RecordKind::Event)
             {
-                let (user_id, _) = key::split_id(parts.rest)?;
-                if super::owns(&user_id) {
+                let (user_id, _) = key::split_id(parts.suffix)?;
+                if super::is_identity_user(&user_id) {
                     user_ids.insert(UserId::new(&user_id)?);
                 }
             }
@@ -152,12 +161,12 @@ impl Contents {
     }
 
     fn add_user(&mut self, user: User) {
-        if !super::owns(user.user_id.as_str()) {
+        if !super::is_identity_user(user.user_id.as_str()) {
             return;
         }
         let docent_types::user::Consent { collect, recommend, train } = user.consent;
-        let state = UserState {
-            consent: Consent { collect, recommend, train },
+        let state = RecordedUserState {
+            consent: RecordedConsent { collect, recommend, train },
             blocks: user.blocks.iter().map(ToString::to_string).collect(),
             merged_into: user.merged_into.as_ref().map(ToString::to_string),
             merged: user.merged.iter().map(ToString::to_string).collect(),
@@ -166,9 +175,9 @@ impl Contents {
     }
 
     fn add_event(&mut self, event: &Event) {
-        if super::owns(event.user_id.as_str()) {
+        if super::is_identity_user(event.user_id.as_str()) {
             let sent_as = event.session_id.as_deref().unwrap_or_default().to_owned();
-            self.events.push(StoredEvent { sent_as, user: event.user_id.to_string() });
+            self.events.push(SnapshotEvent { sent_as, user: event.user_id.to_string() });
         }
     }
 }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use docent_sim::batch::{batch, one, twice};
+use docent_sim::batch::{check_determinism, run_batch, run_seed};
 use std::path::Path;
 
 fn program() -> &'static Path {
@@ -17,15 +17,15 @@ fn passes(seeds: &[u64]) {
         said.push_str(line);
         said.push('\n');
     };
-    let summary = batch(program(), seeds, 2, &say).unwrap();
+    let summary = run_batch(program(), seeds, 2, &say).unwrap();
     assert!(summary.is_pass(), "{}", said.lock().unwrap());
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
-    let report = twice(program(), 7).unwrap();
+    let report = check_determinism(program(), 7).unwrap();
     assert!(report.trace_lines > 10_000, "{} lines are too few to compare", report.trace_lines);
-    assert_ne!(one(program(), 15, None).unwrap().trace, report.trace);
+    assert_ne!(run_seed(program(), 15, None).unwrap().trace, report.trace);
 }
 
 #[test]

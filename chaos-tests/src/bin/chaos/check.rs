@@ -1,15 +1,15 @@
 //! `docent-chaos check`: runs the checkers on a recorded history from any source.
 
-use crate::{Ending, Output, refuse, tell};
+use crate::{CommandVerdict, OutputFormat, output, usage_error};
 use anyhow::{Context, Result};
 use docent_chaos::{run, scenarios};
-use docent_trial::{History, Scenario};
+use docent_trial::{ChaosScenario, History};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct CheckArgs {
     /// History file to check, in JSON Lines format
     #[arg(long, value_name = "FILE")]
     history: PathBuf,
@@ -22,31 +22,31 @@ pub(crate) struct Args {
     report: Option<PathBuf>,
 }
 
-pub(crate) fn check(args: &Args, output: Output) -> Result<Ending> {
-    let history = read(&args.history).map_err(refuse)?;
+pub(crate) fn check(args: &CheckArgs, output: OutputFormat) -> Result<CommandVerdict> {
+    let history = read_history(&args.history).map_err(usage_error)?;
     let scenario = match &args.scenario {
-        Some(name) => scenarios::find(name).map_err(refuse)?,
-        None => named_by(&history)?,
+        Some(name) => scenarios::find(name).map_err(usage_error)?,
+        None => scenario_for_history(&history)?,
     };
-    let trial = run::judged(&scenario, history);
-    tell::trial(&trial, output)?;
+    let trial = run::check_recorded_run(&scenario, history);
+    output::print_run(&trial, output)?;
     if let Some(path) = &args.report {
-        tell::report(&trial, path)?;
+        output::write_report(&trial, path)?;
     }
-    Ok(if trial.is_passed { Ending::Passed } else { Ending::Failed })
+    Ok(if trial.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
 }
 
 /// Reads a history from a file.
-pub(crate) fn read(path: &Path) -> Result<History> {
+pub(crate) fn read_history(path: &Path) -> Result<History> {
     let file = File::open(path).with_context(|| format!("cannot read the history {}", path.display()))?;
     History::read(BufReader::new(file)).with_context(|| path.display().to_string())
 }
 
 /// Returns the scenario named in a history's header. If it is unknown, returns one that runs every checker.
-pub(crate) fn named_by(history: &History) -> Result<Scenario> {
+pub(crate) fn scenario_for_history(history: &History) -> Result<ChaosScenario> {
     if let Ok(scenario) = scenarios::find(&history.header.scenario) {
         return Ok(scenario);
     }
     eprintln!("scenario {} is not known here: every judge is asked, with its defaults", history.header.scenario);
-    Ok(Scenario::from_toml("name = \"unknown\"\nshows = \"what was recorded\"\n")?)
+    Ok(ChaosScenario::from_toml("name = \"unknown\"\nshows = \"what was recorded\"\n")?)
 }

@@ -4,10 +4,10 @@
 
 mod check;
 mod list;
+mod output;
 mod run;
 mod sim;
 mod suite;
-mod tell;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use std::process::ExitCode;
@@ -16,21 +16,21 @@ const EXIT_CODES: &str = "Exit codes: 0 everything passed; 1 a judge found somet
 2 wrong usage, a wrong file, or refused; 3 it could not be carried out; 4 this machine does not allow it.";
 
 /// The exit code for a run that this machine does not support.
-const NOT_HERE: u8 = 4;
+const EXIT_UNSUPPORTED: u8 = 4;
 
 /// Injects faults into a Docent cluster and reports which guarantees held.
 #[derive(Debug, Parser)]
 #[command(name = "docent-chaos", version, after_help = EXIT_CODES)]
-struct Args {
+struct ChaosArgs {
     #[command(subcommand)]
-    command: Command,
+    command: ChaosCommand,
     /// Output format
-    #[arg(long, global = true, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
+enum OutputFormat {
     /// Human-readable text
     Text,
     /// One JSON document on stdout; everything else on stderr
@@ -38,71 +38,71 @@ enum Output {
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum ChaosCommand {
     /// List every planned scenario and whether it is implemented
     List,
     /// Run a scenario on a new local cluster, in the simulation, or on your own cluster
-    Run(run::Args),
+    Run(run::RunArgs),
     /// Run the checkers on a recorded history
-    Check(check::Args),
+    Check(check::CheckArgs),
     /// Repeat a recorded run with the same seed and the same faults at the same times
     Replay(run::ReplayArgs),
     /// Run many simulation seeds, then every local scenario once
-    Suite(suite::Args),
+    Suite(suite::SuiteArgs),
 }
 
 /// The verdict of a command that ran to completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum CommandVerdict {
     Passed,
     Failed,
 }
 
 /// The error for invalid arguments, an invalid file or a rejected request. Nothing was changed.
 #[derive(Debug)]
-struct Refused(anyhow::Error);
+struct UsageError(anyhow::Error);
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for UsageError {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(to, "{:#}", self.0)
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for UsageError {}
 
 /// The error for a run that needs something this machine lacks, such as root.
 #[derive(Debug)]
-struct NotHere(String);
+struct UnsupportedHostError(String);
 
-impl std::fmt::Display for NotHere {
+impl std::fmt::Display for UnsupportedHostError {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(to, "this machine does not allow it: {}", self.0)
     }
 }
 
-impl std::error::Error for NotHere {}
+impl std::error::Error for UnsupportedHostError {}
 
-fn refuse<E: Into<anyhow::Error>>(error: E) -> anyhow::Error {
-    anyhow::Error::new(Refused(error.into()))
+fn usage_error<E: Into<anyhow::Error>>(error: E) -> anyhow::Error {
+    anyhow::Error::new(UsageError(error.into()))
 }
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = ChaosArgs::parse();
     let ending = match args.command {
-        Command::List => list::list(args.output),
-        Command::Run(run) => run::run(&run, args.output),
-        Command::Check(check) => check::check(&check, args.output),
-        Command::Replay(replay) => run::replay(&replay, args.output),
-        Command::Suite(suite) => suite::suite(&suite, args.output),
+        ChaosCommand::List => list::list(args.output),
+        ChaosCommand::Run(run) => run::run(&run, args.output),
+        ChaosCommand::Check(check) => check::check(&check, args.output),
+        ChaosCommand::Replay(replay) => run::replay(&replay, args.output),
+        ChaosCommand::Suite(suite) => suite::suite(&suite, args.output),
     };
     match ending {
-        Ok(Ending::Passed) => ExitCode::SUCCESS,
-        Ok(Ending::Failed) => ExitCode::from(1),
+        Ok(CommandVerdict::Passed) => ExitCode::SUCCESS,
+        Ok(CommandVerdict::Failed) => ExitCode::from(1),
         Err(error) => {
             eprintln!("docent-chaos: {error:#}");
             ExitCode::from(match error {
-                error if error.is::<Refused>() => 2,
-                error if error.is::<NotHere>() => NOT_HERE,
+                error if error.is::<UsageError>() => 2,
+                error if error.is::<UnsupportedHostError>() => EXIT_UNSUPPORTED,
                 _ => 3,
             })
         }

@@ -1,16 +1,16 @@
 //! `docent-chaos run` and `docent-chaos replay`: run one scenario on a local, simulated or existing cluster.
 
-use crate::check::{named_by, read};
-use crate::{Ending, NotHere, Output, refuse, sim, tell};
+use crate::check::{read_history, scenario_for_history};
+use crate::{CommandVerdict, OutputFormat, UnsupportedHostError, output, sim, usage_error};
 use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
-use docent_chaos::drill::Drill;
-use docent_chaos::drill::file::Cluster;
-use docent_chaos::lab::world::LabWorld;
-use docent_chaos::run::stage::{Stage, tails};
-use docent_chaos::run::{self, Options, Trial};
+use docent_chaos::drill::DrillBackend;
+use docent_chaos::drill::cluster_file::ClusterFile;
+use docent_chaos::run::process_backend::{ProcessBackend, log_tails};
+use docent_chaos::run::{self, ChaosRun, RunOptions};
+use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::{drill, scenarios};
-use docent_trial::{Kind, Scenario, Schedule, Target, World, WorldKind};
+use docent_trial::{BackendKind, ChaosScenario, FaultBackend, FaultKind, FaultSchedule, FaultTarget};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct RunArgs {
     /// Scenario to run: a name from `docent-chaos list`, or a file
     #[arg(long, value_name = "NAME|FILE")]
     scenario: String,
     #[command(flatten)]
-    place: Place,
+    place: BackendFlags,
     /// Seed for all random choices: the workload, the fault targets and any randomly generated faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -41,19 +41,19 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    place: BackendFlags,
 }
 
 /// One run of a scenario.
-struct Once<'a> {
-    scenario: &'a Scenario,
+struct RunInvocation<'a> {
+    scenario: &'a ChaosScenario,
     seed: u64,
-    place: &'a Place,
+    flags: &'a BackendFlags,
     history: Option<&'a Path>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Where {
+enum BackendChoice {
     /// A new cluster that is started on this machine for the run
     Lab,
     /// A simulated cluster whose topology, clients and random choices are determined by the seed
@@ -63,10 +63,10 @@ enum Where {
 }
 
 #[derive(Debug, clap::Args)]
-struct Place {
+struct BackendFlags {
     /// Environment to run in [default: lab, or cluster if --cluster is given]
     #[arg(long, value_enum)]
-    world: Option<Where>,
+    world: Option<BackendChoice>,
     /// File that lists the members of the target cluster and how to reach them (see docs/drills.md)
     #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
@@ -84,134 +84,145 @@ struct Place {
     keep: bool,
 }
 
-pub(crate) fn run(args: &Args, output: Output) -> Result<Ending> {
-    let scenario = scenarios::find(&args.scenario).map_err(refuse)?;
-    let once = Once { scenario: &scenario, seed: args.seed, place: &args.place, history: args.history.as_deref() };
-    once.carry_out(output)
+pub(crate) fn run(args: &RunArgs, output: OutputFormat) -> Result<CommandVerdict> {
+    let scenario = scenarios::find(&args.scenario).map_err(usage_error)?;
+    let once =
+        RunInvocation { scenario: &scenario, seed: args.seed, flags: &args.place, history: args.history.as_deref() };
+    once.execute(output)
 }
 
-pub(crate) fn replay(args: &ReplayArgs, output: Output) -> Result<Ending> {
-    let history = read(&args.history).map_err(refuse)?;
+pub(crate) fn replay(args: &ReplayArgs, output: OutputFormat) -> Result<CommandVerdict> {
+    let history = read_history(&args.history).map_err(usage_error)?;
     let header = &history.header;
-    if header.world == WorldKind::Sim {
-        return Err(refuse(anyhow!("this history is of the simulation: run `docent-sim run --seed {}`", header.seed)));
+    if header.world == BackendKind::Sim {
+        return Err(usage_error(anyhow!(
+            "this history is of the simulation: run `docent-sim run --seed {}`",
+            header.seed
+        )));
     }
-    let schedule: Schedule = header.schedule.parse().context("the history's schedule").map_err(refuse)?;
-    let scenario = Scenario { steps: schedule.steps, space: None, ..named_by(&history)? };
-    Once { scenario: &scenario, seed: header.seed, place: &args.place, history: args.to.as_deref() }.carry_out(output)
+    let schedule: FaultSchedule = header.schedule.parse().context("the history's schedule").map_err(usage_error)?;
+    let scenario = ChaosScenario { steps: schedule.steps, space: None, ..scenario_for_history(&history)? };
+    RunInvocation { scenario: &scenario, seed: header.seed, flags: &args.place, history: args.to.as_deref() }
+        .execute(output)
 }
 
-impl Once<'_> {
-    fn carry_out(&self, output: Output) -> Result<Ending> {
-        let place = self.place;
-        let default = if place.cluster.is_some() { Where::Cluster } else { Where::Lab };
+impl RunInvocation<'_> {
+    fn execute(&self, output: OutputFormat) -> Result<CommandVerdict> {
+        let place = self.flags;
+        let default = if place.cluster.is_some() { BackendChoice::Cluster } else { BackendChoice::Lab };
         let trial = match (place.world.unwrap_or(default), &place.cluster) {
-            (Where::Cluster, Some(file)) => self.on_cluster(file)?,
-            (Where::Cluster, None) => {
-                return Err(refuse(anyhow!(
+            (BackendChoice::Cluster, Some(file)) => self.run_on_cluster(file)?,
+            (BackendChoice::Cluster, None) => {
+                return Err(usage_error(anyhow!(
                     "--world cluster needs --cluster FILE: which cluster, and how its members are reached"
                 )));
             }
-            (Where::Lab | Where::Sim, Some(_)) => {
-                return Err(refuse(anyhow!("--cluster names a cluster, and --world lab or sim makes one: choose")));
+            (BackendChoice::Lab | BackendChoice::Sim, Some(_)) => {
+                return Err(usage_error(anyhow!(
+                    "--cluster names a cluster, and --world lab or sim makes one: choose"
+                )));
             }
-            (Where::Lab, None) => self.in_lab()?,
-            (Where::Sim, None) => self.in_sim()?,
+            (BackendChoice::Lab, None) => self.run_locally()?,
+            (BackendChoice::Sim, None) => self.run_in_simulation()?,
         };
-        let Some(trial) = trial else { return Ok(Ending::Passed) };
-        tell::trial(&trial, output)?;
+        let Some(trial) = trial else { return Ok(CommandVerdict::Passed) };
+        output::print_run(&trial, output)?;
         if let Some(path) = &place.report {
-            tell::report(&trial, path)?;
+            output::write_report(&trial, path)?;
             eprintln!("the report is {}", path.display());
         }
-        Ok(if trial.is_passed { Ending::Passed } else { Ending::Failed })
+        Ok(if trial.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
     }
 
     /// Runs the scenario on a new local cluster. Returns `None` for a dry run.
-    fn in_lab(&self) -> Result<Option<Trial>> {
-        let Once { scenario, seed, place, history } = *self;
-        is_for(scenario, WorldKind::Lab)?;
-        let schedule = scenario.schedule(seed).map_err(refuse)?;
-        announce(scenario, &schedule);
+    fn run_locally(&self) -> Result<Option<ChaosRun>> {
+        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        ensure_backend_supported(scenario, BackendKind::Local)?;
+        let schedule = scenario.schedule(seed).map_err(usage_error)?;
+        print_plan(scenario, &schedule);
         if place.dry_run {
             return Ok(None);
         }
-        let is_cancelled = listen()?;
-        let mut world = LabWorld::for_needs(&scenario.cluster)?;
-        let lacks = lacks(&world, scenario, &schedule);
+        let is_cancelled = install_signal_handlers()?;
+        let mut world = LocalBackend::for_requirements(&scenario.cluster)?;
+        let lacks = unsupported_faults(&world, scenario, &schedule);
         if !lacks.is_empty() {
-            return Err(NotHere(lacks.join("; ")).into());
+            return Err(UnsupportedHostError(lacks.join("; ")).into());
         }
-        let options = Options { seed, history, prefix: "", is_cancelled: &is_cancelled, is_loud: true };
+        let options = RunOptions { seed, history, prefix: "", is_cancelled: &is_cancelled, is_verbose: true };
         match run::run(&mut world, scenario, &options) {
             Ok(trial) => Ok(Some(trial)),
             Err(error) => {
-                eprintln!("{}", tails(&world, 20));
+                eprintln!("{}", log_tails(&world, 20));
                 Err(error)
             }
         }
     }
 
-    fn in_sim(&self) -> Result<Option<Trial>> {
-        let Once { scenario, seed, place, history } = *self;
-        is_for(scenario, WorldKind::Sim)?;
-        let schedule = scenario.schedule(seed).map_err(refuse)?;
-        announce(scenario, &schedule);
+    fn run_in_simulation(&self) -> Result<Option<ChaosRun>> {
+        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        ensure_backend_supported(scenario, BackendKind::Sim)?;
+        let schedule = scenario.schedule(seed).map_err(usage_error)?;
+        print_plan(scenario, &schedule);
         if place.dry_run {
             return Ok(None);
         }
-        sim::one(scenario, seed, history).map(Some)
+        sim::run_scenario(scenario, seed, history).map(Some)
     }
 
-    fn on_cluster(&self, file: &Path) -> Result<Option<Trial>> {
-        let Once { scenario, seed, place, history } = *self;
-        is_for(scenario, WorldKind::Drill)?;
-        let cluster = Cluster::read(file).map_err(refuse)?;
-        let schedule = scenario.schedule(seed).map_err(refuse)?;
-        let mut drill = Drill::of(&cluster)?;
-        let lacks = lacks(&drill, scenario, &schedule);
+    fn run_on_cluster(&self, file: &Path) -> Result<Option<ChaosRun>> {
+        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        ensure_backend_supported(scenario, BackendKind::Drill)?;
+        let cluster = ClusterFile::read(file).map_err(usage_error)?;
+        let schedule = scenario.schedule(seed).map_err(usage_error)?;
+        let mut drill = DrillBackend::connect(&cluster)?;
+        let lacks = unsupported_faults(&drill, scenario, &schedule);
         if !lacks.is_empty() {
-            return Err(refuse(anyhow!(
+            return Err(usage_error(anyhow!(
                 "scenario {} cannot be done to this cluster: {}",
                 scenario.name,
                 lacks.join("; ")
             )));
         }
-        run::suits(scenario, &drill.view()?).map_err(refuse)?;
-        announce(scenario, &schedule);
-        aim(&mut drill, &schedule);
+        run::check_cluster_size(scenario, &drill.topology()?).map_err(usage_error)?;
+        print_plan(scenario, &schedule);
+        print_resolved_targets(&mut drill, &schedule);
         if place.dry_run {
             return Ok(None);
         }
         if !place.yes_break_this_cluster {
-            return Err(refuse(anyhow!(
+            return Err(usage_error(anyhow!(
                 "this breaks the cluster of {} on purpose; say --yes-break-this-cluster",
                 file.display()
             )));
         }
-        let is_cancelled = listen()?;
+        let is_cancelled = install_signal_handlers()?;
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let prefix = format!("drill-{:x}-", since.as_secs());
-        let options = Options { seed, history, prefix: &prefix, is_cancelled: &is_cancelled, is_loud: true };
+        let options = RunOptions { seed, history, prefix: &prefix, is_cancelled: &is_cancelled, is_verbose: true };
         let trial = run::run(&mut drill, scenario, &options);
         match place.keep {
             true => eprintln!("users and items that begin with {prefix} stay in the cluster"),
-            false => eprintln!("{}", drill::sweep(&drill.gateways(), &scenario.workload, &prefix)),
+            false => eprintln!("{}", drill::delete_drill_data(&drill.gateways(), &scenario.workload, &prefix)),
         }
         trial.map(Some)
     }
 }
 
-fn is_for(scenario: &Scenario, world: WorldKind) -> Result<()> {
+fn ensure_backend_supported(scenario: &ChaosScenario, world: BackendKind) -> Result<()> {
     if scenario.worlds.contains(&world) {
         return Ok(());
     }
     let worlds: Vec<&str> = scenario.worlds.iter().map(|world| world.name()).collect();
-    Err(refuse(anyhow!("scenario {} does not run in the {world}; it runs in: {}", scenario.name, worlds.join(", "))))
+    Err(usage_error(anyhow!(
+        "scenario {} does not run in the {world}; it runs in: {}",
+        scenario.name,
+        worlds.join(", ")
+    )))
 }
 
-fn announce(scenario: &Scenario, schedule: &Schedule) {
-    let Scenario { name, shows, phases, workload, .. } = scenario;
+fn print_plan(scenario: &ChaosScenario, schedule: &FaultSchedule) {
+    let ChaosScenario { name, shows, phases, workload, .. } = scenario;
     eprintln!("{name}: {shows}");
     eprintln!(
         "  {:.0} writes and {:.0} reads a second; {:.1} s of load, {:.1} s of chaos, then healing and at most {:.1} s to come back",
@@ -225,20 +236,20 @@ fn announce(scenario: &Scenario, schedule: &Schedule) {
 }
 
 /// Lists the required faults that the backend cannot inject, with reasons. Optional faults are ignored.
-fn lacks(world: &impl World, scenario: &Scenario, schedule: &Schedule) -> Vec<String> {
-    let planned: BTreeSet<Kind> = schedule.steps.iter().map(|step| step.fault.kind()).collect();
+fn unsupported_faults(world: &impl FaultBackend, scenario: &ChaosScenario, schedule: &FaultSchedule) -> Vec<String> {
+    let planned: BTreeSet<FaultKind> = schedule.steps.iter().map(|step| step.fault.kind()).collect();
     let needed =
         planned.into_iter().filter(|kind| scenario.space.is_none() || scenario.expect.faults.contains_key(kind));
-    needed.filter_map(|kind| world.can(kind).err().map(|why| format!("{kind}: {why}"))).collect()
+    needed.filter_map(|kind| world.check_support(kind).err().map(|why| format!("{kind}: {why}"))).collect()
 }
 
 /// Prints the members that each role-based target resolves to now.
-fn aim(drill: &mut Drill, schedule: &Schedule) {
-    let scene = drill.scene();
+fn print_resolved_targets(drill: &mut DrillBackend, schedule: &FaultSchedule) {
+    let scene = drill.cluster_roles();
     for step in &schedule.steps {
-        if let Some(target) = step.fault.target().filter(|target| !matches!(target, Target::Member(_))) {
+        if let Some(target) = step.fault.target().filter(|target| !matches!(target, FaultTarget::Member(_))) {
             let hit: Vec<String> =
-                target.resolve(&scene, schedule.seed_of(step)).iter().map(ToString::to_string).collect();
+                target.resolve(&scene, schedule.seed_for_step(step)).iter().map(ToString::to_string).collect();
             let who = if hit.is_empty() { "nobody".to_owned() } else { hit.join(", ") };
             eprintln!("  {target} is now {who}");
         }
@@ -247,7 +258,7 @@ fn aim(drill: &mut Drill, schedule: &Schedule) {
 
 /// Installs signal handlers and returns the cancellation flag. The first Ctrl-C stops the run cleanly and heals all
 /// faults. The second exits immediately.
-fn listen() -> Result<Arc<AtomicBool>> {
+fn install_signal_handlers() -> Result<Arc<AtomicBool>> {
     let is_cancelled = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
         signal_hook::flag::register_conditional_shutdown(signal, 130, is_cancelled.clone())?;

@@ -1,16 +1,16 @@
 //! Invokes the simulator, `docent-sim`, to run a batch of seeds or a single scenario.
 
-use crate::check::read;
+use crate::check::read_history;
 use anyhow::{Context, Result, bail};
-use docent_chaos::run::{self, Trial};
-use docent_trial::Scenario;
-use docent_trial::scenario::Expect;
+use docent_chaos::run::{self, ChaosRun};
+use docent_trial::ChaosScenario;
+use docent_trial::scenario::Expectations;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Finds `docent-sim` next to this executable.
-pub(crate) fn program() -> Result<PathBuf> {
+pub(crate) fn sim_binary() -> Result<PathBuf> {
     let path = std::env::current_exe()?.with_file_name("docent-sim");
     if path.is_file() {
         return Ok(path);
@@ -20,7 +20,7 @@ pub(crate) fn program() -> Result<PathBuf> {
 
 /// The summary that a batch prints as its last line.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Batch {
+pub(crate) struct SimBatchSummary {
     pub(crate) seeds: usize,
     pub(crate) failed: Vec<u64>,
     pub(crate) vacuous: Vec<String>,
@@ -30,7 +30,7 @@ pub(crate) struct Batch {
 
 /// Builds the command that runs seeds 1 to `seeds`, plus the previously failing seeds listed in `regressions`.
 pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>) -> Result<Command> {
-    let mut command = Command::new(program()?);
+    let mut command = Command::new(sim_binary()?);
     command.args(["batch", "--seeds", &format!("1..{seeds}"), "--jobs", &jobs.to_string(), "--json"]);
     if let Some(path) = regressions {
         command.arg("--regressions").arg(path);
@@ -40,19 +40,19 @@ pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>)
 
 /// Runs a scenario in the simulation. The clients use the simulation's own mix of calls, at roughly the scenario's
 /// rate.
-pub(crate) fn one(scenario: &Scenario, seed: u64, history: Option<&Path>) -> Result<Trial> {
+pub(crate) fn run_scenario(scenario: &ChaosScenario, seed: u64, history: Option<&Path>) -> Result<ChaosRun> {
     let dir = tempfile::tempdir()?;
     let (file, own) = (dir.path().join("scenario.json"), dir.path().join("history.jsonl"));
     let history = history.unwrap_or(&own);
     std::fs::write(&file, serde_json::to_vec(scenario)?)?;
-    let mut command = Command::new(program()?);
+    let mut command = Command::new(sim_binary()?);
     command.args(["run", "--seed", &seed.to_string(), "--scenario"]).arg(&file).arg("--history").arg(history);
     let output = command.stdin(Stdio::null()).output()?;
     let said = String::from_utf8_lossy(&output.stderr);
     let recorded =
-        read(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, said.trim()))?;
+        read_history(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, said.trim()))?;
     // The simulation does not record when a crashed gateway has recovered, so failed queries are checked only on local
     // clusters.
-    let expect = Expect { queries_fail_max: u64::MAX, ..scenario.expect.clone() };
-    Ok(run::judged(&Scenario { expect, ..scenario.clone() }, recorded))
+    let expect = Expectations { queries_fail_max: u64::MAX, ..scenario.expect.clone() };
+    Ok(run::check_recorded_run(&ChaosScenario { expect, ..scenario.clone() }, recorded))
 }

@@ -2,13 +2,13 @@
 //! chaos-smoke` use it.
 
 use crate::list;
-use crate::sim::{self, Batch};
-use crate::{Ending, NOT_HERE, Output};
+use crate::sim::{self, SimBatchSummary};
+use crate::{CommandVerdict, EXIT_UNSUPPORTED, OutputFormat};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use docent_chaos::scenarios;
-use docent_trial::WorldKind;
-use docent_trial::matrix::State;
+use docent_trial::BackendKind;
+use docent_trial::matrix::ImplementationState;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::fs::File;
@@ -18,14 +18,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The local scenarios of the smoke profile, one for each of the layers that changes break most often.
-const SMOKE: &[&str] = &["leader-loss", "partition-symmetric", "second-thoughts", "whole-cluster-kill"];
+const SMOKE_SCENARIOS: &[&str] = &["leader-loss", "partition-symmetric", "second-thoughts", "whole-cluster-kill"];
 /// A local scenario that runs for longer than this is considered hung.
-const HANGS_AFTER: Duration = Duration::from_secs(300);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between checks of whether a child process has exited.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Profile {
+enum SuiteProfile {
     /// 200 seeds and every local scenario
     Full,
     /// A dozen seeds and a few short scenarios
@@ -33,10 +33,10 @@ enum Profile {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SuiteArgs {
     /// Size of the suite
-    #[arg(long, value_enum, default_value_t = Profile::Full)]
-    profile: Profile,
+    #[arg(long, value_enum, default_value_t = SuiteProfile::Full)]
+    profile: SuiteProfile,
     /// Number of simulation seeds [default: 200, or 12 for the smoke profile]
     #[arg(long)]
     seeds: Option<u64>,
@@ -62,7 +62,7 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum SuiteVerdict {
     Passed,
     Failed,
     /// This machine does not support the scenario.
@@ -73,109 +73,110 @@ enum Verdict {
 
 /// One row of the results table.
 #[derive(Debug, Serialize)]
-struct Row {
+struct SuiteRow {
     scenario: String,
-    world: WorldKind,
-    verdict: Verdict,
+    world: BackendKind,
+    verdict: SuiteVerdict,
     seconds: f64,
     seen: String,
 }
 
-pub(crate) fn suite(args: &Args, output: Output) -> Result<Ending> {
+pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVerdict> {
     let start = Instant::now();
     let limit = Duration::from_secs(args.time_limit);
     std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot make {}", args.dir.display()))?;
-    let mut rows = vec![simulated(args, limit)];
-    tell(&rows[0]);
-    for name in wanted(args)? {
+    let mut rows = vec![run_simulations(args, limit)];
+    print_row(&rows[0]);
+    for name in selected_scenarios(args)? {
         let left = limit.saturating_sub(start.elapsed());
-        let row = if left.is_zero() { not_run(&name) } else { in_lab(&name, args, left) };
-        tell(&row);
+        let row = if left.is_zero() { not_run_row(&name) } else { run_local_scenario(&name, args, left) };
+        print_row(&row);
         rows.push(row);
     }
-    let is_good = |row: &Row| row.verdict == Verdict::Passed || (row.verdict == Verdict::NotHere && args.may_skip);
+    let is_good =
+        |row: &SuiteRow| row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::NotHere && args.may_skip);
     let is_passed = rows.iter().all(is_good);
-    let missing: Vec<String> = list::all()?
+    let missing: Vec<String> = list::matrix_statuses()?
         .iter()
-        .filter(|one| one.state != State::Built)
-        .map(|one| format!("{} in the {}: {}", one.row.name, one.world, one.why()))
+        .filter(|one| one.state != ImplementationState::Implemented)
+        .map(|one| format!("{} in the {}: {}", one.row.name, one.backend, one.missing_reason()))
         .collect();
     let took = start.elapsed().as_secs_f64();
     match output {
-        Output::Json => {
+        OutputFormat::Json => {
             println!("{:#}", json!({ "rows": rows, "missing": missing, "seconds": took, "is_passed": is_passed }))
         }
-        Output::Text => {
+        OutputFormat::Text => {
             println!("\n{:<33} {:<6} {:<9} {:>7}  seen", "scenario", "world", "verdict", "seconds");
-            rows.iter().for_each(|row| println!("{}", line(row)));
+            rows.iter().for_each(|row| println!("{}", format_row(row)));
             println!("\n{} rows of the matrix are missing, none of them counted as passed:", missing.len());
             missing.iter().for_each(|one| println!("  {one}"));
-            let passed = rows.iter().filter(|row| row.verdict == Verdict::Passed).count();
+            let passed = rows.iter().filter(|row| row.verdict == SuiteVerdict::Passed).count();
             println!("{passed} of {} passed in {took:.0} s", rows.len());
         }
     }
-    Ok(if is_passed { Ending::Passed } else { Ending::Failed })
+    Ok(if is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
 }
 
 /// Returns the names of the local scenarios to run.
-fn wanted(args: &Args) -> Result<Vec<String>> {
+fn selected_scenarios(args: &SuiteArgs) -> Result<Vec<String>> {
     if !args.scenarios.is_empty() {
         return Ok(args.scenarios.clone());
     }
-    if args.profile == Profile::Smoke {
-        return Ok(SMOKE.iter().map(|name| (*name).to_owned()).collect());
+    if args.profile == SuiteProfile::Smoke {
+        return Ok(SMOKE_SCENARIOS.iter().map(|name| (*name).to_owned()).collect());
     }
-    let in_lab = scenarios::all()?.into_iter().filter(|scenario| scenario.worlds.contains(&WorldKind::Lab));
+    let in_lab = scenarios::all()?.into_iter().filter(|scenario| scenario.worlds.contains(&BackendKind::Local));
     Ok(in_lab.map(|scenario| scenario.name).collect())
 }
 
-fn tell(row: &Row) {
-    eprintln!("{}", line(row));
+fn print_row(row: &SuiteRow) {
+    eprintln!("{}", format_row(row));
 }
 
-fn line(row: &Row) -> String {
+fn format_row(row: &SuiteRow) -> String {
     let verdict = match row.verdict {
-        Verdict::Passed => "passed",
-        Verdict::Failed => "FAILED",
-        Verdict::NotHere => "not here",
-        Verdict::NotRun => "not run",
+        SuiteVerdict::Passed => "passed",
+        SuiteVerdict::Failed => "FAILED",
+        SuiteVerdict::NotHere => "not here",
+        SuiteVerdict::NotRun => "not run",
     };
     format!("{:<33} {:<6} {verdict:<9} {:>7.1}  {}", row.scenario, row.world, row.seconds, row.seen)
 }
 
-fn not_run(name: &str) -> Row {
+fn not_run_row(name: &str) -> SuiteRow {
     let seen = "there was no time left".to_owned();
-    Row { scenario: name.to_owned(), world: WorldKind::Lab, verdict: Verdict::NotRun, seconds: 0.0, seen }
+    SuiteRow { scenario: name.to_owned(), world: BackendKind::Local, verdict: SuiteVerdict::NotRun, seconds: 0.0, seen }
 }
 
-fn simulated(args: &Args, within: Duration) -> Row {
+fn run_simulations(args: &SuiteArgs, within: Duration) -> SuiteRow {
     let start = Instant::now();
-    let seeds = args.seeds.unwrap_or(if args.profile == Profile::Smoke { 12 } else { 200 });
-    let outcome = batch(args, seeds, within);
+    let seeds = args.seeds.unwrap_or(if args.profile == SuiteProfile::Smoke { 12 } else { 200 });
+    let outcome = run_sim_batch(args, seeds, within);
     let (verdict, seen) = match outcome {
-        Ok((true, batch)) => (Verdict::Passed, of_batch(&batch)),
-        Ok((false, batch)) => (Verdict::Failed, of_batch(&batch)),
-        Err(error) => (Verdict::Failed, format!("{error:#}")),
+        Ok((true, batch)) => (SuiteVerdict::Passed, summarize_batch(&batch)),
+        Ok((false, batch)) => (SuiteVerdict::Failed, summarize_batch(&batch)),
+        Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
-    Row {
+    SuiteRow {
         scenario: format!("{seeds} seeds"),
-        world: WorldKind::Sim,
+        world: BackendKind::Sim,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
         seen,
     }
 }
 
-fn batch(args: &Args, seeds: u64, within: Duration) -> Result<(bool, Batch)> {
-    let ended = ended(sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?, within)?;
-    let last = ended.out.lines().last().unwrap_or_default();
-    let batch: Batch = serde_json::from_str(last)
-        .with_context(|| format!("docent-sim ended with {:?}: {}", ended.code, ended.last_words()))?;
+fn run_sim_batch(args: &SuiteArgs, seeds: u64, within: Duration) -> Result<(bool, SimBatchSummary)> {
+    let ended = run_with_timeout(sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?, within)?;
+    let last = ended.stdout.lines().last().unwrap_or_default();
+    let batch: SimBatchSummary = serde_json::from_str(last)
+        .with_context(|| format!("docent-sim ended with {:?}: {}", ended.code, ended.last_stderr_line()))?;
     Ok((ended.code == Some(0) && batch.failed.is_empty() && batch.vacuous.is_empty(), batch))
 }
 
-fn of_batch(batch: &Batch) -> String {
-    let Batch { seeds, failed, vacuous, operations, simulated_s } = batch;
+fn summarize_batch(batch: &SimBatchSummary) -> String {
+    let SimBatchSummary { seeds, failed, vacuous, operations, simulated_s } = batch;
     let mut seen = format!(
         "{} of {seeds} seeds passed, {operations} operations, {simulated_s:.0} s simulated",
         seeds - failed.len()
@@ -190,33 +191,40 @@ fn of_batch(batch: &Batch) -> String {
 }
 
 /// Runs one scenario in a separate process, so that a crash or a hang does not stop the other scenarios.
-fn in_lab(name: &str, args: &Args, left: Duration) -> Row {
+fn run_local_scenario(name: &str, args: &SuiteArgs, left: Duration) -> SuiteRow {
     let start = Instant::now();
-    let (verdict, seen) = match lab_process(name, &args.dir, left) {
+    let (verdict, seen) = match run_scenario_process(name, &args.dir, left) {
         Ok(told) => told,
-        Err(error) => (Verdict::Failed, format!("{error:#}")),
+        Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
-    Row { scenario: name.to_owned(), world: WorldKind::Lab, verdict, seconds: start.elapsed().as_secs_f64(), seen }
+    SuiteRow {
+        scenario: name.to_owned(),
+        world: BackendKind::Local,
+        verdict,
+        seconds: start.elapsed().as_secs_f64(),
+        seen,
+    }
 }
 
-fn lab_process(name: &str, dir: &Path, left: Duration) -> Result<(Verdict, String)> {
+fn run_scenario_process(name: &str, dir: &Path, left: Duration) -> Result<(SuiteVerdict, String)> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--scenario", name, "--world", "lab", "--output", "json", "--history"]);
     command.arg(dir.join(format!("{name}.jsonl"))).arg("--report").arg(dir.join(format!("{name}.html")));
-    let ended = ended(command, left.min(HANGS_AFTER))?;
-    std::fs::write(dir.join(format!("{name}.log")), &ended.err)?;
+    let ended = run_with_timeout(command, left.min(SCENARIO_TIMEOUT))?;
+    std::fs::write(dir.join(format!("{name}.log")), &ended.stderr)?;
     match ended.code {
-        Some(0) => Ok((Verdict::Passed, of_trial(&ended.out))),
-        Some(1) => {
-            Ok((Verdict::Failed, format!("{}; {}", of_trial(&ended.out), dir.join(format!("{name}.jsonl")).display())))
-        }
-        Some(code) if code == i32::from(NOT_HERE) => Ok((Verdict::NotHere, ended.last_words())),
-        other => bail!("ended with {other:?}: {}", ended.last_words()),
+        Some(0) => Ok((SuiteVerdict::Passed, summarize_run(&ended.stdout))),
+        Some(1) => Ok((
+            SuiteVerdict::Failed,
+            format!("{}; {}", summarize_run(&ended.stdout), dir.join(format!("{name}.jsonl")).display()),
+        )),
+        Some(code) if code == i32::from(EXIT_UNSUPPORTED) => Ok((SuiteVerdict::NotHere, ended.last_stderr_line())),
+        other => bail!("ended with {other:?}: {}", ended.last_stderr_line()),
     }
 }
 
 /// Summarizes a run in one line: the checkers' violations, followed by the main metrics.
-fn of_trial(text: &str) -> String {
+fn summarize_run(text: &str) -> String {
     let trial: Value = serde_json::from_str(text).unwrap_or_default();
     let figures = &trial["figures"];
     let mut seen = Vec::new();
@@ -240,19 +248,19 @@ fn of_trial(text: &str) -> String {
 }
 
 /// The exit code and output of a finished process.
-struct Ended {
+struct ProcessOutput {
     code: Option<i32>,
-    out: String,
-    err: String,
+    stdout: String,
+    stderr: String,
 }
 
-impl Ended {
-    fn last_words(&self) -> String {
-        self.err.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing").to_owned()
+impl ProcessOutput {
+    fn last_stderr_line(&self) -> String {
+        self.stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing").to_owned()
     }
 }
 
-fn ended(mut command: Command, within: Duration) -> Result<Ended> {
+fn run_with_timeout(mut command: Command, within: Duration) -> Result<ProcessOutput> {
     let (mut out, mut err) = (tempfile::tempfile()?, tempfile::tempfile()?);
     let mut child = command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(err.try_clone()?).spawn()?;
     let start = Instant::now();
@@ -265,12 +273,12 @@ fn ended(mut command: Command, within: Duration) -> Result<Ended> {
             child.wait()?;
             bail!("it did not end in {} s", within.as_secs());
         }
-        std::thread::sleep(POLL); // between looks at another process
+        std::thread::sleep(POLL_INTERVAL); // between looks at another process
     };
-    Ok(Ended { code: status.code(), out: text(&mut out)?, err: text(&mut err)? })
+    Ok(ProcessOutput { code: status.code(), stdout: read_text(&mut out)?, stderr: read_text(&mut err)? })
 }
 
-fn text(file: &mut File) -> Result<String> {
+fn read_text(file: &mut File) -> Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;

@@ -4,12 +4,12 @@
 //! ratings are imported, and the later likes are the test set. The same model version is evaluated twice, under a
 //! schema without dislikes and under one with them.
 
-use crate::text;
+use crate::path_str;
 use anyhow::{Context, Result};
-use docent_chaos::client::Client;
-use docent_chaos::data;
-use docent_chaos::lab::{Lab, Options};
-use docent_chaos::lists::{self, Lists};
+use docent_chaos::client::NodeClient;
+use docent_chaos::item_lists::{self, ItemLists};
+use docent_chaos::shared_data;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -20,7 +20,7 @@ const K: usize = 10;
 /// They are never in the test set and are filtered out.
 const DEPTH: usize = 1_000;
 /// The fraction of each user's ratings that is used for training.
-const KNOWN: f64 = 0.8;
+const TRAIN_FRACTION: f64 = 0.8;
 /// The number of bootstrap resamples of the users for the confidence intervals.
 const RESAMPLES: usize = 1_000;
 const SCALE: (f64, f64) = (0.5, 5.0);
@@ -28,50 +28,50 @@ const LIKES_FROM: f64 = 4.0;
 const DISLIKES_BELOW: f64 = 2.5;
 
 /// Item sets by user.
-type Sets = BTreeMap<String, BTreeSet<String>>;
+type NamedItemSets = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Default)]
-struct Ratings {
+struct RatingsSplit {
     events: String,
-    rated: Sets,
-    liked: Sets,
-    disliked: Sets,
-    later: Sets,
+    rated: NamedItemSets,
+    liked: NamedItemSets,
+    disliked: NamedItemSets,
+    test_likes: NamedItemSets,
 }
 
 /// Measures the effect of dislikes for every algorithm that recommends from the user's history.
 pub(crate) fn measure() -> Result<()> {
-    let ratings = read()?;
-    let lab = Lab::start(&Options::default())?;
+    let ratings = read_ratings()?;
+    let lab = TestCluster::start(&TestClusterOptions::default())?;
     let (client, file) = (lab.client(0), lab.dir().join("ratings.csv"));
     std::fs::write(&file, &ratings.events)?;
-    declare(&client, DISLIKES_BELOW)?;
-    lab.docent(&["import", "csv", text(&file)?, "--type", "rating"])?;
+    put_rating_schema(&client, DISLIKES_BELOW)?;
+    lab.run_cli(&["import", "csv", path_str(&file)?, "--type", "rating"])?;
     println!(
         "ml-latest-small: NDCG@{K} of later likes, {} users, and how many of {K} are like something disliked",
-        ratings.later.len()
+        ratings.test_likes.len()
     );
     println!(
         "  {:<8} {:>8} {:>8}   {:<28} {:>8} {:>8}",
         "family", "without", "with", "difference (95 %)", "without", "with"
     );
     for family in ["ials", "graph", "blend"] {
-        lab.docent(&["train", "--algorithm", family, "--wait", "--force"])?;
-        let near = neighbours(&client, &ratings)?;
+        lab.run_cli(&["train", "--algorithm", family, "--wait", "--force"])?;
+        let near = items_near_dislikes(&client, &ratings)?;
         let answers = |below: f64| -> Result<(Vec<f64>, f64)> {
-            declare(&client, below)?;
+            put_rating_schema(&client, below)?;
             let out = lab.dir().join(format!("{family}-{below}"));
-            lab.docent(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", text(&out)?])?;
-            let mut lists = lists::read(&out)?;
+            lab.run_cli(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", path_str(&out)?])?;
+            let mut lists = item_lists::read(&out)?;
             for (user, list) in &mut lists {
                 list.retain(|item| !ratings.rated.get(user).is_some_and(|rated| rated.contains(item)));
             }
-            Ok((ndcg(&lists, &ratings.later), shown(&lists, &near)))
+            Ok((ndcg(&lists, &ratings.test_likes), mean_near_dislikes(&lists, &near)))
         };
         let ((without, near_without), (with, near_with)) = (answers(SCALE.0)?, answers(DISLIKES_BELOW)?);
         let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
         let differences: Vec<f64> = with.iter().zip(&without).map(|(with, without)| with - without).collect();
-        let (low, high) = interval(&differences);
+        let (low, high) = bootstrap_interval(&differences);
         let difference = format!("{:+.4} ({low:+.4} to {high:+.4})", mean(&differences));
         println!(
             "  {family:<8} {:>8.4} {:>8.4}   {difference:<28} {near_without:>8.3} {near_with:>8.3}",
@@ -82,25 +82,26 @@ pub(crate) fn measure() -> Result<()> {
     Ok(())
 }
 
-fn read() -> Result<Ratings> {
-    let at = data::shared("ml-latest-small").context("../shared/data/ml-latest-small is not here")?;
+fn read_ratings() -> Result<RatingsSplit> {
+    let at = shared_data::find_path("ml-latest-small").context("../shared/data/ml-latest-small is not here")?;
     let mut users: BTreeMap<String, Vec<(i64, String, f64)>> = BTreeMap::new();
     for line in std::fs::read_to_string(at.join("ratings.csv"))?.lines().skip(1) {
         let [user, item, value, time]: [&str; 4] =
             line.trim().split(',').collect::<Vec<_>>().try_into().ok().with_context(|| line.to_owned())?;
         users.entry(user.to_owned()).or_default().push((time.parse()?, item.to_owned(), value.parse()?));
     }
-    let mut ratings = Ratings { events: "user_id,item_id,timestamp,value\n".to_owned(), ..Ratings::default() };
+    let mut ratings =
+        RatingsSplit { events: "user_id,item_id,timestamp,value\n".to_owned(), ..RatingsSplit::default() };
     for (user, mut rated) in users {
         rated.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
-        let known = (rated.len() as f64 * KNOWN) as usize;
+        let known = (rated.len() as f64 * TRAIN_FRACTION) as usize;
         for (place, (time, item, value)) in rated.into_iter().enumerate() {
             let is_like = value >= LIKES_FROM;
             let into = match (place < known, is_like) {
                 (true, true) => &mut ratings.liked,
                 (true, false) if value < DISLIKES_BELOW => &mut ratings.disliked,
-                (false, true) => &mut ratings.later,
-                _ => &mut Sets::new(),
+                (false, true) => &mut ratings.test_likes,
+                _ => &mut NamedItemSets::new(),
             };
             into.entry(user.clone()).or_default().insert(item.clone());
             if place < known {
@@ -112,7 +113,7 @@ fn read() -> Result<Ratings> {
     Ok(ratings)
 }
 
-fn declare(client: &Client, below: f64) -> Result<()> {
+fn put_rating_schema(client: &NodeClient, below: f64) -> Result<()> {
     let rating = json!({ "meaning": "positive", "scale": [SCALE.0, SCALE.1], "likes_from": LIKES_FROM, "dislikes_below": below, "hides": "always" });
     let (status, said) = client.put("/v1/schema", &json!({ "types": { "rating": rating } }))?;
     anyhow::ensure!(status == 200, "{said}");
@@ -120,7 +121,7 @@ fn declare(client: &Client, below: f64) -> Result<()> {
 }
 
 /// Returns, for each user, the items that are similar to a disliked item and not similar to any liked item.
-fn neighbours(client: &Client, ratings: &Ratings) -> Result<Sets> {
+fn items_near_dislikes(client: &NodeClient, ratings: &RatingsSplit) -> Result<NamedItemSets> {
     let mut like: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for item in ratings.liked.values().chain(ratings.disliked.values()).flatten() {
         if !like.contains_key(item.as_str()) {
@@ -130,7 +131,7 @@ fn neighbours(client: &Client, ratings: &Ratings) -> Result<Sets> {
             like.insert(item, similar.map(str::to_owned).collect());
         }
     }
-    let of = |sets: &Sets, user: &str| -> BTreeSet<String> {
+    let of = |sets: &NamedItemSets, user: &str| -> BTreeSet<String> {
         sets.get(user).into_iter().flatten().filter_map(|item| like.get(item.as_str())).flatten().cloned().collect()
     };
     let near =
@@ -138,7 +139,7 @@ fn neighbours(client: &Client, ratings: &Ratings) -> Result<Sets> {
     Ok(near.collect())
 }
 
-fn ndcg(lists: &Lists, later: &Sets) -> Vec<f64> {
+fn ndcg(lists: &ItemLists, later: &NamedItemSets) -> Vec<f64> {
     let gain = |rank: usize| 1.0 / (rank as f64 + 2.0).log2();
     let of = |(user, liked): (&String, &BTreeSet<String>)| {
         let list = lists.get(user).into_iter().flatten().take(K).enumerate();
@@ -149,7 +150,7 @@ fn ndcg(lists: &Lists, later: &Sets) -> Vec<f64> {
 }
 
 /// Returns the mean number of a user's top `K` items that are in `near`.
-fn shown(lists: &Lists, near: &Sets) -> f64 {
+fn mean_near_dislikes(lists: &ItemLists, near: &NamedItemSets) -> f64 {
     let of = |(user, near): (&String, &BTreeSet<String>)| {
         lists.get(user).into_iter().flatten().take(K).filter(|item| near.contains(*item)).count()
     };
@@ -157,7 +158,7 @@ fn shown(lists: &Lists, near: &Sets) -> f64 {
 }
 
 /// Returns a 95 % bootstrap confidence interval for the mean, using a fixed seed.
-fn interval(values: &[f64]) -> (f64, f64) {
+fn bootstrap_interval(values: &[f64]) -> (f64, f64) {
     let mut state = 7u64;
     let mut draw = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -6,31 +6,31 @@
 #![allow(clippy::disallowed_methods, reason = "a drill measures real processes in real time")]
 
 mod context;
-mod dials;
+mod datasets;
+mod default_settings;
 mod dislikes;
-mod figures;
-mod ids;
+mod experiment;
+mod golden_hashes;
+mod id_only;
 mod new_items;
-mod new_people;
-mod next;
-mod plain;
+mod new_users;
+mod next_item;
 mod ranker;
-mod record;
+mod rerank;
+mod scoring;
 mod search;
-mod sets;
-mod trial;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use docent_chaos::data;
-use figures::Report;
-use ids::{K, import, text};
-use sets::{AMAZON, CITEULIKE, FOURSQUARE, FRAPPE, GOWALLA, MOVIELENS};
+use datasets::{AMAZON, CITEULIKE, FOURSQUARE, FRAPPE, GOWALLA, MOVIELENS};
+use docent_chaos::shared_data;
+use id_only::{K, import, path_str};
+use scoring::QualityReport;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Section {
+enum QualitySection {
     NewItems,
     Next,
     Plain,
@@ -42,32 +42,32 @@ enum Section {
     Ids,
 }
 
-type Measure = fn(&Args, &mut Report) -> Result<()>;
+type SectionFn = fn(&QualityArgs, &mut QualityReport) -> Result<()>;
 
 /// The steps of a run: the sections served, the dataset and the measurement. Sections in one step share a cluster and
 /// its models.
-const STEPS: [(&[Section], &str, Measure); 13] = [
-    (&[Section::NewItems], CITEULIKE, new_items::citeulike),
-    (&[Section::Next], MOVIELENS, next::movielens),
-    (&[Section::Next, Section::Ranker], AMAZON, next::amazon),
-    (&[Section::Plain], MOVIELENS, plain::movielens),
-    (&[Section::Context], FOURSQUARE, context::foursquare),
-    (&[Section::Context], FRAPPE, context::frappe),
-    (&[Section::Ranker, Section::Dials], MOVIELENS, ranker::movielens),
-    (&[Section::NewPeople], MOVIELENS, new_people::movielens),
-    (&[Section::NewPeople], FOURSQUARE, new_people::foursquare),
-    (&[Section::NewPeople], FRAPPE, new_people::frappe),
-    (&[Section::IdsPlain], CITEULIKE, plain::citeulike),
-    (&[Section::IdsPlain], FOURSQUARE, plain::foursquare),
-    (&[Section::IdsPlain], GOWALLA, plain::gowalla),
+const STEPS: [(&[QualitySection], &str, SectionFn); 13] = [
+    (&[QualitySection::NewItems], CITEULIKE, new_items::citeulike),
+    (&[QualitySection::Next], MOVIELENS, next_item::movielens),
+    (&[QualitySection::Next, QualitySection::Ranker], AMAZON, next_item::amazon),
+    (&[QualitySection::Plain], MOVIELENS, default_settings::movielens),
+    (&[QualitySection::Context], FOURSQUARE, context::foursquare),
+    (&[QualitySection::Context], FRAPPE, context::frappe),
+    (&[QualitySection::Ranker, QualitySection::Dials], MOVIELENS, ranker::movielens),
+    (&[QualitySection::NewPeople], MOVIELENS, new_users::movielens),
+    (&[QualitySection::NewPeople], FOURSQUARE, new_users::foursquare),
+    (&[QualitySection::NewPeople], FRAPPE, new_users::frappe),
+    (&[QualitySection::IdsPlain], CITEULIKE, default_settings::citeulike),
+    (&[QualitySection::IdsPlain], FOURSQUARE, default_settings::foursquare),
+    (&[QualitySection::IdsPlain], GOWALLA, default_settings::gowalla),
 ];
 
 /// Trains models on a local cluster and measures the quality of their recommendations.
 #[derive(Debug, Parser)]
-struct Args {
+struct QualityArgs {
     /// Sections to run [default: all]
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record", "generated"])]
-    only: Vec<Section>,
+    only: Vec<QualitySection>,
     /// Evaluate on a validation split of the training data, for choosing settings; skips the section `ids`
     #[arg(long, conflicts_with_all = ["dislikes", "record", "generated"])]
     validation: bool,
@@ -115,43 +115,46 @@ struct Args {
     record: Option<PathBuf>,
 }
 
-impl Args {
-    fn wants(&self, section: Section) -> bool {
+impl QualityArgs {
+    fn includes_section(&self, section: QualitySection) -> bool {
         self.only.is_empty() || self.only.contains(&section)
     }
 }
 
 fn main() -> Result<()> {
-    let args = Args::parse();
+    let args = QualityArgs::parse();
     if args.dislikes {
         return dislikes::measure();
     }
     if args.generated || args.record.is_some() {
-        return ids::section(&args);
+        return id_only::run_section(&args);
     }
-    ensure!(!(args.validation && args.only.contains(&Section::Ids)), "--validation: section ids reads test parts");
-    ensure!(args.chart.is_none() || args.wants(Section::Dials), "--chart needs the section dials");
+    ensure!(
+        !(args.validation && args.only.contains(&QualitySection::Ids)),
+        "--validation: section ids reads test parts"
+    );
+    ensure!(args.chart.is_none() || args.includes_section(QualitySection::Dials), "--chart needs the section dials");
     for name in &args.data {
         let is_known = STEPS.iter().any(|(_, known, _)| known == name);
         ensure!(is_known || Path::new(name).is_dir(), "--data {name}: neither a known data set nor a directory");
     }
-    let (mut report, mut has_run) = (Report::new(args.validation), false);
+    let (mut report, mut has_run) = (QualityReport::new(args.validation), false);
     for (sections, name, measure) in STEPS {
         let is_named = args.data.is_empty() || args.data.iter().any(|wanted| wanted == name);
-        if !is_named || !sections.iter().any(|section| args.wants(*section)) {
+        if !is_named || !sections.iter().any(|section| args.includes_section(*section)) {
             continue;
         }
-        if args.only.is_empty() && data::shared(name).is_none() {
+        if args.only.is_empty() && shared_data::find_path(name).is_none() {
             println!("{sections:?} skipped: ../shared/data/{name} is not here");
             continue;
         }
         let start = Instant::now();
-        report.step(name, |report| measure(&args, report));
+        report.run_step(name, |report| measure(&args, report));
         println!("  took {:.0} s", start.elapsed().as_secs_f64());
         has_run = true;
     }
-    if args.wants(Section::Ids) && !args.validation {
-        report.step("ids", |_| ids::section(&args));
+    if args.includes_section(QualitySection::Ids) && !args.validation {
+        report.run_step("ids", |_| id_only::run_section(&args));
         has_run = true;
     }
     ensure!(has_run, "nothing was measured: none of these sections has one of these data sets");

@@ -1,51 +1,65 @@
 //! Section `new-items`: evaluates cold-start items, which are articles added after training that have tags but no
 //! events.
 
-use crate::Args;
-use crate::figures::{Lists, Must, NDCG_20, RECALL_20, Report};
-use crate::sets::{self, CITEULIKE};
-use crate::trial::{Trial, ask};
+use crate::QualityArgs;
+use crate::datasets::{self, CITEULIKE};
+use crate::experiment::{QualityExperiment, recommend_for_users};
+use crate::scoring::{NDCG_20, QualityReport, QualityRequirement, RECALL_20, RankingsByUser};
 use anyhow::{Result, ensure};
-use docent_chaos::corpus::Metadata;
+use docent_chaos::corpus::CorpusMetadata;
 use docent_chaos::jobs;
 use serde_json::json;
 use std::collections::BTreeSet;
 
 const K: usize = 20;
 
-pub(crate) fn citeulike(args: &Args, report: &mut Report) -> Result<()> {
-    let test = sets::pairs(CITEULIKE, if args.validation { "cold_item_val.csv" } else { "cold_item_test.csv" })?;
+pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    let test =
+        datasets::read_pairs(CITEULIKE, if args.validation { "cold_item_val.csv" } else { "cold_item_test.csv" })?;
     let cold: BTreeSet<u32> = test.iter().map(|event| event.item).collect();
     // Use the tags' names, because numeric tags would be mistaken for ids of related items.
-    let names = sets::rows(CITEULIKE, "tags.dat", |line| Some(line.replace('|', "_")))?;
-    let tags: Vec<Vec<usize>> = sets::rows(CITEULIKE, "item-tag.dat", |line| {
-        sets::numbers(line)?.1.into_iter().map(|tag| Some(tag as usize).filter(|tag| *tag < names.len())).collect()
+    let names = datasets::parse_lines(CITEULIKE, "tags.dat", |line| Some(line.replace('|', "_")))?;
+    let tags: Vec<Vec<usize>> = datasets::parse_lines(CITEULIKE, "item-tag.dat", |line| {
+        datasets::parse_numbers(line)?
+            .1
+            .into_iter()
+            .map(|tag| Some(tag as usize).filter(|tag| *tag < names.len()))
+            .collect()
     })?;
     let describe = |(item, tags): (u32, &Vec<usize>)| {
-        let mut attributes = json!({ "tags": sets::tags(tags.iter().map(|tag| names[*tag].as_str())) });
+        let mut attributes = json!({ "tags": datasets::join_tags(tags.iter().map(|tag| names[*tag].as_str())) });
         if cold.contains(&item) {
             attributes["cold"] = json!("true");
         }
         (item, json!({ "attributes": attributes }))
     };
     let items = (0..).zip(&tags).map(describe).collect();
-    let metadata = Metadata { items, item_attributes: &[("tags", "tags"), ("cold", "flag")], ..Metadata::default() };
-    let trial = Trial::start(args, (sets::pairs(CITEULIKE, "warm_emb.csv")?, test), &metadata, "", K)?;
-    trial.cluster.put("item", &metadata.items, &cold)?;
+    let metadata =
+        CorpusMetadata { items, item_attributes: &[("tags", "tags"), ("cold", "flag")], ..CorpusMetadata::default() };
+    let trial =
+        QualityExperiment::start(args, (datasets::read_pairs(CITEULIKE, "warm_emb.csv")?, test), &metadata, "", K)?;
+    trial.cluster.put_entities("item", &metadata.items, &cold)?;
     let baseline = trial.score(&content_knn(&trial, &tags, names.len(), &cold))?;
-    jobs::settle(&trial.cluster.lab)?;
-    let lists = ask(&trial.cluster, &trial.truth, |_| json!({ "n": K, "filter": "cold" }))?;
+    jobs::wait_until_idle(&trial.cluster.cluster)?;
+    let lists = recommend_for_users(&trial.cluster, &trial.ground_truth, |_| json!({ "n": K, "filter": "cold" }))?;
     ensure!(lists.values().flatten().all(|item| cold.contains(item)), "a warm item passed the filter");
     let ours = trial.score(&lists)?;
-    report.title("1. New items", ours.len());
-    for (metric, must) in [(RECALL_20, Must::Reach(0.443, 0.470)), (NDCG_20, Must::Reach(0.327, 0.345))] {
+    report.print_title("1. New items", ours.len());
+    for (metric, must) in
+        [(RECALL_20, QualityRequirement::Reach(0.443, 0.470)), (NDCG_20, QualityRequirement::Reach(0.327, 0.345))]
+    {
         report.compare(metric, ("hybrid", &ours), ("content kNN", &baseline), must);
     }
     Ok(())
 }
 
 /// Ranks cold items by the sum of their TF-IDF cosines to a user's training items.
-fn content_knn(trial: &Trial<'_>, tags: &[Vec<usize>], vocabulary: usize, cold: &BTreeSet<u32>) -> Lists {
+fn content_knn(
+    trial: &QualityExperiment<'_>,
+    tags: &[Vec<usize>],
+    vocabulary: usize,
+    cold: &BTreeSet<u32>,
+) -> RankingsByUser {
     let mut counts = vec![0.0_f64; vocabulary];
     tags.iter().flatten().for_each(|tag| counts[*tag] += 1.0);
     let idf = |tag: &usize| f64::ln(tags.len() as f64 / counts[*tag]);
@@ -63,5 +77,5 @@ fn content_knn(trial: &Trial<'_>, tags: &[Vec<usize>], vocabulary: usize, cold: 
         scored.sort_by(|a, b| b.0.total_cmp(&a.0));
         (*user, scored.iter().take(K).map(|(_, item)| *item).collect())
     };
-    trial.truth.keys().map(list).collect()
+    trial.ground_truth.keys().map(list).collect()
 }

@@ -1,35 +1,43 @@
 //! Section `ranker`: compares the hybrid model with each single retrieval channel and with the default blend.
 
-use crate::figures::{Estimate, Must, NDCG_10, Report, Scores};
-use crate::trial::Trial;
-use crate::{Args, Section, dials, sets};
+use crate::experiment::QualityExperiment;
+use crate::scoring::{MeanEstimate, NDCG_10, QualityReport, QualityRequirement, ScoresByUser};
+use crate::{QualityArgs, QualitySection, datasets, rerank};
 use anyhow::Result;
 
 /// Evaluates the ranker on MovieLens with titles and genres, and runs the section `dials` on the same cluster.
-pub(crate) fn movielens(args: &Args, report: &mut Report) -> Result<()> {
-    let movies = sets::movies()?;
-    let mut trial = Trial::start(args, sets::movielens(args.validation)?, &movies, "", 10)?;
-    let ours = trial.live()?;
+pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    let movies = datasets::movies()?;
+    let mut trial = QualityExperiment::start(args, datasets::movielens(args.validation)?, &movies, "", 10)?;
+    let ours = trial.score_live_version()?;
     // Re-ranking is measured first, while the hybrid model is live. Its error is returned last, so that the ranker's
     // results are still printed.
-    let dialled = if args.wants(Section::Dials) { dials::measure(args, report, &trial, &movies) } else { Ok(()) };
-    if args.wants(Section::Ranker) {
+    let dialled = if args.includes_section(QualitySection::Dials) {
+        rerank::measure(args, report, &trial, &movies)
+    } else {
+        Ok(())
+    };
+    if args.includes_section(QualitySection::Ranker) {
         compare(report, &mut trial, &ours)?;
     }
     dialled
 }
 
-pub(crate) fn compare(report: &mut Report, trial: &mut Trial<'_>, ours: &Scores) -> Result<()> {
+pub(crate) fn compare(
+    report: &mut QualityReport,
+    trial: &mut QualityExperiment<'_>,
+    ours: &ScoresByUser,
+) -> Result<()> {
     let channels = ["popularity", "transitions", "graph", "ials"].into_iter();
-    let channels = channels.map(|name| Ok((name, trial.baseline(name)?))).collect::<Result<Vec<_>>>()?;
-    let blend = trial.baseline("blend")?;
-    let ndcg = |scores| Estimate::level(NDCG_10, scores).mean;
+    let channels = channels.map(|name| Ok((name, trial.score_baseline(name)?))).collect::<Result<Vec<_>>>()?;
+    let blend = trial.score_baseline("blend")?;
+    let ndcg = |scores| MeanEstimate::for_metric(NDCG_10, scores).mean;
     let best = channels.iter().map(|(_, scores)| ndcg(scores)).fold(0.0, f64::max);
-    report.title("5. Ranker, against the best channel and the blend", ours.len());
+    report.print_title("5. Ranker, against the best channel and the blend", ours.len());
     for (name, scores) in &channels {
-        let must = if ndcg(scores) < best { Must::Nothing } else { Must::ClearlyWin };
+        let must = if ndcg(scores) < best { QualityRequirement::Unconstrained } else { QualityRequirement::ClearlyWin };
         report.compare(NDCG_10, ("hybrid", ours), (*name, scores), must);
     }
-    report.compare(NDCG_10, ("hybrid", ours), ("blend", &blend), Must::ClearlyWin);
+    report.compare(NDCG_10, ("hybrid", ours), ("blend", &blend), QualityRequirement::ClearlyWin);
     Ok(())
 }

@@ -11,19 +11,19 @@
 //! - `--busy` measures how much a busy machine slows training down.
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
-mod beside;
-mod busy;
+mod busy_machine;
+mod compare_implicit;
+mod dataset_size;
 mod kills;
-mod live;
-mod long;
-mod products;
+mod long_history;
+mod matrix_products;
+mod query_latency;
 mod scaling;
-mod size;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use docent_chaos::cost::load_average;
-use docent_chaos::datasets::Split;
+use docent_chaos::cpu_usage::load_average;
+use docent_chaos::datasets::DatasetSplit;
 use std::path::{Path, PathBuf};
 
 /// The number of training threads for every system that is measured.
@@ -31,7 +31,7 @@ const THREADS: &str = "2";
 
 /// Trains the same model with Docent and with implicit, side by side.
 #[derive(Debug, Parser)]
-struct Args {
+struct TrainingBenchArgs {
     /// Embedding dimensions to measure
     #[arg(long, value_delimiter = ',', default_value = "64,128,256")]
     dims: Vec<u32>,
@@ -92,39 +92,39 @@ struct Args {
     generated: bool,
 }
 
-impl Args {
+impl TrainingBenchArgs {
     /// Returns true if the algorithm was selected for measurement.
-    fn asks(&self, family: &str) -> bool {
+    fn includes_algorithm(&self, family: &str) -> bool {
         self.families.is_empty() || self.families.iter().any(|asked| asked == family)
     }
 }
 
 fn main() -> Result<()> {
-    let args = Args::parse();
+    let args = TrainingBenchArgs::parse();
     ensure!(
         args.families.is_empty() || args.kills || args.scaling || args.long,
         "--families goes with --kills, --long or --scaling"
     );
     ensure!(args.repeats > 0 && !args.dims.is_empty(), "name at least one repeat and one dimension");
     if let Some(movielens) = &args.busy {
-        return busy::run(&args, movielens);
+        return busy_machine::run(&args, movielens);
     }
     if args.size {
-        return size::run(&args);
+        return dataset_size::run(&args);
     }
     let dir = tempfile::Builder::new().prefix("docent-bench-training-").tempdir()?;
-    let split = Split::find(dir.path(), args.generated)?;
-    let threads = if args.scaling { scaling::THREADS_OF_NODE } else { THREADS };
+    let split = DatasetSplit::gowalla_or_generated(dir.path(), args.generated)?;
+    let threads = if args.scaling { scaling::THREADS_PER_NODE } else { THREADS };
     println!("{}; {} rounds; threads of a node: {threads}; load average {}", split.name, args.repeats, load_average());
     match (args.live, args.scaling) {
-        (true, _) => live::run(&args, &split),
+        (true, _) => query_latency::run(&args, &split),
         (_, true) => scaling::run(&args, &split),
         _ if args.kills => kills::run(&args, &split),
-        _ if args.long => long::run(&args, &split),
-        _ => beside::run(&args, &split),
+        _ if args.long => long_history::run(&args, &split),
+        _ => compare_implicit::run(&args, &split),
     }
 }
 
-fn text(path: &Path) -> Result<&str> {
+fn path_str(path: &Path) -> Result<&str> {
     path.to_str().context("path is not UTF-8")
 }

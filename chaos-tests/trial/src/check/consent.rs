@@ -4,64 +4,69 @@
 //! Only the opposite call lifts a restriction. For example, an event does not restore a deleted item, an erasure does
 //! not lift an opt-out, and a deletion does not lift a take-down.
 
-use super::writers::{Write, Writers};
-use super::{Findings, Verdict, at};
-use crate::history::{Answer, Call, History, Listing, Operation, Outcome};
+use super::register_writes::{RegisterWrite, RegisterWrites};
+use super::{CheckVerdict, ViolationCollector, format_seconds};
+use crate::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedRecommendation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The writes that restrict responses, by user id or item id.
 #[derive(Default)]
-struct Writes<'a> {
-    recommend: BTreeMap<&'a str, Vec<Write<bool>>>,
-    blocks: BTreeMap<&'a str, Vec<Write<&'a BTreeSet<String>>>>,
+struct RestrictionWrites<'a> {
+    recommend: BTreeMap<&'a str, Vec<RegisterWrite<bool>>>,
+    blocks: BTreeMap<&'a str, Vec<RegisterWrite<&'a BTreeSet<String>>>>,
     /// The value is `true` for a take-down and `false` for a restore.
-    taken_down: BTreeMap<&'a str, Vec<Write<bool>>>,
+    taken_down: BTreeMap<&'a str, Vec<RegisterWrite<bool>>>,
     /// The value is `true` for a deletion and `false` for a put.
-    deleted: BTreeMap<&'a str, Vec<Write<bool>>>,
+    deleted: BTreeMap<&'a str, Vec<RegisterWrite<bool>>>,
     /// The value is `true` for an erasure and `false` for an event, after which responses may be personalized again.
-    kept: BTreeMap<&'a str, Vec<Write<bool>>>,
+    erased: BTreeMap<&'a str, Vec<RegisterWrite<bool>>>,
 }
 
-static NOTHING: BTreeSet<String> = BTreeSet::new();
+static NO_BLOCKS: BTreeSet<String> = BTreeSet::new();
 
-impl<'a> Writes<'a> {
-    fn of(history: &'a History) -> Writes<'a> {
-        let mut writes = Writes::default();
-        for operation in history.operations.iter().filter(|one| !matches!(one.outcome, Outcome::Rejected(_))) {
-            writes.note(operation);
+impl<'a> RestrictionWrites<'a> {
+    fn from_history(history: &'a History) -> RestrictionWrites<'a> {
+        let mut writes = RestrictionWrites::default();
+        for operation in history.operations.iter().filter(|one| !matches!(one.outcome, CallOutcome::Rejected(_))) {
+            writes.record(operation);
         }
         // Events only matter for users who were erased at some point.
-        writes.kept.retain(|_, of_user| of_user.iter().any(|write| write.value));
+        writes.erased.retain(|_, of_user| of_user.iter().any(|write| write.value));
         writes
     }
 
-    fn note(&mut self, operation: &'a Operation) {
+    fn record(&mut self, operation: &'a ClientOperation) {
         let (id, called_us, acked_us) = (operation.id, operation.called_us, operation.acked_us());
         macro_rules! write {
             ($map:ident, $key:expr, $value:expr) => {
-                self.$map.entry($key.as_str()).or_default().push(Write { id, called_us, acked_us, value: $value })
+                self.$map.entry($key.as_str()).or_default().push(RegisterWrite {
+                    id,
+                    called_us,
+                    acked_us,
+                    value: $value,
+                })
             };
         }
         // The user or item did not exist, so the write had no effect.
-        if matches!(operation.answer(), Some(Answer::Absent {})) {
+        if matches!(operation.response(), Some(CallResponse::Absent {})) {
             return;
         }
         match &operation.call {
-            Call::SetConsent { user, consent } => write!(recommend, user, consent.recommend),
-            Call::SetBlocks { user, items } => write!(blocks, user, items),
-            Call::TakeDown { item } => write!(taken_down, item, true),
-            Call::Restore { item } => write!(taken_down, item, false),
-            Call::DeleteItem { item } => write!(deleted, item, true),
-            Call::PutItem { item, .. } => write!(deleted, item, false),
-            Call::EraseUser { user } => {
-                write!(blocks, user, &NOTHING);
-                write!(kept, user, true);
+            ClientCall::SetConsent { user, consent } => write!(recommend, user, consent.recommend),
+            ClientCall::SetBlocks { user, items } => write!(blocks, user, items),
+            ClientCall::TakeDown { item } => write!(taken_down, item, true),
+            ClientCall::Restore { item } => write!(taken_down, item, false),
+            ClientCall::DeleteItem { item } => write!(deleted, item, true),
+            ClientCall::PutItem { item, .. } => write!(deleted, item, false),
+            ClientCall::EraseUser { user } => {
+                write!(blocks, user, &NO_BLOCKS);
+                write!(erased, user, true);
             }
-            Call::Event { user, .. } => {
+            ClientCall::Event { user, .. } => {
                 let is_refused =
-                    matches!(operation.answer(), Some(Answer::Event { outcome, .. }) if !outcome.is_kept());
+                    matches!(operation.response(), Some(CallResponse::Event { outcome, .. }) if !outcome.is_stored());
                 if !is_refused {
-                    write!(kept, user, false);
+                    write!(erased, user, false);
                 }
             }
             _ => {}
@@ -69,69 +74,75 @@ impl<'a> Writes<'a> {
     }
 }
 
-fn by_key<T>(writes: BTreeMap<&str, Vec<Write<T>>>) -> BTreeMap<&str, Writers<T>> {
-    writes.into_iter().map(|(key, writes)| (key, Writers::new(writes))).collect()
+fn index_by_key<T>(writes: BTreeMap<&str, Vec<RegisterWrite<T>>>) -> BTreeMap<&str, RegisterWrites<T>> {
+    writes.into_iter().map(|(key, writes)| (key, RegisterWrites::new(writes))).collect()
 }
 
-pub(super) fn check(history: &History) -> Verdict {
-    let writes = Writes::of(history);
-    let judge = Judge {
-        recommend: by_key(writes.recommend),
-        blocks: by_key(writes.blocks),
-        taken_down: by_key(writes.taken_down),
-        deleted: by_key(writes.deleted),
-        kept: by_key(writes.kept),
+pub(super) fn check(history: &History) -> CheckVerdict {
+    let writes = RestrictionWrites::from_history(history);
+    let judge = ConsentChecker {
+        recommend: index_by_key(writes.recommend),
+        blocks: index_by_key(writes.blocks),
+        taken_down: index_by_key(writes.taken_down),
+        deleted: index_by_key(writes.deleted),
+        erased: index_by_key(writes.erased),
     };
-    let mut findings = Findings::default();
+    let mut findings = ViolationCollector::default();
     for operation in &history.operations {
         let user = operation.call.user().unwrap_or_default();
-        match operation.answer() {
-            Some(Answer::Listing(listing)) => {
-                judge.personal(operation, user, listing, &mut findings);
-                judge.blocked(operation, user, listing, &mut findings);
+        match operation.response() {
+            Some(CallResponse::Listing(listing)) => {
+                judge.check_personalization(operation, user, listing, &mut findings);
+                judge.check_blocks(operation, user, listing, &mut findings);
                 let ids = listing.items.iter().map(|item| item.id.as_str());
-                ids.for_each(|id| judge.gone(operation, id, true, &mut findings));
+                ids.for_each(|id| judge.check_removed_item(operation, id, true, &mut findings));
             }
-            Some(Answer::Item { is_taken_down, .. }) => {
-                if let Call::ReadItem { item } = &operation.call {
-                    judge.gone(operation, item, !is_taken_down, &mut findings);
+            Some(CallResponse::Item { is_taken_down, .. }) => {
+                if let ClientCall::ReadItem { item } = &operation.call {
+                    judge.check_removed_item(operation, item, !is_taken_down, &mut findings);
                 }
             }
             _ => {}
         }
     }
-    findings.verdict("no answer came after an opt-out, a block, a take-down, a deletion or an erasure")
+    findings.into_verdict("no answer came after an opt-out, a block, a take-down, a deletion or an erasure")
 }
 
-struct Judge<'a> {
-    recommend: BTreeMap<&'a str, Writers<bool>>,
-    blocks: BTreeMap<&'a str, Writers<&'a BTreeSet<String>>>,
-    taken_down: BTreeMap<&'a str, Writers<bool>>,
-    deleted: BTreeMap<&'a str, Writers<bool>>,
-    kept: BTreeMap<&'a str, Writers<bool>>,
+struct ConsentChecker<'a> {
+    recommend: BTreeMap<&'a str, RegisterWrites<bool>>,
+    blocks: BTreeMap<&'a str, RegisterWrites<&'a BTreeSet<String>>>,
+    taken_down: BTreeMap<&'a str, RegisterWrites<bool>>,
+    deleted: BTreeMap<&'a str, RegisterWrites<bool>>,
+    erased: BTreeMap<&'a str, RegisterWrites<bool>>,
 }
 
-impl Judge<'_> {
-    fn personal(&self, operation: &Operation, user: &str, listing: &Listing, findings: &mut Findings) {
+impl ConsentChecker<'_> {
+    fn check_personalization(
+        &self,
+        operation: &ClientOperation,
+        user: &str,
+        listing: &RecordedRecommendation,
+        findings: &mut ViolationCollector,
+    ) {
         let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let for_all = |writers: Option<&Writers<bool>>, forbids: bool| {
-            let (candidates, may_be_none) = writers?.candidates(operation.called_us, returned);
+        let for_all = |writers: Option<&RegisterWrites<bool>>, forbids: bool| {
+            let (candidates, may_be_none) = writers?.visible_writes(operation.called_us, returned);
             let is_forbidden = !may_be_none && candidates.iter().all(|write| write.value == forbids);
             is_forbidden.then(|| candidates.first().map(|write| (write.id, write.acked_us.unwrap_or_default())))?
         };
         let rules = [
             (for_all(self.recommend.get(user), false), "personal after opt-out", "opted out"),
-            (for_all(self.kept.get(user), true), "personal after erasure", "was erased"),
+            (for_all(self.erased.get(user), true), "personal after erasure", "was erased"),
         ];
         for (forbidden, kind, what) in rules {
             let Some((write, acked)) = forbidden else { continue };
-            findings.judged += 1;
-            if listing.is_personal() {
+            findings.checked_count += 1;
+            if listing.is_personalized() {
                 let what = format!(
                     "{} answered {user} personally at {}, who {what} at {}",
                     operation.gateway,
-                    at(returned),
-                    at(acked)
+                    format_seconds(returned),
+                    format_seconds(acked)
                 );
                 findings.add(kind, what, vec![write, operation.id], Some(returned));
             }
@@ -139,17 +150,23 @@ impl Judge<'_> {
     }
 
     /// Checks that no blocked item is recommended, even if the leader of the user's shard was unreachable.
-    fn blocked(&self, operation: &Operation, user: &str, listing: &Listing, findings: &mut Findings) {
+    fn check_blocks(
+        &self,
+        operation: &ClientOperation,
+        user: &str,
+        listing: &RecordedRecommendation,
+        findings: &mut ViolationCollector,
+    ) {
         let Some(writers) = self.blocks.get(user) else { return };
-        if !matches!(operation.call, Call::Recommend { .. }) {
+        if !matches!(operation.call, ClientCall::Recommend { .. }) {
             return;
         }
         let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let (candidates, may_be_none) = writers.candidates(operation.called_us, returned);
+        let (candidates, may_be_none) = writers.visible_writes(operation.called_us, returned);
         if may_be_none || candidates.iter().all(|write| write.value.is_empty()) {
             return;
         }
-        findings.judged += 1;
+        findings.checked_count += 1;
         let is_blocked = |id: &&String| candidates.iter().all(|write| write.value.contains(*id));
         for id in listing.items.iter().map(|item| &item.id).filter(is_blocked) {
             let what = format!("{} showed {id} to {user}, who blocks it", operation.gateway);
@@ -160,7 +177,13 @@ impl Judge<'_> {
 
     /// Checks that an item in a response is neither deleted nor taken down. `is_shown` is false if the response marks
     /// the item as taken down, in which case only deletion is checked.
-    fn gone(&self, operation: &Operation, id: &str, is_shown: bool, findings: &mut Findings) {
+    fn check_removed_item(
+        &self,
+        operation: &ClientOperation,
+        id: &str,
+        is_shown: bool,
+        findings: &mut ViolationCollector,
+    ) {
         let returned = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [
             (self.deleted.get(id), "deleted item shown", "was deleted"),
@@ -168,10 +191,10 @@ impl Judge<'_> {
         ];
         for (writers, kind, what) in rules {
             let Some(writers) = writers else { continue };
-            let (candidates, may_be_none) = writers.candidates(operation.called_us, returned);
-            findings.judged += 1;
+            let (candidates, may_be_none) = writers.visible_writes(operation.called_us, returned);
+            findings.checked_count += 1;
             if !may_be_none && candidates.iter().all(|write| write.value) {
-                let what = format!("{} showed {id} at {}, which {what}", operation.gateway, at(returned));
+                let what = format!("{} showed {id} at {}, which {what}", operation.gateway, format_seconds(returned));
                 let writes = candidates.iter().map(|write| write.id).chain([operation.id]).collect();
                 findings.add(kind, what, writes, Some(returned));
             }
@@ -181,21 +204,23 @@ impl Judge<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, answer, blocks, consent, degraded, end, event, kinds};
+    use super::super::history_builder::{
+        HistoryBuilder, blocks, consent, degraded, discard, event, recorded_recommendation, violation_kinds,
+    };
     use super::*;
-    use crate::history::{EventOutcome, Source};
+    use crate::history::{RecordedEventOutcome, RecordedItemSource};
 
-    fn judged(tell: impl FnOnce(&mut Story)) -> Verdict {
-        let mut story = Story::new();
+    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+        let mut story = HistoryBuilder::new();
         tell(&mut story);
         check(&story.history)
     }
 
-    fn personal() -> Listing {
-        answer(Source::Model, &["i1", "i2"])
+    fn personal() -> RecordedRecommendation {
+        recorded_recommendation(RecordedItemSource::Model, &["i1", "i2"])
     }
 
-    fn item(call: fn(String) -> Call) -> Call {
+    fn item(call: fn(String) -> ClientCall) -> ClientCall {
         call("i1".to_owned())
     }
 
@@ -205,97 +230,125 @@ mod tests {
             story
                 .done((0, 5), consent(false))
                 .done((0, 5), blocks(&["i9"]))
-                .done((0, 5), item(|item| Call::TakeDown { item }));
-            story.listing((6, 9), "u1", answer(Source::Popular, &["i2", "i3"]));
+                .done((0, 5), item(|item| ClientCall::TakeDown { item }));
+            story.recommendation((6, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["i2", "i3"]));
         });
         assert!(verdict.is_pass(), "{verdict}");
-        assert!(matches!(judged(|story| end(story.listing((6, 9), "u1", personal()))), Verdict::NotApplicable { .. }));
+        assert!(matches!(
+            judged(|story| discard(story.recommendation((6, 9), "u1", personal()))),
+            CheckVerdict::NotApplicable { .. }
+        ));
     }
 
     #[test]
     fn a_personal_answer_after_an_acked_opt_out_fails_on_any_gateway() {
-        let verdict =
-            judged(|story| end(story.done((0, 5), consent(false)).by(2, 3).listing((6, 9), "u1", personal())));
-        assert_eq!(kinds(&verdict), ["personal after opt-out"]);
+        let verdict = judged(|story| {
+            discard(story.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personal()))
+        });
+        assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
     fn an_answer_beside_the_opt_out_or_after_another_word_is_free() {
-        let free: [fn(&mut Story); 4] = [
-            |story| end(story.done((0, 5), consent(false)).listing((4, 9), "u1", personal())),
-            |story| end(story.unknown((0, 5), consent(false)).listing((6, 9), "u1", personal())),
+        let free: [fn(&mut HistoryBuilder); 4] = [
+            |story| discard(story.done((0, 5), consent(false)).recommendation((4, 9), "u1", personal())),
+            |story| discard(story.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personal())),
             |story| {
-                end(story.done((0, 5), consent(false)).unknown((6, 9), consent(true)).listing(
+                discard(story.done((0, 5), consent(false)).unknown((6, 9), consent(true)).recommendation(
                     (10, 11),
                     "u1",
                     personal(),
                 ))
             },
             |story| {
-                end(story.done((0, 5), consent(false)).done((3, 9), consent(true)).listing((10, 11), "u1", personal()))
+                discard(story.done((0, 5), consent(false)).done((3, 9), consent(true)).recommendation(
+                    (10, 11),
+                    "u1",
+                    personal(),
+                ))
             },
         ];
         for tell in free {
             assert!(!judged(tell).is_fail(), "{}", judged(tell));
         }
-        let refused: fn(&mut Story) = |story| {
-            end(story.done((0, 5), consent(false)).rejected((6, 9), consent(true)).listing((10, 11), "u1", personal()))
+        let refused: fn(&mut HistoryBuilder) = |story| {
+            discard(story.done((0, 5), consent(false)).rejected((6, 9), consent(true)).recommendation(
+                (10, 11),
+                "u1",
+                personal(),
+            ))
         };
-        assert_eq!(kinds(&judged(refused)), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&judged(refused)), ["personal after opt-out"]);
     }
 
     #[test]
     fn a_blocked_item_fails_unless_the_answer_says_that_it_could_not_know() {
-        let block = |story: &mut Story| end(story.done((0, 5), blocks(&["i1"])));
+        let block = |story: &mut HistoryBuilder| discard(story.done((0, 5), blocks(&["i1"])));
         let shown = judged(|story| {
             block(story);
-            story.by(2, 2).listing((6, 9), "u1", answer(Source::Popular, &["i1", "i2"]));
-        });
-        assert_eq!(kinds(&shown), ["blocked item shown"]);
-        let unread = judged(|story| {
-            block(story);
-            story.listing(
+            story.with_client(2, 2).recommendation(
                 (6, 9),
                 "u1",
-                degraded(answer(Source::Popular, &["i1"]), crate::history::Missing::UserState, "users/0"),
+                recorded_recommendation(RecordedItemSource::Popular, &["i1", "i2"]),
             );
         });
-        assert_eq!(kinds(&unread), ["blocked item shown"]);
+        assert_eq!(violation_kinds(&shown), ["blocked item shown"]);
+        let unread = judged(|story| {
+            block(story);
+            story.recommendation(
+                (6, 9),
+                "u1",
+                degraded(
+                    recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
+                    crate::history::RecordedDegradationKind::UserState,
+                    "users/0",
+                ),
+            );
+        });
+        assert_eq!(violation_kinds(&unread), ["blocked item shown"]);
         let unblocked = judged(|story| {
             block(story);
-            story.unknown((6, 7), blocks(&[])).listing((8, 9), "u1", personal());
+            story.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personal());
         });
         assert!(!unblocked.is_fail(), "{unblocked}");
         let other = judged(|story| {
             block(story);
-            story.unknown((6, 7), blocks(&["i1", "i2"])).listing((8, 9), "u1", personal());
+            story.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personal());
         });
-        assert_eq!(kinds(&other), ["blocked item shown"], "both lists have it");
+        assert_eq!(violation_kinds(&other), ["blocked item shown"], "both lists have it");
     }
 
     #[test]
     fn a_taken_down_item_fails_until_it_may_be_shown_again() {
-        let down = |story: &mut Story| end(story.done((0, 5), item(|item| Call::TakeDown { item })));
+        let down = |story: &mut HistoryBuilder| discard(story.done((0, 5), item(|item| ClientCall::TakeDown { item })));
         let shown = judged(|story| {
             down(story);
-            story.by(2, 2).listing((6, 9), "u2", answer(Source::Popular, &["i1"]));
+            story.with_client(2, 2).recommendation(
+                (6, 9),
+                "u2",
+                recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
+            );
         });
-        assert_eq!(kinds(&shown), ["taken-down item shown"]);
+        assert_eq!(violation_kinds(&shown), ["taken-down item shown"]);
         let read = judged(|story| {
             down(story);
-            let seen = Answer::Item { title: String::new(), is_taken_down: false, events: 0 };
-            story.call((6, 9), item(|item| Call::ReadItem { item }), Outcome::Ok(seen));
+            let seen = CallResponse::Item { title: String::new(), is_taken_down: false, events: 0 };
+            story.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
-        assert_eq!(kinds(&read), ["taken-down item shown"]);
-        let after = |back: fn(String) -> Call| {
+        assert_eq!(violation_kinds(&read), ["taken-down item shown"]);
+        let after = |back: fn(String) -> ClientCall| {
             judged(|story| {
                 down(story);
-                story.unknown((6, 7), item(back)).listing((8, 9), "u2", answer(Source::Popular, &["i1"]));
+                story.unknown((6, 7), item(back)).recommendation(
+                    (8, 9),
+                    "u2",
+                    recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
+                );
             })
         };
-        assert!(!after(|item| Call::Restore { item }).is_fail());
+        assert!(!after(|item| ClientCall::Restore { item }).is_fail());
         assert_eq!(
-            kinds(&after(|item| Call::DeleteItem { item })),
+            violation_kinds(&after(|item| ClientCall::DeleteItem { item })),
             ["taken-down item shown"],
             "a deletion lifts nothing"
         );
@@ -303,23 +356,28 @@ mod tests {
 
     #[test]
     fn a_deleted_item_fails_until_somebody_puts_it_again() {
-        let delete = |story: &mut Story| end(story.done((0, 5), item(|item| Call::DeleteItem { item })));
+        let delete =
+            |story: &mut HistoryBuilder| discard(story.done((0, 5), item(|item| ClientCall::DeleteItem { item })));
         let late = judged(|story| {
             delete(story);
-            story.call((6, 7), event("a"), Outcome::Ok(Answer::Done {}));
-            story.by(2, 2).listing((8, 9), "u2", answer(Source::Popular, &["i1"]));
+            story.call((6, 7), event("a"), CallOutcome::Ok(CallResponse::Done {}));
+            story.with_client(2, 2).recommendation(
+                (8, 9),
+                "u2",
+                recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
+            );
         });
-        assert_eq!(kinds(&late), ["deleted item shown"], "an event does not bring it back");
+        assert_eq!(violation_kinds(&late), ["deleted item shown"], "an event does not bring it back");
         let read = judged(|story| {
             delete(story);
-            let seen = Answer::Item { title: String::new(), is_taken_down: true, events: 0 };
-            story.call((6, 9), item(|item| Call::ReadItem { item }), Outcome::Ok(seen));
+            let seen = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };
+            story.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
-        assert_eq!(kinds(&read), ["deleted item shown"]);
+        assert_eq!(violation_kinds(&read), ["deleted item shown"]);
         let put = judged(|story| {
             delete(story);
-            story.unknown((6, 7), item(|item| Call::PutItem { item, title: String::new() }));
-            story.listing((8, 9), "u2", answer(Source::Popular, &["i1"]));
+            story.unknown((6, 7), item(|item| ClientCall::PutItem { item, title: String::new() }));
+            story.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert!(!put.is_fail(), "{put}");
     }
@@ -327,31 +385,31 @@ mod tests {
     #[test]
     fn an_opt_out_outlives_the_erasure() {
         let verdict = judged(|story| {
-            story.done((0, 1), consent(false)).done((2, 3), Call::EraseUser { user: "u1".to_owned() });
-            story.unknown((4, 5), event("b")).listing((6, 7), "u1", personal());
+            story.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
+            story.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personal());
         });
-        assert_eq!(kinds(&verdict), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
     fn an_item_that_was_not_there_was_not_taken_down() {
         let verdict = judged(|story| {
-            story.call((0, 5), item(|item| Call::TakeDown { item }), Outcome::Ok(Answer::Absent {}));
-            story.listing((6, 9), "u2", answer(Source::Popular, &["i1"]));
+            story.call((0, 5), item(|item| ClientCall::TakeDown { item }), CallOutcome::Ok(CallResponse::Absent {}));
+            story.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert!(!verdict.is_fail(), "{verdict}");
     }
 
     #[test]
     fn an_erased_user_is_a_stranger_until_the_next_event() {
-        let erase = || Call::EraseUser { user: "u1".to_owned() };
+        let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
         let erased = judged(|story| {
-            story.event((0, 2), "a", EventOutcome::Accepted, "").done((5, 6), erase());
-            story.listing((7, 8), "u1", personal());
+            story.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
+            story.recommendation((7, 8), "u1", personal());
         });
-        assert_eq!(kinds(&erased), ["personal after erasure"]);
+        assert_eq!(violation_kinds(&erased), ["personal after erasure"]);
         let again = judged(|story| {
-            story.done((5, 6), erase()).unknown((6, 7), event("b")).listing((8, 9), "u1", personal());
+            story.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personal());
         });
         assert!(!again.is_fail(), "{again}");
     }

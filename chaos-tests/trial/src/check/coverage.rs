@@ -1,116 +1,120 @@
 //! Checks that a run exercised what its scenario requires. A run that did not proves nothing, and fails as vacuous.
 
-use super::{Findings, Verdict};
-use crate::fault::Kind;
+use super::{CheckVerdict, ViolationCollector};
+use crate::backend::RunPhase;
+use crate::fault::FaultKind;
 use crate::history::{
-    Answer, Call, EventOutcome, History, IdentityCall, IdentityOperation, IdentityOutcome, Observed, Operation,
-    Outcome, Sight,
+    CallOutcome, CallResponse, ClientCall, ClientOperation, History, IdentityCall, IdentityOperation, IdentityOutcome,
+    Observation, ObservationKind, RecordedEventOutcome,
 };
-use crate::name::Group;
-use crate::scenario::Expect;
-use crate::world::Phase;
+use crate::names::GroupName;
+use crate::scenario::Expectations;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts each [`ObservationKind`], from the history's records and the counts that the backend reported.
-pub fn sights(history: &History) -> BTreeMap<Sight, u64> {
-    let mut sights: BTreeMap<Sight, u64> = BTreeMap::new();
-    let mut add = |sight: Sight, count: u64| *sights.entry(sight).or_default() += count;
-    let healed = history.began_us(Phase::Converge).unwrap_or(u64::MAX);
+pub fn observation_counts(history: &History) -> BTreeMap<ObservationKind, u64> {
+    let mut sights: BTreeMap<ObservationKind, u64> = BTreeMap::new();
+    let mut add = |sight: ObservationKind, count: u64| *sights.entry(sight).or_default() += count;
+    let healed = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
     let mut versions = BTreeSet::new();
     for operation in &history.operations {
-        of_operation(operation, healed).into_iter().for_each(|sight| add(sight, 1));
-        versions.extend(operation.listing().and_then(|listing| listing.version).filter(|version| *version > 0));
+        classify_operation(operation, healed).into_iter().for_each(|sight| add(sight, 1));
+        versions.extend(operation.recommendation().and_then(|listing| listing.version).filter(|version| *version > 0));
     }
-    add(Sight::Versions, versions.len() as u64);
-    for (sight, count) in of_observed(history) {
+    add(ObservationKind::Versions, versions.len() as u64);
+    for (sight, count) in count_backend_observations(history) {
         add(sight, count);
     }
-    add(Sight::Faults, faults(history).values().sum());
+    add(ObservationKind::Faults, fault_counts(history).values().sum());
     sights
 }
 
 /// Counts the faults that were definitely injected, by kind. Records that undo a fault are excluded.
-pub fn faults(history: &History) -> BTreeMap<Kind, u64> {
-    let mut faults: BTreeMap<Kind, u64> = BTreeMap::new();
-    for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.applied.is_installed()) {
+pub fn fault_counts(history: &History) -> BTreeMap<FaultKind, u64> {
+    let mut faults: BTreeMap<FaultKind, u64> = BTreeMap::new();
+    for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.applied.is_injected()) {
         *faults.entry(mark.fault.kind()).or_default() += 1;
     }
-    faults.remove(&Kind::Heal);
+    faults.remove(&FaultKind::Heal);
     faults
 }
 
-fn of_operation(operation: &Operation, healed: u64) -> Vec<Sight> {
+fn classify_operation(operation: &ClientOperation, healed: u64) -> Vec<ObservationKind> {
     let answer = match &operation.outcome {
-        Outcome::Unknown(_) => return vec![Sight::Unknowns],
-        Outcome::Rejected(_) => return vec![Sight::Refusals],
-        Outcome::Ok(answer) => answer,
+        CallOutcome::Unknown(_) => return vec![ObservationKind::UnknownOutcomes],
+        CallOutcome::Rejected(_) => return vec![ObservationKind::Rejections],
+        CallOutcome::Ok(answer) => answer,
     };
     match (&operation.call, answer) {
-        (Call::SetConsent { consent, .. }, _) if !consent.recommend => vec![Sight::OptOuts],
-        (Call::SetBlocks { .. }, _) => vec![Sight::Blocks],
-        (Call::TakeDown { .. }, _) => vec![Sight::TakeDowns],
-        (Call::EraseUser { .. }, _) => vec![Sight::Erasures],
-        (Call::TakeBack { .. }, Answer::Done {}) => vec![Sight::TakenBack],
-        (Call::SetSchema { .. }, Answer::Schema { .. }) => vec![Sight::SchemaChanges],
-        (Call::DeleteItem { .. }, Answer::Done {}) => vec![Sight::Deletions],
-        (Call::Activate { .. } | Call::RollBack {}, Answer::Activated { .. }) => vec![Sight::Activations],
-        (_, Answer::Event { outcome: EventOutcome::Erased, .. }) => vec![Sight::LateEvents],
-        (_, Answer::Event { outcome: EventOutcome::NotCollected, .. }) => Vec::new(),
-        (_, Answer::Event { outcome, .. }) => {
-            let repeat = (*outcome == EventOutcome::Duplicate).then_some(Sight::Duplicates);
-            let fresh = (operation.called_us >= healed).then_some(Sight::FreshWrites);
-            [Some(Sight::EventsAcked), repeat, fresh].into_iter().flatten().collect()
+        (ClientCall::SetConsent { consent, .. }, _) if !consent.recommend => vec![ObservationKind::OptOuts],
+        (ClientCall::SetBlocks { .. }, _) => vec![ObservationKind::Blocks],
+        (ClientCall::TakeDown { .. }, _) => vec![ObservationKind::TakeDowns],
+        (ClientCall::EraseUser { .. }, _) => vec![ObservationKind::Erasures],
+        (ClientCall::TakeBack { .. }, CallResponse::Done {}) => vec![ObservationKind::DeletedEvents],
+        (ClientCall::SetSchema { .. }, CallResponse::Schema { .. }) => vec![ObservationKind::SchemaChanges],
+        (ClientCall::DeleteItem { .. }, CallResponse::Done {}) => vec![ObservationKind::Deletions],
+        (ClientCall::Activate { .. } | ClientCall::RollBack {}, CallResponse::Activated { .. }) => {
+            vec![ObservationKind::Activations]
         }
-        (_, Answer::Listing(listing)) => {
-            let personal = listing.is_personal().then_some(Sight::PersonalAnswers);
-            let degraded = (!listing.is_full()).then_some(Sight::DegradedAnswers);
-            let oracle = listing.oracle.is_some().then_some(Sight::OracleAnswers);
-            [Some(Sight::Queries), personal, degraded, oracle].into_iter().flatten().collect()
+        (_, CallResponse::Event { outcome: RecordedEventOutcome::Erased, .. }) => vec![ObservationKind::LateEvents],
+        (_, CallResponse::Event { outcome: RecordedEventOutcome::NotCollected, .. }) => Vec::new(),
+        (_, CallResponse::Event { outcome, .. }) => {
+            let repeat = (*outcome == RecordedEventOutcome::Duplicate).then_some(ObservationKind::Duplicates);
+            let fresh = (operation.called_us >= healed).then_some(ObservationKind::FreshWrites);
+            [Some(ObservationKind::EventsAcked), repeat, fresh].into_iter().flatten().collect()
+        }
+        (_, CallResponse::Listing(listing)) => {
+            let personal = listing.is_personalized().then_some(ObservationKind::PersonalizedResponses);
+            let degraded = (!listing.has_full_coverage()).then_some(ObservationKind::DegradedResponses);
+            let oracle = listing.oracle.is_some().then_some(ObservationKind::OracleResponses);
+            [Some(ObservationKind::Queries), personal, degraded, oracle].into_iter().flatten().collect()
         }
         _ => Vec::new(),
     }
 }
 
-fn of_identity_operation(operation: &IdentityOperation) -> Option<(Sight, u64)> {
+fn classify_identity_operation(operation: &IdentityOperation) -> Option<(ObservationKind, u64)> {
     match (&operation.call, &operation.outcome) {
-        (IdentityCall::Merge { .. }, IdentityOutcome::Done {}) => Some((Sight::Merges, 1)),
-        (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) => Some((Sight::RefusedMerges, 1)),
-        (IdentityCall::Merge { .. }, IdentityOutcome::Unknown { .. }) => Some((Sight::InterruptedMerges, 1)),
-        (_, IdentityOutcome::StoredAnswers(answers)) => Some((Sight::StoredAnswers, answers.len() as u64)),
+        (IdentityCall::Merge { .. }, IdentityOutcome::Done {}) => Some((ObservationKind::Merges, 1)),
+        (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) => Some((ObservationKind::RejectedMerges, 1)),
+        (IdentityCall::Merge { .. }, IdentityOutcome::Unknown { .. }) => Some((ObservationKind::InterruptedMerges, 1)),
+        (_, IdentityOutcome::StoredAnswers(answers)) => {
+            Some((ObservationKind::StoredRecommendations, answers.len() as u64))
+        }
         _ => None,
     }
 }
 
-fn of_observed(history: &History) -> Vec<(Sight, u64)> {
-    let mut terms: BTreeMap<Group, BTreeSet<u64>> = BTreeMap::new();
+fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> {
+    let mut terms: BTreeMap<GroupName, BTreeSet<u64>> = BTreeMap::new();
     let mut memberships = BTreeSet::new();
     let mut found = Vec::new();
-    for sighting in &history.observed {
+    for sighting in &history.observations {
         match &sighting.what {
-            Observed::Seen { what, count } => found.push((*what, *count)),
-            Observed::Leader { group, term, .. } => drop(terms.entry(*group).or_default().insert(*term)),
-            Observed::Membership { group, index, .. } => drop(memberships.insert((*group, *index))),
-            Observed::Move { is_over: true, .. } => found.push((Sight::Moves, 1)),
-            Observed::Digest { .. } => found.push((Sight::Digests, 1)),
-            Observed::IdentityOperation { operation } => found.extend(of_identity_operation(operation)),
-            Observed::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != Phase::Audit => {
-                found.push((Sight::SnapshotsUnderLoad, 1));
+            Observation::Seen { what, count } => found.push((*what, *count)),
+            Observation::Leader { group, term, .. } => drop(terms.entry(*group).or_default().insert(*term)),
+            Observation::Membership { group, index, .. } => drop(memberships.insert((*group, *index))),
+            Observation::Move { is_over: true, .. } => found.push((ObservationKind::Moves, 1)),
+            Observation::Digest { .. } => found.push((ObservationKind::Digests, 1)),
+            Observation::IdentityOperation { operation } => found.extend(classify_identity_operation(operation)),
+            Observation::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != RunPhase::Audit => {
+                found.push((ObservationKind::SnapshotsUnderLoad, 1));
             }
             _ => {}
         }
     }
     // A group's first membership and first leader come from its bootstrap, so they are not counted.
-    let groups: BTreeSet<Group> = memberships.iter().map(|(group, _)| *group).collect();
-    found.push((Sight::MembershipChanges, (memberships.len() - groups.len()) as u64));
-    found.push((Sight::Elections, terms.values().map(|terms| terms.len() as u64 - 1).sum()));
+    let groups: BTreeSet<GroupName> = memberships.iter().map(|(group, _)| *group).collect();
+    found.push((ObservationKind::MembershipChanges, (memberships.len() - groups.len()) as u64));
+    found.push((ObservationKind::Elections, terms.values().map(|terms| terms.len() as u64 - 1).sum()));
     found
 }
 
-pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
-    let (sights, faults) = (sights(history), faults(history));
-    let mut findings = Findings::default();
+pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
+    let (sights, faults) = (observation_counts(history), fault_counts(history));
+    let mut findings = ViolationCollector::default();
     let mut want = |what: String, wanted: u64, seen: u64| {
-        findings.judged += 1;
+        findings.checked_count += 1;
         if seen < wanted {
             let what = format!("{what}: {seen} seen, at least {wanted} wanted");
             findings.add("vacuous", what, Vec::new(), None);
@@ -125,47 +129,56 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
     // In every scenario, a run is vacuous if it made no calls or if all of its scheduled faults were skipped.
     want("calls".to_owned(), 1, history.operations.len() as u64);
     if history.header.schedule.lines().any(|line| !line.trim().is_empty() && !line.starts_with("seed")) {
-        want("faults of the schedule".to_owned(), 1, sights.get(&Sight::Faults).copied().unwrap_or(0));
+        want("faults of the schedule".to_owned(), 1, sights.get(&ObservationKind::Faults).copied().unwrap_or(0));
     }
-    findings.verdict("nothing was wanted")
+    findings.into_verdict("nothing was wanted")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, answer, consent, kinds};
+    use super::super::history_builder::{HistoryBuilder, consent, recorded_recommendation, violation_kinds};
     use super::*;
-    use crate::history::Source;
-    use crate::name::Member;
+    use crate::history::RecordedItemSource;
+    use crate::names::MemberName;
 
-    fn story() -> Story {
-        let mut story = Story::new();
-        story.event((0, 5), "a", EventOutcome::Accepted, "users/0@1").event((6, 9), "a", EventOutcome::Duplicate, "");
+    fn story() -> HistoryBuilder {
+        let mut story = HistoryBuilder::new();
+        story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@1").event(
+            (6, 9),
+            "a",
+            RecordedEventOutcome::Duplicate,
+            "",
+        );
         story.done((10, 11), consent(false)).unknown((12, 13), consent(true)).rejected((12, 13), consent(true));
-        story.listing((14, 15), "u1", answer(Source::Model, &["i1"])).fault(3, "kill node-1", &[Member::node(1)]);
-        let leader = |term| Observed::Leader { group: Group::Users(0), term, member: Member::node(1) };
+        story.recommendation((14, 15), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"])).fault(
+            3,
+            "kill node-1",
+            &[MemberName::node(1)],
+        );
+        let leader = |term| Observation::Leader { group: GroupName::Users(0), term, member: MemberName::node(1) };
         story
-            .see(1, leader(1))
-            .see(7, leader(2))
-            .see(8, leader(2))
-            .see(8, Observed::Seen { what: Sight::Truncations, count: 2 });
+            .observe(1, leader(1))
+            .observe(7, leader(2))
+            .observe(8, leader(2))
+            .observe(8, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
         story
     }
 
     #[test]
     fn what_follows_from_a_history_is_counted() {
-        let sights = sights(&story().history);
+        let sights = observation_counts(&story().history);
         let wanted = [
-            (Sight::EventsAcked, 2),
-            (Sight::Duplicates, 1),
-            (Sight::OptOuts, 1),
-            (Sight::Unknowns, 1),
-            (Sight::Refusals, 1),
-            (Sight::Queries, 1),
-            (Sight::PersonalAnswers, 1),
-            (Sight::Versions, 1),
-            (Sight::Faults, 1),
-            (Sight::Elections, 1),
-            (Sight::Truncations, 2),
+            (ObservationKind::EventsAcked, 2),
+            (ObservationKind::Duplicates, 1),
+            (ObservationKind::OptOuts, 1),
+            (ObservationKind::UnknownOutcomes, 1),
+            (ObservationKind::Rejections, 1),
+            (ObservationKind::Queries, 1),
+            (ObservationKind::PersonalizedResponses, 1),
+            (ObservationKind::Versions, 1),
+            (ObservationKind::Faults, 1),
+            (ObservationKind::Elections, 1),
+            (ObservationKind::Truncations, 2),
         ];
         for (sight, count) in wanted {
             assert_eq!(sights.get(&sight), Some(&count), "{sight}");
@@ -174,18 +187,26 @@ mod tests {
 
     #[test]
     fn a_run_that_did_not_see_what_it_was_for_fails() {
-        let wants = |sights: &[(Sight, u64)], faults: &[(Kind, u64)]| Expect {
+        let wants = |sights: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]| Expectations {
             sights: sights.iter().copied().collect(),
             faults: faults.iter().copied().collect(),
-            ..Expect::default()
+            ..Expectations::default()
         };
-        let judged = |expect: &Expect| check(&story().history, expect);
-        assert!(judged(&wants(&[(Sight::Elections, 1)], &[(Kind::Kill, 1)])).is_pass());
-        assert_eq!(kinds(&judged(&wants(&[(Sight::SnapshotInstalls, 1)], &[]))), ["vacuous"]);
-        assert_eq!(kinds(&judged(&wants(&[], &[(Kind::Pause, 1)]))), ["vacuous"]);
-        assert_eq!(kinds(&check(&Story::new().history, &Expect::default())), ["vacuous"], "nobody called");
-        let mut skipped = Story::new();
+        let judged = |expect: &Expectations| check(&story().history, expect);
+        assert!(judged(&wants(&[(ObservationKind::Elections, 1)], &[(FaultKind::Kill, 1)])).is_pass());
+        assert_eq!(violation_kinds(&judged(&wants(&[(ObservationKind::SnapshotInstalls, 1)], &[]))), ["vacuous"]);
+        assert_eq!(violation_kinds(&judged(&wants(&[], &[(FaultKind::Pause, 1)]))), ["vacuous"]);
+        assert_eq!(
+            violation_kinds(&check(&HistoryBuilder::new().history, &Expectations::default())),
+            ["vacuous"],
+            "nobody called"
+        );
+        let mut skipped = HistoryBuilder::new();
         skipped.done((1, 2), consent(false)).history.header.schedule = "seed 1\n5ms kill node-1\n".to_owned();
-        assert_eq!(kinds(&check(&skipped.history, &Expect::default())), ["vacuous"], "nothing was done");
+        assert_eq!(
+            violation_kinds(&check(&skipped.history, &Expectations::default())),
+            ["vacuous"],
+            "nothing was done"
+        );
     }
 }

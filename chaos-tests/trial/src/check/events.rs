@@ -1,26 +1,28 @@
 //! Checks the durability of events by comparing the audit's export with all calls. No acknowledged event may be lost,
 //! none may be stored twice, and every stored event must have been sent.
 
-use super::recoveries::Recoveries;
-use super::{Findings, Verdict, at};
-use crate::history::{Answer, Call, EventOutcome, History, Observed, Operation, Outcome};
-use crate::name::Position;
+use super::recoveries::ShardRecoveries;
+use super::{CheckVerdict, ViolationCollector, format_seconds};
+use crate::history::{
+    CallOutcome, CallResponse, ClientCall, ClientOperation, History, Observation, RecordedEventOutcome,
+};
+use crate::names::RecordedLogPosition;
 use std::collections::BTreeMap;
 
 /// All calls that sent one event id.
 #[derive(Default)]
-struct Sent<'a> {
-    operations: Vec<&'a Operation>,
+struct EventSends<'a> {
+    operations: Vec<&'a ClientOperation>,
 }
 
-impl<'a> Sent<'a> {
-    fn ids(&self) -> Vec<u64> {
+impl<'a> EventSends<'a> {
+    fn operation_ids(&self) -> Vec<u64> {
         self.operations.iter().map(|operation| operation.id).collect()
     }
 
     /// Returns the last call that was acknowledged as stored.
-    fn kept(&self) -> Option<&'a Operation> {
-        let kept = self.operations.iter().filter(|operation| is_kept(operation));
+    fn last_acked(&self) -> Option<&'a ClientOperation> {
+        let kept = self.operations.iter().filter(|operation| is_acked_as_stored(operation));
         kept.max_by_key(|operation| operation.called_us).copied()
     }
 
@@ -29,81 +31,87 @@ impl<'a> Sent<'a> {
     }
 }
 
-fn said(operation: &Operation) -> Option<(EventOutcome, Option<Position>)> {
-    match operation.answer() {
-        Some(Answer::Event { outcome, position }) => Some((*outcome, *position)),
+fn event_result(operation: &ClientOperation) -> Option<(RecordedEventOutcome, Option<RecordedLogPosition>)> {
+    match operation.response() {
+        Some(CallResponse::Event { outcome, position }) => Some((*outcome, *position)),
         _ => None,
     }
 }
 
-fn is_kept(operation: &Operation) -> bool {
-    said(operation).is_some_and(|(outcome, _)| outcome.is_kept())
+fn is_acked_as_stored(operation: &ClientOperation) -> bool {
+    event_result(operation).is_some_and(|(outcome, _)| outcome.is_stored())
 }
 
-pub(super) fn check(history: &History) -> Verdict {
-    let mut sent: BTreeMap<&str, Sent<'_>> = BTreeMap::new();
-    let mut erasures: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
-    let mut taken_back: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+pub(super) fn check(history: &History) -> CheckVerdict {
+    let mut sent: BTreeMap<&str, EventSends<'_>> = BTreeMap::new();
+    let mut erasures: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
+    let mut taken_back: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
     for operation in &history.operations {
         match &operation.call {
-            Call::Event { event_id, .. } => sent.entry(event_id).or_default().operations.push(operation),
+            ClientCall::Event { event_id, .. } => sent.entry(event_id).or_default().operations.push(operation),
             // An erasure that was rejected or found no user removed nothing.
-            Call::EraseUser { user }
-                if !matches!(operation.outcome, Outcome::Rejected(_) | Outcome::Ok(Answer::Absent {})) =>
+            ClientCall::EraseUser { user }
+                if !matches!(
+                    operation.outcome,
+                    CallOutcome::Rejected(_) | CallOutcome::Ok(CallResponse::Absent {})
+                ) =>
             {
                 erasures.entry(user).or_default().push(operation);
             }
             // The same holds for the deletion of an event.
-            Call::TakeBack { event_id, .. }
-                if !matches!(operation.outcome, Outcome::Rejected(_) | Outcome::Ok(Answer::Absent {})) =>
+            ClientCall::TakeBack { event_id, .. }
+                if !matches!(
+                    operation.outcome,
+                    CallOutcome::Rejected(_) | CallOutcome::Ok(CallResponse::Absent {})
+                ) =>
             {
                 taken_back.entry(event_id).or_default().push(operation);
             }
             _ => {}
         }
     }
-    let removals = |event_id: &str, sent: Option<&Sent<'_>>| -> Vec<&Operation> {
-        let of_user = sent.and_then(Sent::user).and_then(|user| erasures.get(user));
+    let removals = |event_id: &str, sent: Option<&EventSends<'_>>| -> Vec<&ClientOperation> {
+        let of_user = sent.and_then(EventSends::user).and_then(|user| erasures.get(user));
         of_user.into_iter().chain(taken_back.get(event_id)).flatten().copied().collect()
     };
-    let exported = exported(history);
-    let mut findings = Findings { judged: sent.len() as u64, ..Findings::default() };
-    let end = history.observed.iter().rev().find_map(|sighting| match &sighting.what {
-        Observed::ExportEnd { events } => Some(*events),
+    let exported = exported_events(history);
+    let mut findings = ViolationCollector { checked_count: sent.len() as u64, ..ViolationCollector::default() };
+    let end = history.observations.iter().rev().find_map(|sighting| match &sighting.what {
+        Observation::ExportEnd { events } => Some(*events),
         _ => None,
     });
     let count: u64 = exported.values().map(|copies| copies.len() as u64).sum();
     for (event_id, copies) in &exported {
         let sent = sent.get(event_id);
-        judge_copies(&mut findings, event_id, copies, sent, &removals(event_id, sent));
+        check_exported_copies(&mut findings, event_id, copies, sent, &removals(event_id, sent));
     }
-    let recoveries = Recoveries::of(history);
+    let recoveries = ShardRecoveries::from_history(history);
     let none = Vec::new();
     for (event_id, sent) in &sent {
         let erased = sent.user().and_then(|user| erasures.get(user)).unwrap_or(&none);
         let removed = removals(event_id, Some(sent));
         if end == Some(count) && !exported.contains_key(event_id) {
-            judge_absent(&mut findings, event_id, sent, &removed, &recoveries);
+            check_missing_event(&mut findings, event_id, sent, &removed, &recoveries);
         }
-        judge_acks(&mut findings, event_id, sent, &removed);
-        judge_return(&mut findings, event_id, sent, erased, &recoveries);
+        check_acks(&mut findings, event_id, sent, &removed);
+        check_resend_after_erasure(&mut findings, event_id, sent, erased, &recoveries);
     }
-    match (findings.count, end) {
-        (0, None) if findings.judged > 0 => Verdict::Unknown {
+    match (findings.violation_count, end) {
+        (0, None) if findings.checked_count > 0 => CheckVerdict::Unknown {
             why: "the history has no complete export (`export_end`) to hold acks against".to_owned(),
         },
-        (0, Some(end)) if end != count => {
-            Verdict::Unknown { why: format!("the export ended with {end} events, but the history has {count} of them") }
-        }
-        _ => findings.verdict("no event was sent"),
+        (0, Some(end)) if end != count => CheckVerdict::Unknown {
+            why: format!("the export ended with {end} events, but the history has {count} of them"),
+        },
+        _ => findings.into_verdict("no event was sent"),
     }
 }
 
 /// Returns the user and item of each exported copy, by event id.
-fn exported(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
+fn exported_events(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
     let mut exported: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-    for sighting in &history.observed {
-        if let Observed::Exported { event_id, user, item } = &sighting.what {
+    for sighting in &history.observations {
+        if let Observation::Exported { event_id, user, item } = &sighting.what {
             exported.entry(event_id).or_default().push((user, item));
         }
     }
@@ -111,39 +119,46 @@ fn exported(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
 }
 
 /// Checks that an exported event was sent, is stored once and unchanged, and was neither rejected nor removed.
-fn judge_copies(
-    findings: &mut Findings,
+fn check_exported_copies(
+    findings: &mut ViolationCollector,
     event_id: &str,
     copies: &[(&str, &str)],
-    sent: Option<&Sent<'_>>,
-    removed: &[&Operation],
+    sent: Option<&EventSends<'_>>,
+    removed: &[&ClientOperation],
 ) {
     let Some(sent) = sent else {
         findings.add("phantom", format!("event {event_id} is there and was never sent"), Vec::new(), None);
         return;
     };
     if copies.len() > 1 {
-        findings.add("duplicated", format!("event {event_id} is there {} times", copies.len()), sent.ids(), None);
+        findings.add(
+            "duplicated",
+            format!("event {event_id} is there {} times", copies.len()),
+            sent.operation_ids(),
+            None,
+        );
     }
     let is_as_sent = |user: &str, item: &str| {
         sent.operations.iter().any(|operation| {
-            matches!(&operation.call, Call::Event { user: of, item: what, .. } if of == user && what == item)
+            matches!(&operation.call, ClientCall::Event { user: of, item: what, .. } if of == user && what == item)
         })
     };
     if let Some((user, item)) = copies.iter().find(|(user, item)| !is_as_sent(user, item)) {
         findings.add(
             "altered",
             format!("event {event_id} is there as of user {user} and item {item}"),
-            sent.ids(),
+            sent.operation_ids(),
             None,
         );
     }
-    let may_be_kept = |operation: &&&Operation| is_kept(operation) || matches!(operation.outcome, Outcome::Unknown(_));
+    let may_be_kept = |operation: &&&ClientOperation| {
+        is_acked_as_stored(operation) || matches!(operation.outcome, CallOutcome::Unknown(_))
+    };
     let Some(last) = sent.operations.iter().filter(may_be_kept).max_by_key(|operation| operation.called_us) else {
         findings.add(
             "refused but kept",
             format!("event {event_id} is there though every try was refused"),
-            sent.ids(),
+            sent.operation_ids(),
             None,
         );
         return;
@@ -154,44 +169,48 @@ fn judge_copies(
         removed.iter().find(|removal| removal.acked_us().is_some() && removal.called_us > latest && !may_be_later);
     if let Some(removal) = removal {
         let (kind, how) = match removal.call {
-            Call::TakeBack { .. } => ("taken back but kept", "it was taken back"),
+            ClientCall::TakeBack { .. } => ("taken back but kept", "it was taken back"),
             _ => ("erased but kept", "its user was erased"),
         };
-        let what =
-            format!("event {event_id}, acked at {}, is there after {how} at {}", at(latest), at(removal.called_us));
+        let what = format!(
+            "event {event_id}, acked at {}, is there after {how} at {}",
+            format_seconds(latest),
+            format_seconds(removal.called_us)
+        );
         findings.add(kind, what, vec![last.id, removal.id], Some(removal.called_us));
     }
 }
 
 /// Reports an acknowledged event that is missing from the export, unless a removal or a shard recovery explains it.
-fn judge_absent(
-    findings: &mut Findings,
+fn check_missing_event(
+    findings: &mut ViolationCollector,
     event_id: &str,
-    sent: &Sent<'_>,
-    removed: &[&Operation],
-    recoveries: &Recoveries,
+    sent: &EventSends<'_>,
+    removed: &[&ClientOperation],
+    recoveries: &ShardRecoveries,
 ) {
-    let Some(kept) = sent.kept() else { return };
+    let Some(kept) = sent.last_acked() else { return };
     // An erasure or deletion that may have taken effect after the event explains its absence.
     if removed.iter().any(|removal| removal.acked_us().is_none_or(|acked| acked >= kept.called_us)) {
         return;
     }
-    let position = said(kept).and_then(|(_, position)| position);
+    let position = event_result(kept).and_then(|(_, position)| position);
     if position.is_some_and(|position| recoveries.has_lost(kept, position)) {
         return;
     }
     let place = position.map_or_else(String::new, |position| format!(" at {position}"));
-    let acked = kept.returned_us.map(at).unwrap_or_default();
+    let acked = kept.returned_us.map(format_seconds).unwrap_or_default();
     let what = format!("event {event_id} was acked{place} by {} at {acked} and is not there", kept.gateway);
-    findings.add("lost", what, sent.ids(), kept.returned_us);
+    findings.add("lost", what, sent.operation_ids(), kept.returned_us);
 }
 
 /// Checks that the acks for one event id are consistent: it is accepted as new only once.
-fn judge_acks(findings: &mut Findings, event_id: &str, sent: &Sent<'_>, removed: &[&Operation]) {
-    let accepted = |operation: &&&Operation| matches!(said(operation), Some((EventOutcome::Accepted, _)));
-    let mut accepted: Vec<&&Operation> = sent.operations.iter().filter(accepted).collect();
+fn check_acks(findings: &mut ViolationCollector, event_id: &str, sent: &EventSends<'_>, removed: &[&ClientOperation]) {
+    let accepted =
+        |operation: &&&ClientOperation| matches!(event_result(operation), Some((RecordedEventOutcome::Accepted, _)));
+    let mut accepted: Vec<&&ClientOperation> = sent.operations.iter().filter(accepted).collect();
     accepted.sort_by_key(|operation| operation.called_us);
-    let twice = accepted.windows(2).find(|pair| said(pair[0]) != said(pair[1]));
+    let twice = accepted.windows(2).find(|pair| event_result(pair[0]) != event_result(pair[1]));
     if let Some(pair) = twice.filter(|_| removed.is_empty()) {
         let what =
             format!("event {event_id} was accepted as new twice, by {} and by {}", pair[0].gateway, pair[1].gateway);
@@ -202,21 +221,23 @@ fn judge_acks(findings: &mut Findings, event_id: &str, sent: &Sent<'_>, removed:
 }
 
 /// Checks that an event erased with its user is rejected when resent.
-fn judge_return(
-    findings: &mut Findings,
+fn check_resend_after_erasure(
+    findings: &mut ViolationCollector,
     event_id: &str,
-    sent: &Sent<'_>,
-    erased: &[&Operation],
-    recoveries: &Recoveries,
+    sent: &EventSends<'_>,
+    erased: &[&ClientOperation],
+    recoveries: &ShardRecoveries,
 ) {
-    let kept: Vec<&&Operation> = sent.operations.iter().filter(|operation| is_kept(operation)).collect();
-    let is_before =
-        |first: &Operation, second: &Operation| first.acked_us().is_some_and(|acked| acked < second.called_us);
+    let kept: Vec<&&ClientOperation> =
+        sent.operations.iter().filter(|operation| is_acked_as_stored(operation)).collect();
+    let is_before = |first: &ClientOperation, second: &ClientOperation| {
+        first.acked_us().is_some_and(|acked| acked < second.called_us)
+    };
     for erase in erased {
         let before = kept.iter().find(|one| is_before(one, erase));
         let after = kept.iter().find(|one| is_before(erase, one));
         let (Some(before), Some(after)) = (before, after) else { continue };
-        let position = said(before).and_then(|(_, position)| position);
+        let position = event_result(before).and_then(|(_, position)| position);
         if position.is_some_and(|position| recoveries.has_lost(before, position)) {
             continue;
         }
@@ -229,12 +250,12 @@ fn judge_return(
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, end, event, first, kinds};
+    use super::super::history_builder::{HistoryBuilder, discard, event, first_violation, violation_kinds};
     use super::*;
-    use EventOutcome::{Accepted, Duplicate, Erased, NotCollected};
+    use RecordedEventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 
-    fn judged(tell: impl FnOnce(&mut Story)) -> Verdict {
-        let mut story = Story::new();
+    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+        let mut story = HistoryBuilder::new();
         tell(&mut story);
         check(&story.history)
     }
@@ -256,39 +277,45 @@ mod tests {
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let acked = |story: &mut Story| end(story.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
-        assert_eq!(kinds(&judged(acked)), ["lost"]);
-        assert!(first(&judged(acked)).what.contains("users/0@1"));
-        let doubled = |story: &mut Story| end(story.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]));
-        assert_eq!(kinds(&judged(doubled)), ["duplicated"]);
-        let phantom = |story: &mut Story| end(story.unknown((0, 5), event("a")).export(&["x"]));
-        assert_eq!(kinds(&judged(phantom)), ["phantom"]);
-        let refused = |story: &mut Story| end(story.rejected((0, 5), event("a")).export(&["a"]));
-        assert_eq!(kinds(&judged(refused)), ["refused but kept"]);
-        let uncollected = |story: &mut Story| end(story.event((0, 5), "a", NotCollected, "").export(&["a"]));
-        assert_eq!(kinds(&judged(uncollected)), ["refused but kept"]);
-        let twice = |story: &mut Story| {
+        let acked = |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
+        assert_eq!(violation_kinds(&judged(acked)), ["lost"]);
+        assert!(first_violation(&judged(acked)).what.contains("users/0@1"));
+        let doubled =
+            |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]));
+        assert_eq!(violation_kinds(&judged(doubled)), ["duplicated"]);
+        let phantom = |story: &mut HistoryBuilder| discard(story.unknown((0, 5), event("a")).export(&["x"]));
+        assert_eq!(violation_kinds(&judged(phantom)), ["phantom"]);
+        let refused = |story: &mut HistoryBuilder| discard(story.rejected((0, 5), event("a")).export(&["a"]));
+        assert_eq!(violation_kinds(&judged(refused)), ["refused but kept"]);
+        let uncollected =
+            |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", NotCollected, "").export(&["a"]));
+        assert_eq!(violation_kinds(&judged(uncollected)), ["refused but kept"]);
+        let twice = |story: &mut HistoryBuilder| {
             story.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
         };
-        assert_eq!(kinds(&judged(twice)), ["accepted twice"]);
-        let altered = |story: &mut Story| {
-            let exported = Observed::Exported { event_id: "a".to_owned(), user: "u2".to_owned(), item: "i".to_owned() };
-            story.event((0, 5), "a", Accepted, "").see(9, exported).see(9, Observed::ExportEnd { events: 1 });
+        assert_eq!(violation_kinds(&judged(twice)), ["accepted twice"]);
+        let altered = |story: &mut HistoryBuilder| {
+            let exported =
+                Observation::Exported { event_id: "a".to_owned(), user: "u2".to_owned(), item: "i".to_owned() };
+            story
+                .event((0, 5), "a", Accepted, "")
+                .observe(9, exported)
+                .observe(9, Observation::ExportEnd { events: 1 });
         };
-        assert_eq!(kinds(&judged(altered)), ["altered"]);
+        assert_eq!(violation_kinds(&judged(altered)), ["altered"]);
     }
 
     #[test]
     fn an_erasure_explains_what_came_before_it_and_nothing_after() {
-        let erase = || Call::EraseUser { user: "u1".to_owned() };
-        let gone = judged(|story| end(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[])));
+        let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
+        let gone = judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[])));
         assert!(gone.is_pass(), "{gone}");
-        let kept = judged(|story| end(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"])));
-        assert_eq!(kinds(&kept), ["erased but kept"]);
+        let kept = judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"])));
+        assert_eq!(violation_kinds(&kept), ["erased but kept"]);
         let again = judged(|story| {
             story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).event((10, 12), "b", Accepted, "").export(&[]);
         });
-        assert_eq!(kinds(&again), ["lost"]);
+        assert_eq!(violation_kinds(&again), ["lost"]);
         let returned = |outcome| {
             judged(|story| {
                 let kept: &[&str] = if outcome == Erased { &[] } else { &["a"] };
@@ -300,45 +327,51 @@ mod tests {
             })
         };
         assert!(returned(Erased).is_pass());
-        assert_eq!(kinds(&returned(Accepted)), ["came back"]);
+        assert_eq!(violation_kinds(&returned(Accepted)), ["came back"]);
         let nobody = judged(|story| {
-            story.event((0, 5), "a", Accepted, "").call((6, 9), erase(), Outcome::Ok(Answer::Absent {})).export(&[]);
+            story
+                .event((0, 5), "a", Accepted, "")
+                .call((6, 9), erase(), CallOutcome::Ok(CallResponse::Absent {}))
+                .export(&[]);
         });
-        assert_eq!(kinds(&nobody), ["lost"]);
-        let may_be = judged(|story| end(story.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[])));
+        assert_eq!(violation_kinds(&nobody), ["lost"]);
+        let may_be =
+            judged(|story| discard(story.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[])));
         assert!(may_be.is_pass(), "an unknown erasure may come later: {may_be}");
     }
 
     #[test]
     fn what_is_taken_back_is_gone_until_it_is_sent_again() {
-        let take_back = || Call::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
-        let gone = judged(|story| end(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[])));
+        let take_back = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
+        let gone =
+            judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[])));
         assert!(gone.is_pass(), "{gone}");
-        let kept = judged(|story| end(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"])));
-        assert_eq!(kinds(&kept), ["taken back but kept"]);
+        let kept =
+            judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"])));
+        assert_eq!(violation_kinds(&kept), ["taken back but kept"]);
         let again = |exported: &[&str]| {
             judged(|story| {
                 story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).event((10, 12), "a", Accepted, "");
-                end(story.export(exported));
+                discard(story.export(exported));
             })
         };
         assert!(again(&["a"]).is_pass());
-        assert_eq!(kinds(&again(&[])), ["lost"]);
+        assert_eq!(violation_kinds(&again(&[])), ["lost"]);
         let missed = judged(|story| {
-            story.event((0, 5), "a", Accepted, "").call((6, 9), take_back(), Outcome::Ok(Answer::Absent {}));
-            end(story.export(&[]));
+            story.event((0, 5), "a", Accepted, "").call((6, 9), take_back(), CallOutcome::Ok(CallResponse::Absent {}));
+            discard(story.export(&[]));
         });
-        assert_eq!(kinds(&missed), ["lost"]);
+        assert_eq!(violation_kinds(&missed), ["lost"]);
         let other = judged(|story| {
             story.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), take_back());
-            end(story.export(&[]));
+            discard(story.export(&[]));
         });
-        assert_eq!(kinds(&other), ["lost"], "of b");
+        assert_eq!(violation_kinds(&other), ["lost"], "of b");
     }
 
     #[test]
     fn a_recovery_explains_what_was_acked_before_it_beyond_where_it_goes_on_from() {
-        let recovered = || Observed::Recovered { shard: crate::name::Group::Users(0), last: 1 };
+        let recovered = || Observation::Recovered { shard: crate::names::GroupName::Users(0), last: 1 };
         for (times, place, lost) in [
             ((6, 9), "users/0@2", "pass (2 judged)"),
             ((6, 9), "users/0@1", "lost"),
@@ -347,18 +380,19 @@ mod tests {
         ] {
             let verdict = judged(|story| {
                 story.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, place);
-                end(story.see(10, recovered()).export(&["a"]));
+                discard(story.observe(10, recovered()).export(&["a"]));
             });
-            assert_eq!(kinds(&verdict), [lost], "{place} {times:?}");
+            assert_eq!(violation_kinds(&verdict), [lost], "{place} {times:?}");
         }
     }
 
     #[test]
     fn without_a_whole_export_nothing_is_told() {
-        let none = judged(|story| end(story.event((0, 5), "a", Accepted, "")));
-        let half =
-            judged(|story| end(story.event((0, 5), "a", Accepted, "").see(9, Observed::ExportEnd { events: 1 })));
-        assert!(matches!((none, half), (Verdict::Unknown { .. }, Verdict::Unknown { .. })));
-        assert!(matches!(judged(|_| {}), Verdict::NotApplicable { .. }));
+        let none = judged(|story| discard(story.event((0, 5), "a", Accepted, "")));
+        let half = judged(|story| {
+            discard(story.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 }))
+        });
+        assert!(matches!((none, half), (CheckVerdict::Unknown { .. }, CheckVerdict::Unknown { .. })));
+        assert!(matches!(judged(|_| {}), CheckVerdict::NotApplicable { .. }));
     }
 }

@@ -5,73 +5,79 @@
 //! A merge is not atomic for readers of the account, so there is no search for a linearization. Each rule compares a
 //! read with what must have happened before it began and with what may have happened before it ended.
 
-mod answers;
 mod person;
+mod recommendations;
 mod records;
 mod snapshots;
 #[cfg(test)]
 mod tests;
 
-use super::{Findings, Verdict};
+use super::{CheckVerdict, ViolationCollector};
+use crate::backend::RunPhase;
 use crate::history::{
-    ConsentFlag, History, IdentityCall, IdentityOperation, IdentityOutcome, Observed, SnapshotSource, UserSnapshot,
+    ConsentFlag, History, IdentityCall, IdentityOperation, IdentityOutcome, Observation, RecordedUserSnapshot,
+    UserSnapshotSource,
 };
-use crate::world::Phase;
-use person::{People, Person};
-use records::Observation;
+use person::{PersonHistories, PersonHistory};
+use records::RecordRead;
 use std::collections::BTreeMap;
 
 /// Checks every call of the identity workload, and the state that is left at the audit.
-pub(super) fn check_merges(history: &History) -> Verdict {
-    let people = People::of(history);
-    let mut findings = Findings::default();
+pub(super) fn check_merges(history: &History) -> CheckVerdict {
+    let people = PersonHistories::from_history(history);
+    let mut findings = ViolationCollector::default();
     for person in people.all() {
         for operation in &person.operations {
             check_operation(&people, person, operation, &mut findings);
         }
-        if let Some(audit_us) = history.began_us(Phase::Audit) {
-            check_at_rest(person, audit_us, &mut findings);
+        if let Some(audit_us) = history.phase_start_us(RunPhase::Audit) {
+            check_final_state(person, audit_us, &mut findings);
         }
     }
     for snapshot in user_snapshots(history).filter(|snapshot| is_final_export(history, snapshot)) {
         snapshots::check(&people, snapshot, &mut findings);
     }
-    findings.verdict("no ids were merged")
+    findings.into_verdict("no ids were merged")
 }
 
 /// Checks every backup, and every export that was taken under load.
-pub(super) fn check_backups(history: &History) -> Verdict {
-    let people = People::of(history);
-    let mut findings = Findings::default();
+pub(super) fn check_backups(history: &History) -> CheckVerdict {
+    let people = PersonHistories::from_history(history);
+    let mut findings = ViolationCollector::default();
     for snapshot in user_snapshots(history).filter(|snapshot| !is_final_export(history, snapshot)) {
         snapshots::check(&people, snapshot, &mut findings);
     }
-    for sighting in &history.observed {
-        if let Observed::UnreadableBackup { why } = &sighting.what {
+    for sighting in &history.observations {
+        if let Observation::UnreadableBackup { why } = &sighting.what {
             report(&mut findings, "backup cannot be restored", why.clone(), sighting.at_us);
         }
     }
-    findings.verdict("no backup was taken")
+    findings.into_verdict("no backup was taken")
 }
 
-fn user_snapshots(history: &History) -> impl Iterator<Item = &UserSnapshot> {
-    history.observed.iter().filter_map(|sighting| match &sighting.what {
-        Observed::UserSnapshot { snapshot } => Some(snapshot),
+fn user_snapshots(history: &History) -> impl Iterator<Item = &RecordedUserSnapshot> {
+    history.observations.iter().filter_map(|sighting| match &sighting.what {
+        Observation::UserSnapshot { snapshot } => Some(snapshot),
         _ => None,
     })
 }
 
-fn is_final_export(history: &History, snapshot: &UserSnapshot) -> bool {
-    snapshot.source == SnapshotSource::Export && history.phase_at(snapshot.started_us) == Phase::Audit
+fn is_final_export(history: &History, snapshot: &RecordedUserSnapshot) -> bool {
+    snapshot.source == UserSnapshotSource::Export && history.phase_at(snapshot.started_us) == RunPhase::Audit
 }
 
-fn report(findings: &mut Findings, kind: &str, what: String, at_us: u64) {
+fn report(findings: &mut ViolationCollector, kind: &str, what: String, at_us: u64) {
     findings.add(kind, what, Vec::new(), Some(at_us));
 }
 
-fn check_operation(people: &People<'_>, person: &Person<'_>, operation: &IdentityOperation, findings: &mut Findings) {
-    findings.judged += 1;
-    let observation = Observation::of_call(operation);
+fn check_operation(
+    people: &PersonHistories<'_>,
+    person: &PersonHistory<'_>,
+    operation: &IdentityOperation,
+    findings: &mut ViolationCollector,
+) {
+    findings.checked_count += 1;
+    let observation = RecordRead::from_operation(operation);
     match (&operation.call, &operation.outcome) {
         (IdentityCall::ReadUser {}, IdentityOutcome::User(state)) => {
             records::check(person, &operation.user, Some(state), &observation, findings);
@@ -79,8 +85,8 @@ fn check_operation(people: &People<'_>, person: &Person<'_>, operation: &Identit
         (IdentityCall::ReadUser {}, IdentityOutcome::Absent {}) => {
             records::check(person, &operation.user, None, &observation, findings);
         }
-        (IdentityCall::Recommend {}, _) => answers::check_served(person, operation, findings),
-        (IdentityCall::ReadAnswers {}, _) => answers::check_stored(person, operation, findings),
+        (IdentityCall::Recommend {}, _) => recommendations::check_response(person, operation, findings),
+        (IdentityCall::ReadAnswers {}, _) => recommendations::check_stored(person, operation, findings),
         (IdentityCall::Event { event_id }, IdentityOutcome::Done {}) => {
             // A repeat of an event that was stored before the opt-out is acknowledged as a duplicate.
             let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
@@ -98,7 +104,7 @@ fn check_operation(people: &People<'_>, person: &Person<'_>, operation: &Identit
 }
 
 /// Checks that every id accepts writes again at the audit, and that the links between the ids are complete.
-fn check_at_rest(person: &Person<'_>, audit_us: u64, findings: &mut Findings) {
+fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, findings: &mut ViolationCollector) {
     let mut states = BTreeMap::new();
     for user in &person.ids {
         let mut is_writable = false;
@@ -114,6 +120,6 @@ fn check_at_rest(person: &Person<'_>, audit_us: u64, findings: &mut Findings) {
             return report(findings, "unavailable at rest", what, audit_us);
         }
     }
-    let observation = Observation { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
+    let observation = RecordRead { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
     records::check_links_agree(&states, &observation, findings);
 }

@@ -1,107 +1,124 @@
 //! Checks that the logs contain no unexplained warning, error or panic. This file lists the lines that each kind of
 //! fault explains, and a scenario can add its own in `expect.logs`.
 
-use super::{Findings, Verdict};
-use crate::fault::{Kind, Layer};
-use crate::history::{History, Level, Observed};
-use crate::scenario::Expect;
+use super::{CheckVerdict, ViolationCollector};
+use crate::fault::{FaultKind, FaultLayer};
+use crate::history::{History, LogLevel, Observation};
+use crate::scenario::Expectations;
 
 /// The faults that may explain a log line.
-enum Cause {
+enum LogLineCause {
     /// Any fault of these layers.
-    Layers(&'static [Layer]),
-    Kinds(&'static [Kind]),
+    Layers(&'static [FaultLayer]),
+    Kinds(&'static [FaultKind]),
 }
 
-const TROUBLE: Cause = Cause::Layers(&[Layer::Process, Layer::Network, Layer::Resource, Layer::Clock, Layer::Disk]);
-const TROUBLE_OR_OPERATOR: Cause =
-    Cause::Layers(&[Layer::Process, Layer::Network, Layer::Resource, Layer::Clock, Layer::Disk, Layer::Operator]);
-const DISK: Cause = Cause::Layers(&[Layer::Disk]);
-const NO_WRITES: Cause = Cause::Kinds(&[Kind::DiskFull, Kind::DiskReadOnly, Kind::SyncError]);
-const DAMAGE: Cause = Cause::Kinds(&[Kind::BitRot, Kind::SyncError, Kind::DiskReadOnly, Kind::DiskFull]);
+const ANY_FAULT: LogLineCause = LogLineCause::Layers(&[
+    FaultLayer::Process,
+    FaultLayer::Network,
+    FaultLayer::Resource,
+    FaultLayer::Clock,
+    FaultLayer::Disk,
+]);
+const ANY_FAULT_OR_OPERATOR: LogLineCause = LogLineCause::Layers(&[
+    FaultLayer::Process,
+    FaultLayer::Network,
+    FaultLayer::Resource,
+    FaultLayer::Clock,
+    FaultLayer::Disk,
+    FaultLayer::Operator,
+]);
+const DISK_FAULTS: LogLineCause = LogLineCause::Layers(&[FaultLayer::Disk]);
+const WRITE_FAILURES: LogLineCause =
+    LogLineCause::Kinds(&[FaultKind::DiskFull, FaultKind::DiskReadOnly, FaultKind::SyncError]);
+const CORRUPTION_FAULTS: LogLineCause =
+    LogLineCause::Kinds(&[FaultKind::BitRot, FaultKind::SyncError, FaultKind::DiskReadOnly, FaultKind::DiskFull]);
 
 /// Faults that leave a data directory empty, stale or corrupt.
-const OLD: Cause = Cause::Kinds(&[Kind::CopyDisk, Kind::RestoreDisk, Kind::Wipe, Kind::BitRot]);
-const UNSYNCED: Cause = Cause::Kinds(&[Kind::PowerLoss, Kind::LostWrites, Kind::TornWrite]);
+const STALE_DATA_FAULTS: LogLineCause =
+    LogLineCause::Kinds(&[FaultKind::CopyDisk, FaultKind::RestoreDisk, FaultKind::Wipe, FaultKind::BitRot]);
+const UNSYNCED_WRITE_FAULTS: LogLineCause =
+    LogLineCause::Kinds(&[FaultKind::PowerLoss, FaultKind::LostWrites, FaultKind::TornWrite]);
 
 /// Substrings of log lines, each with the faults that explain it. They must match the messages in Docent's source code.
-const EXPLAINED: &[(&str, Cause)] = &[
-    ("the coordinator does not answer; serving with the catalog of the last run", TROUBLE_OR_OPERATOR),
-    ("did not end in order; nothing acknowledged is lost", TROUBLE),
-    ("tasks did not end in time", TROUBLE),
-    ("training attempt failed", TROUBLE_OR_OPERATOR),
-    ("a checkpoint was not made", TROUBLE),
-    ("the end of a training job was not heard; telling it again", TROUBLE_OR_OPERATOR),
-    ("a training session is ended to make room for another", TROUBLE_OR_OPERATOR),
-    ("model version cannot be staged on this node", TROUBLE_OR_OPERATOR),
-    ("replica was not destroyed yet", TROUBLE_OR_OPERATOR),
-    ("no snapshot now; it is tried again", TROUBLE),
-    ("no purge now; it is tried again", TROUBLE),
-    ("the journal stops", NO_WRITES),
-    ("cannot go on", DAMAGE),
-    ("the disk is full: this node takes no writes and goes on reading", Cause::Kinds(&[Kind::DiskFull])),
+const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
+    ("the coordinator does not answer; serving with the catalog of the last run", ANY_FAULT_OR_OPERATOR),
+    ("did not end in order; nothing acknowledged is lost", ANY_FAULT),
+    ("tasks did not end in time", ANY_FAULT),
+    ("training attempt failed", ANY_FAULT_OR_OPERATOR),
+    ("a checkpoint was not made", ANY_FAULT),
+    ("the end of a training job was not heard; telling it again", ANY_FAULT_OR_OPERATOR),
+    ("a training session is ended to make room for another", ANY_FAULT_OR_OPERATOR),
+    ("model version cannot be staged on this node", ANY_FAULT_OR_OPERATOR),
+    ("replica was not destroyed yet", ANY_FAULT_OR_OPERATOR),
+    ("no snapshot now; it is tried again", ANY_FAULT),
+    ("no purge now; it is tried again", ANY_FAULT),
+    ("the journal stops", WRITE_FAILURES),
+    ("cannot go on", CORRUPTION_FAULTS),
+    ("the disk is full: this node takes no writes and goes on reading", LogLineCause::Kinds(&[FaultKind::DiskFull])),
     // Logged by sled, which reinitializes a store that was created but never flushed.
-    ("sled::config: empty/corrupt configuration file found", UNSYNCED),
-    ("no disk space for the journal: free space soon", Cause::Kinds(&[Kind::DiskFull])),
-    ("cannot see how much room the disk has", DISK),
-    ("state was not flushed; it is rebuilt from the journal", DISK),
-    ("the catalog's file could not be written; the next start replays the journal", DISK),
-    ("the state store has failed; the next start", DAMAGE),
-    ("the state store failed in its last life and is sound", DAMAGE),
-    ("cannot note that the store has failed", DAMAGE),
+    ("sled::config: empty/corrupt configuration file found", UNSYNCED_WRITE_FAULTS),
+    ("no disk space for the journal: free space soon", LogLineCause::Kinds(&[FaultKind::DiskFull])),
+    ("cannot see how much room the disk has", DISK_FAULTS),
+    ("state was not flushed; it is rebuilt from the journal", DISK_FAULTS),
+    ("the catalog's file could not be written; the next start replays the journal", DISK_FAULTS),
+    ("the state store has failed; the next start", CORRUPTION_FAULTS),
+    ("the state store failed in its last life and is sound", CORRUPTION_FAULTS),
+    ("cannot note that the store has failed", CORRUPTION_FAULTS),
     (
         "the state store was damaged: it is removed and rebuilt from snapshots and logs",
-        Cause::Kinds(&[
-            Kind::BitRot,
-            Kind::SyncError,
-            Kind::DiskReadOnly,
-            Kind::DiskFull,
-            Kind::PowerLoss,
-            Kind::LostWrites,
-            Kind::TornWrite,
+        LogLineCause::Kinds(&[
+            FaultKind::BitRot,
+            FaultKind::SyncError,
+            FaultKind::DiskReadOnly,
+            FaultKind::DiskFull,
+            FaultKind::PowerLoss,
+            FaultKind::LostWrites,
+            FaultKind::TornWrite,
         ]),
     ),
-    ("journal group quarantined: re-create its replica under a new id", Cause::Kinds(&[Kind::BitRot])),
-    ("replica is lost and must be made anew", Cause::Kinds(&[Kind::BitRot, Kind::Wipe])),
-    ("removing a damaged snapshot", Cause::Kinds(&[Kind::BitRot])),
-    ("this node's directory is an old copy", OLD),
-    ("it begins anew, and the others fill it", OLD),
-    ("this coordinator's directory is empty", OLD),
-    ("the coordinators have no leader; silent", TROUBLE),
-    ("the catalog cannot be read", Cause::Kinds(&[Kind::RestartWith])),
+    ("journal group quarantined: re-create its replica under a new id", LogLineCause::Kinds(&[FaultKind::BitRot])),
+    ("replica is lost and must be made anew", LogLineCause::Kinds(&[FaultKind::BitRot, FaultKind::Wipe])),
+    ("removing a damaged snapshot", LogLineCause::Kinds(&[FaultKind::BitRot])),
+    ("this node's directory is an old copy", STALE_DATA_FAULTS),
+    ("it begins anew, and the others fill it", STALE_DATA_FAULTS),
+    ("this coordinator's directory is empty", STALE_DATA_FAULTS),
+    ("the coordinators have no leader; silent", ANY_FAULT),
+    ("the catalog cannot be read", LogLineCause::Kinds(&[FaultKind::RestartWith])),
 ];
 
 /// Returns true if a fault that began by `at_us` explains the line. The fault's target is ignored, because a fault on
 /// one member also causes warnings on others.
-fn is_explained(line: &str, at_us: u64, begun: &[(u64, Kind)]) -> bool {
-    let has_cause = |cause: &Cause| {
+fn is_explained(line: &str, at_us: u64, begun: &[(u64, FaultKind)]) -> bool {
+    let has_cause = |cause: &LogLineCause| {
         begun.iter().filter(|(from_us, _)| *from_us <= at_us).any(|(_, kind)| match cause {
-            Cause::Layers(layers) => layers.contains(&kind.layer()),
-            Cause::Kinds(kinds) => kinds.contains(kind),
+            LogLineCause::Layers(layers) => layers.contains(&kind.layer()),
+            LogLineCause::Kinds(kinds) => kinds.contains(kind),
         })
     };
-    EXPLAINED.iter().filter(|(part, _)| line.contains(part)).any(|(_, cause)| has_cause(cause))
+    EXPECTED_LOG_LINES.iter().filter(|(part, _)| line.contains(part)).any(|(_, cause)| has_cause(cause))
 }
 
-pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
-    let done = history.faults.iter().filter(|mark| !matches!(mark.applied, crate::world::Applied::Skipped { .. }));
-    let begun: Vec<(u64, Kind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();
-    let mut findings = Findings::default();
-    for sighting in &history.observed {
+pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
+    let done =
+        history.faults.iter().filter(|mark| !matches!(mark.applied, crate::backend::InjectionResult::Skipped { .. }));
+    let begun: Vec<(u64, FaultKind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();
+    let mut findings = ViolationCollector::default();
+    for sighting in &history.observations {
         let (member, level, line) = match &sighting.what {
-            Observed::Log { member, level, line } => (member, level, line),
-            Observed::LogEnd { .. } => {
-                findings.judged += 1;
+            Observation::Log { member, level, line } => (member, level, line),
+            Observation::LogEnd { .. } => {
+                findings.checked_count += 1;
                 continue;
             }
             _ => continue,
         };
-        findings.judged += 1;
+        findings.checked_count += 1;
         let is_allowed = match level {
-            Level::Info => true,
+            LogLevel::Info => true,
             // No fault excuses a panic. Only a scenario can declare one as expected.
-            Level::Panic => expect.logs.iter().any(|part| line.contains(part)),
-            Level::Warn | Level::Error => {
+            LogLevel::Panic => expect.logs.iter().any(|part| line.contains(part)),
+            LogLevel::Warn | LogLevel::Error => {
                 is_explained(line, sighting.at_us, &begun) || expect.logs.iter().any(|part| line.contains(part))
             }
         };
@@ -110,57 +127,64 @@ pub(super) fn check(history: &History, expect: &Expect) -> Verdict {
             findings.add(&format!("unexpected {level}"), what, Vec::new(), Some(sighting.at_us));
         }
     }
-    findings.verdict("no log was read")
+    findings.into_verdict("no log was read")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, kinds};
+    use super::super::history_builder::{HistoryBuilder, violation_kinds};
     use super::*;
-    use crate::name::Member;
+    use crate::names::MemberName;
 
-    fn log(level: Level, line: &str) -> Observed {
-        Observed::Log { member: Member::node(2), level, line: line.to_owned() }
+    fn log(level: LogLevel, line: &str) -> Observation {
+        Observation::Log { member: MemberName::node(2), level, line: line.to_owned() }
     }
 
     #[test]
     fn a_line_that_a_fault_explains_passes_only_after_it() {
         let line = "WARN no snapshot now; it is tried again group=3";
-        let mut story = Story::new();
-        story.see(5, log(Level::Warn, line));
-        assert_eq!(kinds(&check(&story.history, &Expect::default())), ["unexpected warn"]);
-        story.fault(9, "kill node-1", &[Member::node(1)]);
-        assert_eq!(kinds(&check(&story.history, &Expect::default())), ["unexpected warn"], "the fault came later");
-        story.fault(4, "kill node-1", &[Member::node(1)]);
-        assert!(check(&story.history, &Expect::default()).is_pass());
+        let mut story = HistoryBuilder::new();
+        story.observe(5, log(LogLevel::Warn, line));
+        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected warn"]);
+        story.fault(9, "kill node-1", &[MemberName::node(1)]);
+        assert_eq!(
+            violation_kinds(&check(&story.history, &Expectations::default())),
+            ["unexpected warn"],
+            "the fault came later"
+        );
+        story.fault(4, "kill node-1", &[MemberName::node(1)]);
+        assert!(check(&story.history, &Expectations::default()).is_pass());
     }
 
     #[test]
     fn a_fault_explains_its_own_lines_alone() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story
-            .fault(1, "kill node-1", &[Member::node(1)])
-            .see(5, log(Level::Error, "journal group quarantined: re-create its replica under a new id"));
-        assert_eq!(kinds(&check(&story.history, &Expect::default())), ["unexpected error"]);
+            .fault(1, "kill node-1", &[MemberName::node(1)])
+            .observe(5, log(LogLevel::Error, "journal group quarantined: re-create its replica under a new id"));
+        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected error"]);
     }
 
     #[test]
     fn a_panic_fails_unless_the_scenario_says_so() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story
             .fault(1, "kill all", &[])
-            .see(5, log(Level::Panic, "thread 'x' panicked at y"))
-            .see(6, log(Level::Info, "listening"));
-        assert_eq!(kinds(&check(&story.history, &Expect::default())), ["unexpected panic"]);
-        let expect = Expect { logs: vec!["panicked at y".to_owned()], ..Expect::default() };
+            .observe(5, log(LogLevel::Panic, "thread 'x' panicked at y"))
+            .observe(6, log(LogLevel::Info, "listening"));
+        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected panic"]);
+        let expect = Expectations { logs: vec!["panicked at y".to_owned()], ..Expectations::default() };
         assert!(check(&story.history, &expect).is_pass());
     }
 
     #[test]
     fn logs_that_nobody_read_are_not_clean() {
-        assert!(matches!(check(&Story::new().history, &Expect::default()), Verdict::NotApplicable { .. }));
-        let mut story = Story::new();
-        story.see(1, Observed::LogEnd { member: Member::node(1), lines: 7 });
-        assert!(check(&story.history, &Expect::default()).is_pass());
+        assert!(matches!(
+            check(&HistoryBuilder::new().history, &Expectations::default()),
+            CheckVerdict::NotApplicable { .. }
+        ));
+        let mut story = HistoryBuilder::new();
+        story.observe(1, Observation::LogEnd { member: MemberName::node(1), lines: 7 });
+        assert!(check(&story.history, &Expectations::default()).is_pass());
     }
 }

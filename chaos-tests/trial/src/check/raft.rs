@@ -1,32 +1,32 @@
 //! Checks Raft's safety properties against the replicas' own reports (Ongaro and Ousterhout 2014, figure 3).
 
-use super::{Findings, Span, Verdict, at, spans};
-use crate::fault::{Kind, Layer};
-use crate::history::{History, Observed};
-use crate::name::{Group, Member};
+use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_seconds};
+use crate::fault::{FaultKind, FaultLayer};
+use crate::history::{History, Observation};
+use crate::names::{GroupName, MemberName};
 use std::collections::BTreeMap;
 
 /// Identifies a replica by group, member and replica id. The member is needed because a backend may not know the id.
-type Whose = (Group, Member, u64);
+type ReplicaKey = (GroupName, MemberName, u64);
 
-pub(super) fn check(history: &History) -> Verdict {
-    let mut findings = Findings::default();
-    let leaders = one_leader_a_term(history, &mut findings);
-    let entries = equal_entries(history, &mut findings);
-    terms_rise_with_the_log(&entries, &mut findings);
-    complete_leaders(history, &leaders, &entries, &mut findings);
-    nothing_shrinks(history, &mut findings);
-    snapshots_cover_what_is_purged(history, &mut findings);
-    findings.verdict("no replica was watched")
+pub(super) fn check(history: &History) -> CheckVerdict {
+    let mut findings = ViolationCollector::default();
+    let leaders = check_election_safety(history, &mut findings);
+    let entries = check_state_machine_safety(history, &mut findings);
+    check_log_terms_monotonic(&entries, &mut findings);
+    check_leader_completeness(history, &leaders, &entries, &mut findings);
+    check_term_and_commit_monotonic(history, &mut findings);
+    check_snapshots_cover_purged_log(history, &mut findings);
+    findings.into_verdict("no replica was watched")
 }
 
-type Leaders = BTreeMap<(Group, u64), (Member, u64)>;
+type LeadersByTerm = BTreeMap<(GroupName, u64), (MemberName, u64)>;
 
-fn one_leader_a_term(history: &History, findings: &mut Findings) -> Leaders {
-    let mut leaders = Leaders::new();
-    for sighting in &history.observed {
-        let Observed::Leader { group, term, member } = &sighting.what else { continue };
-        findings.judged += 1;
+fn check_election_safety(history: &History, findings: &mut ViolationCollector) -> LeadersByTerm {
+    let mut leaders = LeadersByTerm::new();
+    for sighting in &history.observations {
+        let Observation::Leader { group, term, member } = &sighting.what else { continue };
+        findings.checked_count += 1;
         let (first, _) = *leaders.entry((*group, *term)).or_insert((*member, sighting.at_us));
         if first != *member {
             let what = format!("{group} has two leaders in term {term}: {first} and {member}");
@@ -37,13 +37,13 @@ fn one_leader_a_term(history: &History, findings: &mut Findings) -> Leaders {
 }
 
 /// Maps the group and index of each applied entry to its term, its hash and the first member that applied it.
-type Entries<'a> = BTreeMap<(Group, u64), (u64, &'a str, Member)>;
+type AppliedEntries<'a> = BTreeMap<(GroupName, u64), (u64, &'a str, MemberName)>;
 
-fn equal_entries<'a>(history: &'a History, findings: &mut Findings) -> Entries<'a> {
-    let mut entries = Entries::new();
-    for sighting in &history.observed {
-        let Observed::Applied { group, member, index, term, hash, .. } = &sighting.what else { continue };
-        findings.judged += 1;
+fn check_state_machine_safety<'a>(history: &'a History, findings: &mut ViolationCollector) -> AppliedEntries<'a> {
+    let mut entries = AppliedEntries::new();
+    for sighting in &history.observations {
+        let Observation::Applied { group, member, index, term, hash, .. } = &sighting.what else { continue };
+        findings.checked_count += 1;
         let (first_term, first_hash, first) =
             *entries.entry((*group, *index)).or_insert((*term, hash.as_str(), *member));
         if (first_term, first_hash) != (*term, hash.as_str()) {
@@ -56,7 +56,7 @@ fn equal_entries<'a>(history: &'a History, findings: &mut Findings) -> Entries<'
     entries
 }
 
-fn terms_rise_with_the_log(entries: &Entries<'_>, findings: &mut Findings) {
+fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, findings: &mut ViolationCollector) {
     for (((group, index), (term, ..)), ((next_group, next_index), (next_term, ..))) in
         entries.iter().zip(entries.iter().skip(1))
     {
@@ -68,9 +68,14 @@ fn terms_rise_with_the_log(entries: &Entries<'_>, findings: &mut Findings) {
 }
 
 /// Checks that a leader's log contains every entry that was committed in an earlier term.
-fn complete_leaders(history: &History, leaders: &Leaders, entries: &Entries<'_>, findings: &mut Findings) {
-    for sighting in &history.observed {
-        let Observed::Replica { group, member, term, last, .. } = &sighting.what else { continue };
+fn check_leader_completeness(
+    history: &History,
+    leaders: &LeadersByTerm,
+    entries: &AppliedEntries<'_>,
+    findings: &mut ViolationCollector,
+) {
+    for sighting in &history.observations {
+        let Observation::Replica { group, member, term, last, .. } = &sighting.what else { continue };
         let is_leader = leaders.get(&(*group, *term)).is_some_and(|(leader, _)| leader == member);
         if !is_leader {
             continue;
@@ -88,36 +93,46 @@ fn complete_leaders(history: &History, leaders: &Leaders, entries: &Entries<'_>,
 
 /// Checks that a replica's term never decreases unless its data was lost, and that its commit index never decreases
 /// unless it restarted.
-fn nothing_shrinks(history: &History, findings: &mut Findings) {
-    let spans = spans(history);
-    let ended = |member: Member, from_us: u64, until_us: u64, kinds: fn(Kind) -> bool| {
-        let is_it = |span: &&Span| kinds(span.fault.kind()) && (span.on.is_empty() || span.on.contains(&member));
-        spans.iter().filter(is_it).any(|span| span.touches(from_us, until_us))
+fn check_term_and_commit_monotonic(history: &History, findings: &mut ViolationCollector) {
+    let spans = fault_spans(history);
+    let ended = |member: MemberName, from_us: u64, until_us: u64, kinds: fn(FaultKind) -> bool| {
+        let is_it = |span: &&FaultSpan| {
+            kinds(span.fault.kind()) && (span.affected_members.is_empty() || span.affected_members.contains(&member))
+        };
+        spans.iter().filter(is_it).any(|span| span.overlaps(from_us, until_us))
     };
-    let mut sightings: Vec<_> = history.observed.iter().collect();
+    let mut sightings: Vec<_> = history.observations.iter().collect();
     sightings.sort_by_key(|sighting| sighting.at_us);
-    let mut known: BTreeMap<Whose, (u64, u64, u64)> = BTreeMap::new();
+    let mut known: BTreeMap<ReplicaKey, (u64, u64, u64)> = BTreeMap::new();
     for sighting in sightings {
-        let Observed::Replica { group, member, replica, term, committed, .. } = &sighting.what else { continue };
-        findings.judged += 1;
+        let Observation::Replica { group, member, replica, term, committed, .. } = &sighting.what else { continue };
+        findings.checked_count += 1;
         let before = known.insert((*group, *member, *replica), (*term, *committed, sighting.at_us));
         let Some((term_before, committed_before, before_us)) = before else { continue };
-        let wipes =
-            |kind: Kind| matches!(kind, Kind::Wipe | Kind::Replace | Kind::LoseForGood | Kind::BitRot | Kind::CopyDisk);
+        let wipes = |kind: FaultKind| {
+            matches!(
+                kind,
+                FaultKind::Wipe
+                    | FaultKind::Replace
+                    | FaultKind::LosePermanently
+                    | FaultKind::BitRot
+                    | FaultKind::CopyDisk
+            )
+        };
         if *term < term_before && !ended(*member, before_us, sighting.at_us, wipes) {
             let what = format!("{group} on {member}: the term sank from {term_before} to {term}");
             findings.add("term sank", what, Vec::new(), Some(sighting.at_us));
         }
         // A restarted process relearns the commit index from its leader. Healing can restart processes too.
-        let restarts = |kind: Kind| {
-            matches!(kind.layer(), Layer::Process | Layer::Disk | Layer::Resource)
-                || matches!(kind, Kind::RestartWith | Kind::Replace | Kind::LoseForGood)
+        let restarts = |kind: FaultKind| {
+            matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
+                || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
         };
         if *committed < committed_before && !ended(*member, before_us, sighting.at_us, restarts) {
             let what = format!(
                 "{group} on {member}: committed sank from {committed_before} at {} to {committed} at {}",
-                at(before_us),
-                at(sighting.at_us)
+                format_seconds(before_us),
+                format_seconds(sighting.at_us)
             );
             findings.add("committed shrank", what, Vec::new(), Some(sighting.at_us));
         }
@@ -126,9 +141,11 @@ fn nothing_shrinks(history: &History, findings: &mut Findings) {
 
 /// Checks that there is no gap between a replica's snapshot and its log. With a gap, the replica could not bring a
 /// lagging follower up to date when it is the leader.
-fn snapshots_cover_what_is_purged(history: &History, findings: &mut Findings) {
-    for sighting in &history.observed {
-        let Observed::Replica { group, member, purged: Some(purged), snapshot, .. } = &sighting.what else { continue };
+fn check_snapshots_cover_purged_log(history: &History, findings: &mut ViolationCollector) {
+    for sighting in &history.observations {
+        let Observation::Replica { group, member, purged: Some(purged), snapshot, .. } = &sighting.what else {
+            continue;
+        };
         if Some(*purged) > *snapshot {
             let end = snapshot.map_or("there is no snapshot".to_owned(), |end| format!("the snapshot ends at @{end}"));
             let what = format!("{group} on {member}: the log begins after @{purged}, {end}");
@@ -139,29 +156,36 @@ fn snapshots_cover_what_is_purged(history: &History, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, end, kinds};
+    use super::super::history_builder::{HistoryBuilder, discard, violation_kinds};
     use super::*;
 
-    const GROUP: Group = Group::Users(0);
+    const GROUP: GroupName = GroupName::Users(0);
 
-    fn leader(node: u32, term: u64) -> Observed {
-        Observed::Leader { group: GROUP, term, member: Member::node(node) }
+    fn leader(node: u32, term: u64) -> Observation {
+        Observation::Leader { group: GROUP, term, member: MemberName::node(node) }
     }
 
-    fn applied(node: u32, index: u64, term: u64, hash: &str) -> Observed {
-        Observed::Applied { group: GROUP, member: Member::node(node), replica: 0, index, term, hash: hash.to_owned() }
+    fn applied(node: u32, index: u64, term: u64, hash: &str) -> Observation {
+        Observation::Applied {
+            group: GROUP,
+            member: MemberName::node(node),
+            replica: 0,
+            index,
+            term,
+            hash: hash.to_owned(),
+        }
     }
 
-    fn replica(node: u32, term: u64, last: u64, committed: u64) -> Observed {
-        let member = Member::node(node);
+    fn replica(node: u32, term: u64, last: u64, committed: u64) -> Observation {
+        let member = MemberName::node(node);
         let (applied, purged, snapshot) = (committed, None, None);
-        Observed::Replica { group: GROUP, member, replica: 0, term, last, committed, applied, purged, snapshot }
+        Observation::Replica { group: GROUP, member, replica: 0, term, last, committed, applied, purged, snapshot }
     }
 
     /// Builds a replica report with the given last purged index and snapshot index.
-    fn compacted(purged: u64, snapshot: Option<u64>) -> Observed {
-        let (member, purged) = (Member::node(1), Some(purged));
-        Observed::Replica {
+    fn compacted(purged: u64, snapshot: Option<u64>) -> Observation {
+        let (member, purged) = (MemberName::node(1), Some(purged));
+        Observation::Replica {
             group: GROUP,
             member,
             replica: 0,
@@ -176,26 +200,26 @@ mod tests {
 
     #[test]
     fn a_group_that_changes_its_leader_in_order_passes() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story
-            .see(1, leader(1, 1))
-            .see(2, applied(1, 1, 1, "a"))
-            .see(3, applied(2, 1, 1, "a"))
-            .see(4, replica(1, 1, 1, 1));
+            .observe(1, leader(1, 1))
+            .observe(2, applied(1, 1, 1, "a"))
+            .observe(3, applied(2, 1, 1, "a"))
+            .observe(4, replica(1, 1, 1, 1));
         story
-            .see(5, leader(2, 2))
-            .see(6, replica(2, 2, 2, 1))
-            .see(7, applied(2, 2, 2, "b"))
-            .see(8, replica(1, 2, 2, 2));
+            .observe(5, leader(2, 2))
+            .observe(6, replica(2, 2, 2, 1))
+            .observe(7, applied(2, 2, 2, "b"))
+            .observe(8, replica(1, 2, 2, 2));
         assert!(check(&story.history).is_pass(), "{}", check(&story.history));
     }
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let of = |observed: Vec<Observed>| {
-            let mut story = Story::new();
-            (1..).zip(observed).for_each(|(at_us, one)| end(story.see(at_us, one)));
-            kinds(&check(&story.history))
+        let of = |observed: Vec<Observation>| {
+            let mut story = HistoryBuilder::new();
+            (1..).zip(observed).for_each(|(at_us, one)| discard(story.observe(at_us, one)));
+            violation_kinds(&check(&story.history))
         };
         assert_eq!(of(vec![leader(1, 3), leader(2, 3)]), ["two leaders"]);
         assert_eq!(of(vec![applied(1, 4, 1, "a"), applied(2, 4, 1, "b")]), ["different entries"]);
@@ -210,10 +234,13 @@ mod tests {
 
     #[test]
     fn a_process_that_starts_again_may_know_of_less_that_is_committed_but_keeps_its_term() {
-        let mut story = Story::new();
-        story.see(1, replica(1, 2, 5, 5)).fault(2, "kill node-1", &[Member::node(1)]).see(3, replica(1, 2, 5, 3));
+        let mut story = HistoryBuilder::new();
+        story
+            .observe(1, replica(1, 2, 5, 5))
+            .fault(2, "kill node-1", &[MemberName::node(1)])
+            .observe(3, replica(1, 2, 5, 3));
         assert!(check(&story.history).is_pass());
-        story.see(4, replica(1, 1, 5, 3));
-        assert_eq!(kinds(&check(&story.history)), ["term sank"]);
+        story.observe(4, replica(1, 1, 5, 3));
+        assert_eq!(violation_kinds(&check(&story.history)), ["term sank"]);
     }
 }

@@ -1,31 +1,32 @@
 //! Checks that a client's view is monotonic: its log positions, a gateway's cluster metadata, and model versions. Log
 //! positions must also respect real time: an acked write precedes every write that any client began afterwards.
 
-use super::recoveries::Recoveries;
-use super::{Findings, Span, Verdict, at, spans};
-use crate::fault::{Kind, Layer};
-use crate::history::{Answer, Call, EventOutcome, History, Operation};
-use crate::name::{Group, Member};
-use crate::world::Phase;
+use super::recoveries::ShardRecoveries;
+use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_seconds};
+use crate::backend::RunPhase;
+use crate::fault::{FaultKind, FaultLayer};
+use crate::history::{CallResponse, ClientCall, ClientOperation, History, RecordedEventOutcome};
+use crate::names::{GroupName, MemberName};
 use std::collections::BTreeMap;
 
-pub(super) fn check(history: &History) -> Verdict {
-    let mut findings = Findings::default();
-    let spans = spans(history);
-    positions_rise(history, &mut findings);
-    catalogs_rise(history, &spans, &mut findings);
-    versions_rise(history, &spans, &mut findings);
-    schemas_rise(history, &spans, &mut findings);
-    findings.verdict("no event had a position, and no answer a version")
+pub(super) fn check(history: &History) -> CheckVerdict {
+    let mut findings = ViolationCollector::default();
+    let spans = fault_spans(history);
+    check_log_positions_monotonic(history, &mut findings);
+    check_metadata_monotonic(history, &spans, &mut findings);
+    check_versions_monotonic(history, &spans, &mut findings);
+    check_schemas_monotonic(history, &spans, &mut findings);
+    findings.into_verdict("no event had a position, and no answer a version")
 }
 
 /// Checks that a new event's log position is greater than every position of its shard that was acked before it was
 /// sent.
-fn positions_rise(history: &History, findings: &mut Findings) {
-    let recoveries = Recoveries::of(history);
-    let mut placed: BTreeMap<Group, Vec<(u64, u64, u64, u64)>> = BTreeMap::new();
+fn check_log_positions_monotonic(history: &History, findings: &mut ViolationCollector) {
+    let recoveries = ShardRecoveries::from_history(history);
+    let mut placed: BTreeMap<GroupName, Vec<(u64, u64, u64, u64)>> = BTreeMap::new();
     for operation in &history.operations {
-        let Some(Answer::Event { outcome: EventOutcome::Accepted, position: Some(position) }) = operation.answer()
+        let Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, position: Some(position) }) =
+            operation.response()
         else {
             continue;
         };
@@ -35,7 +36,7 @@ fn positions_rise(history: &History, findings: &mut Findings) {
         placed.entry(position.group).or_default().push((operation.called_us, returned, position.index, operation.id));
     }
     for (group, mut calls) in placed {
-        findings.judged += calls.len() as u64;
+        findings.checked_count += calls.len() as u64;
         let mut by_return = calls.clone();
         by_return.sort_by_key(|(_, returned, ..)| *returned);
         calls.sort_unstable();
@@ -47,7 +48,7 @@ fn positions_rise(history: &History, findings: &mut Findings) {
             if let Some((newest, newest_id)) = newest.filter(|(newest, _)| newest >= index) {
                 let what = format!(
                     "{group}@{index} was given to an event sent at {}, after @{newest} had been acked",
-                    at(*called)
+                    format_seconds(*called)
                 );
                 findings.add("position went back", what, vec![newest_id, *id], Some(*called));
             }
@@ -56,8 +57,11 @@ fn positions_rise(history: &History, findings: &mut Findings) {
 }
 
 /// Groups the successful operations by `key`, and sorts each group by call time.
-fn in_turn<K: Ord>(history: &History, key: impl Fn(&Operation) -> Option<K>) -> BTreeMap<K, Vec<&Operation>> {
-    let mut turns: BTreeMap<K, Vec<&Operation>> = BTreeMap::new();
+fn group_acked_operations<K: Ord>(
+    history: &History,
+    key: impl Fn(&ClientOperation) -> Option<K>,
+) -> BTreeMap<K, Vec<&ClientOperation>> {
+    let mut turns: BTreeMap<K, Vec<&ClientOperation>> = BTreeMap::new();
     for operation in &history.operations {
         if let (Some(key), Some(_)) = (key(operation), operation.acked_us()) {
             turns.entry(key).or_default().push(operation);
@@ -68,14 +72,14 @@ fn in_turn<K: Ord>(history: &History, key: impl Fn(&Operation) -> Option<K>) -> 
 }
 
 /// Invokes the callback for each operation whose value is lower than one that was returned before it was called.
-fn rises<T: Ord + Copy>(
-    turn: &[&Operation],
-    value: impl Fn(&Operation) -> Option<T>,
-    mut tell: impl FnMut(&Operation, T, &Operation, T),
+fn for_each_regression<T: Ord + Copy>(
+    turn: &[&ClientOperation],
+    value: impl Fn(&ClientOperation) -> Option<T>,
+    mut tell: impl FnMut(&ClientOperation, T, &ClientOperation, T),
 ) {
     let mut by_return = turn.to_vec();
     by_return.sort_by_key(|operation| operation.returned_us);
-    let (mut ended, mut newest) = (by_return.into_iter().peekable(), None::<(T, &Operation)>);
+    let (mut ended, mut newest) = (by_return.into_iter().peekable(), None::<(T, &ClientOperation)>);
     for operation in turn {
         while let Some(earlier) =
             ended.next_if(|earlier| earlier.returned_us.is_some_and(|end| end < operation.called_us))
@@ -92,16 +96,17 @@ fn rises<T: Ord + Copy>(
 }
 
 /// Checks that a gateway's metadata index never decreases, unless the gateway may have restarted.
-fn catalogs_rise(history: &History, spans: &[Span], findings: &mut Findings) {
-    let is_read = |operation: &Operation| matches!(operation.call, Call::ReadCatalog {}).then_some(operation.gateway);
-    for (gateway, turn) in in_turn(history, is_read) {
-        findings.judged += turn.len() as u64;
-        let index = |operation: &Operation| match operation.answer() {
-            Some(Answer::Catalog { index, .. }) => Some(*index),
+fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+    let is_read =
+        |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadCatalog {}).then_some(operation.gateway);
+    for (gateway, turn) in group_acked_operations(history, is_read) {
+        findings.checked_count += turn.len() as u64;
+        let index = |operation: &ClientOperation| match operation.response() {
+            Some(CallResponse::Catalog { index, .. }) => Some(*index),
             _ => None,
         };
-        rises(&turn, index, |earlier, newest, later, now| {
-            if !is_renewed(spans, gateway, earlier, later) {
+        for_each_regression(&turn, index, |earlier, newest, later, now| {
+            if !may_have_restarted(spans, gateway, earlier, later) {
                 let what = format!("{gateway} told of catalog {now} after it had told of {newest}");
                 findings.add("catalog went back", what, vec![earlier.id, later.id], later.returned_us);
             }
@@ -110,29 +115,30 @@ fn catalogs_rise(history: &History, spans: &[Span], findings: &mut Findings) {
 }
 
 /// Maximum time for which a healthy gateway may serve a schema older than an acked one.
-const SCHEMA_KNOWN_WITHIN_US: u64 = 5_000_000;
+const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
 /// unless it lost its disk, and that every gateway learns the acked revision after healing.
-fn schemas_rise(history: &History, spans: &[Span], findings: &mut Findings) {
-    let said = |operation: &Operation| match operation.answer() {
-        Some(Answer::Schema { revision, weight }) => Some((*revision, *weight)),
+fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+    let said = |operation: &ClientOperation| match operation.response() {
+        Some(CallResponse::Schema { revision, weight }) => Some((*revision, *weight)),
         _ => None,
     };
     let mut known: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
-    let is_read = |operation: &Operation| matches!(operation.call, Call::ReadSchema {}).then_some(operation.gateway);
-    let healed = history.began_us(Phase::Converge).unwrap_or(u64::MAX);
-    let writes = history.operations.iter().filter(|one| matches!(one.call, Call::SetSchema { .. }));
-    let writes: Vec<(u64, &Operation)> = writes.filter_map(|one| Some((said(one)?.0, one))).collect();
+    let is_read =
+        |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadSchema {}).then_some(operation.gateway);
+    let healed = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
+    let writes = history.operations.iter().filter(|one| matches!(one.call, ClientCall::SetSchema { .. }));
+    let writes: Vec<(u64, &ClientOperation)> = writes.filter_map(|one| Some((said(one)?.0, one))).collect();
     for operation in &history.operations {
         let Some((revision, weight)) = said(operation) else { continue };
-        findings.judged += 1;
+        findings.checked_count += 1;
         let (first, id) = *known.entry(revision).or_insert((weight, operation.id));
         if first != weight {
             let what = format!("likes weigh {first} and {weight} in revision {revision} of the schema");
             findings.add("two schemas of one revision", what, vec![id, operation.id], operation.returned_us);
         }
-        let begun = operation.called_us.saturating_sub(SCHEMA_KNOWN_WITHIN_US);
+        let begun = operation.called_us.saturating_sub(MAX_SCHEMA_PROPAGATION_US);
         let acked = writes.iter().filter(|(_, write)| write.acked_us().is_some_and(|acked| acked < begun));
         if let Some((newest, write)) = acked.max_by_key(|(newest, _)| *newest)
             && begun >= healed
@@ -142,13 +148,13 @@ fn schemas_rise(history: &History, spans: &[Span], findings: &mut Findings) {
             findings.add("schema not known", what, vec![write.id, operation.id], operation.returned_us);
         }
     }
-    for (gateway, turn) in in_turn(history, is_read) {
-        rises(
+    for (gateway, turn) in group_acked_operations(history, is_read) {
+        for_each_regression(
             &turn,
             |operation| said(operation).map(|(revision, _)| revision),
             |earlier, newest, later, now| {
                 let until = later.returned_us.unwrap_or(u64::MAX);
-                if !spans.iter().any(|span| loses_disk(span, gateway) && span.touches(0, until)) {
+                if !spans.iter().any(|span| loses_disk(span, gateway) && span.overlaps(0, until)) {
                     let what = format!("{gateway} had revision {newest} of the schema and then {now}");
                     findings.add("schema went back", what, vec![earlier.id, later.id], later.returned_us);
                 }
@@ -158,57 +164,80 @@ fn schemas_rise(history: &History, spans: &[Span], findings: &mut Findings) {
 }
 
 /// Returns true if the fault may have destroyed data on the member's disk.
-fn loses_disk(span: &Span, member: Member) -> bool {
+fn loses_disk(span: &FaultSpan, member: MemberName) -> bool {
     let kind = span.fault.kind();
-    let is_lost = matches!(kind, Kind::Wipe | Kind::PowerLoss | Kind::Replace | Kind::LoseForGood | Kind::KillForGood);
-    (kind.layer() == Layer::Disk || is_lost) && (span.on.is_empty() || span.on.contains(&member))
+    let is_lost = matches!(
+        kind,
+        FaultKind::Wipe
+            | FaultKind::PowerLoss
+            | FaultKind::Replace
+            | FaultKind::LosePermanently
+            | FaultKind::KillPermanently
+    );
+    (kind.layer() == FaultLayer::Disk || is_lost)
+        && (span.affected_members.is_empty() || span.affected_members.contains(&member))
 }
 
 /// Returns true if the member may have restarted between two calls.
-fn is_renewed(spans: &[Span], member: Member, earlier: &Operation, later: &Operation) -> bool {
-    let renews = |kind: Kind| {
-        matches!(kind.layer(), Layer::Process | Layer::Disk | Layer::Resource)
-            || matches!(kind, Kind::RestartWith | Kind::Replace | Kind::LoseForGood)
+fn may_have_restarted(
+    spans: &[FaultSpan],
+    member: MemberName,
+    earlier: &ClientOperation,
+    later: &ClientOperation,
+) -> bool {
+    let renews = |kind: FaultKind| {
+        matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
+            || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
     };
-    let is_it = |span: &&Span| renews(span.fault.kind()) && (span.on.is_empty() || span.on.contains(&member));
+    let is_it = |span: &&FaultSpan| {
+        renews(span.fault.kind()) && (span.affected_members.is_empty() || span.affected_members.contains(&member))
+    };
     let until = later.returned_us.unwrap_or(u64::MAX);
-    spans.iter().filter(is_it).any(|span| span.touches(earlier.called_us, until))
+    spans.iter().filter(is_it).any(|span| span.overlaps(earlier.called_us, until))
 }
 
 /// Checks that a client sees model versions in activation order. This must hold on one gateway unless it restarts.
 /// Across gateways it must hold if the client sent its session token and no fault was active.
-fn versions_rise(history: &History, spans: &[Span], findings: &mut Findings) {
-    let Some(order) = Order::of(history) else { return };
-    let is_answer = |operation: &Operation| operation.listing().is_some_and(|listing| listing.version.is_some());
-    let rank = |operation: &Operation| {
-        operation.listing().and_then(|listing| listing.version).and_then(|version| order.rank(version))
+fn check_versions_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+    let Some(order) = ActivationOrder::from_history(history) else { return };
+    let is_answer =
+        |operation: &ClientOperation| operation.recommendation().is_some_and(|listing| listing.version.is_some());
+    let rank = |operation: &ClientOperation| {
+        operation.recommendation().and_then(|listing| listing.version).and_then(|version| order.rank(version))
     };
-    let through = |operation: &Operation| is_answer(operation).then_some((operation.client, operation.gateway));
-    for ((client, gateway), turn) in in_turn(history, through) {
-        findings.judged += turn.len() as u64;
-        rises(&turn, rank, |earlier, newest, later, now| {
-            if !is_renewed(spans, gateway, earlier, later) {
-                tell_version(findings, client, (earlier, newest), (later, now));
+    let through = |operation: &ClientOperation| is_answer(operation).then_some((operation.client, operation.gateway));
+    for ((client, gateway), turn) in group_acked_operations(history, through) {
+        findings.checked_count += turn.len() as u64;
+        for_each_regression(&turn, rank, |earlier, newest, later, now| {
+            if !may_have_restarted(spans, gateway, earlier, later) {
+                report_version_regression(findings, client, (earlier, newest), (later, now));
             }
         });
     }
-    let sends_token = |operation: &Operation| match &operation.call {
-        Call::Recommend { session: Some(_), .. } if is_answer(operation) => Some(operation.client),
+    let sends_token = |operation: &ClientOperation| match &operation.call {
+        ClientCall::Recommend { session: Some(_), .. } if is_answer(operation) => Some(operation.client),
         _ => None,
     };
-    for (client, turn) in in_turn(history, sends_token) {
-        rises(&turn, rank, |earlier, newest, later, now| {
+    for (client, turn) in group_acked_operations(history, sends_token) {
+        for_each_regression(&turn, rank, |earlier, newest, later, now| {
             let until = later.returned_us.unwrap_or(u64::MAX);
-            let is_calm = !spans.iter().any(|span| span.touches(earlier.called_us, until));
+            let is_calm = !spans.iter().any(|span| span.overlaps(earlier.called_us, until));
             if is_calm && earlier.gateway != later.gateway {
-                tell_version(findings, client, (earlier, newest), (later, now));
+                report_version_regression(findings, client, (earlier, newest), (later, now));
             }
         });
     }
 }
 
-fn tell_version(findings: &mut Findings, client: u32, earlier: (&Operation, u64), later: (&Operation, u64)) {
-    let version = |operation: &Operation| operation.listing().and_then(|listing| listing.version).unwrap_or_default();
+fn report_version_regression(
+    findings: &mut ViolationCollector,
+    client: u32,
+    earlier: (&ClientOperation, u64),
+    later: (&ClientOperation, u64),
+) {
+    let version = |operation: &ClientOperation| {
+        operation.recommendation().and_then(|listing| listing.version).unwrap_or_default()
+    };
     let what = format!(
         "client {client} was answered with version {} by {} after version {} by {}",
         version(later.0),
@@ -220,63 +249,71 @@ fn tell_version(findings: &mut Findings, client: u32, earlier: (&Operation, u64)
 }
 
 /// The order in which model versions were activated.
-enum Order {
+enum ActivationOrder {
     /// No older version was ever reactivated, so version numbers give the order.
-    Numbers,
+    ByVersion,
     /// Maps each version to the epoch of its activation, or to `None` if it was activated in several epochs.
-    Epochs(BTreeMap<u64, Option<u64>>),
+    ByEpoch(BTreeMap<u64, Option<u64>>),
 }
 
-impl Order {
+impl ActivationOrder {
     /// Returns `None` if the order is unknown: an older version may have been reactivated, and not every activation has
     /// a recorded response.
-    fn of(history: &History) -> Option<Order> {
-        let changes =
-            || history.operations.iter().filter(|one| matches!(one.call, Call::Activate { .. } | Call::RollBack {}));
-        let by_fault = history.faults.iter().any(|mark| matches!(mark.fault.kind(), Kind::Activate | Kind::RollBack));
+    fn from_history(history: &History) -> Option<ActivationOrder> {
+        let changes = || {
+            history
+                .operations
+                .iter()
+                .filter(|one| matches!(one.call, ClientCall::Activate { .. } | ClientCall::RollBack {}))
+        };
+        let by_fault =
+            history.faults.iter().any(|mark| matches!(mark.fault.kind(), FaultKind::Activate | FaultKind::RollBack));
         let mut newest = 0;
-        let mut calls: Vec<&Operation> = changes().collect();
+        let mut calls: Vec<&ClientOperation> = changes().collect();
         calls.sort_by_key(|operation| operation.called_us);
         let rises = calls.iter().all(|operation| match operation.call {
-            Call::Activate { version } => std::mem::replace(&mut newest, version) <= version,
+            ClientCall::Activate { version } => std::mem::replace(&mut newest, version) <= version,
             _ => false,
         });
         if rises && !by_fault {
-            return Some(Order::Numbers);
+            return Some(ActivationOrder::ByVersion);
         }
         if by_fault || calls.iter().any(|operation| operation.acked_us().is_none()) {
             return None;
         }
         let mut epochs: BTreeMap<u64, Option<u64>> = BTreeMap::new();
         for operation in calls {
-            if let Some(Answer::Activated { version, epoch }) = operation.answer() {
+            if let Some(CallResponse::Activated { version, epoch }) = operation.response() {
                 let rank = epochs.entry(*version).or_insert(Some(*epoch));
                 *rank = rank.filter(|rank| rank == epoch);
             }
         }
-        Some(Order::Epochs(epochs))
+        Some(ActivationOrder::ByEpoch(epochs))
     }
 
     fn rank(&self, version: u64) -> Option<u64> {
         match self {
-            Order::Numbers => Some(version),
-            Order::Epochs(epochs) => epochs.get(&version).copied().flatten(),
+            ActivationOrder::ByVersion => Some(version),
+            ActivationOrder::ByEpoch(epochs) => epochs.get(&version).copied().flatten(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::story::{Story, answer, end, kinds, recommend};
+    use super::super::history_builder::{HistoryBuilder, discard, recommend, recorded_recommendation, violation_kinds};
     use super::*;
-    use crate::history::{Listing, Outcome, Source};
+    use crate::history::{CallOutcome, RecordedItemSource, RecordedRecommendation};
 
-    fn of_version(version: u64) -> Listing {
-        Listing { version: Some(version), ..answer(Source::Popular, &["i1"]) }
+    fn of_version(version: u64) -> RecordedRecommendation {
+        RecordedRecommendation {
+            version: Some(version),
+            ..recorded_recommendation(RecordedItemSource::Popular, &["i1"])
+        }
     }
 
-    fn judged(tell: impl FnOnce(&mut Story)) -> Verdict {
-        let mut story = Story::new();
+    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+        let mut story = HistoryBuilder::new();
         tell(&mut story);
         check(&story.history)
     }
@@ -284,16 +321,16 @@ mod tests {
     #[test]
     fn positions_that_rise_pass_and_those_beside_each_other_may_do_either() {
         let verdict = judged(|story| {
-            story.event((0, 5), "a", EventOutcome::Accepted, "users/0@3").event(
+            story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (3, 9),
                 "b",
-                EventOutcome::Accepted,
+                RecordedEventOutcome::Accepted,
                 "users/0@2",
             );
-            story.event((10, 12), "c", EventOutcome::Accepted, "users/0@4").event(
+            story.event((10, 12), "c", RecordedEventOutcome::Accepted, "users/0@4").event(
                 (10, 12),
                 "d",
-                EventOutcome::Accepted,
+                RecordedEventOutcome::Accepted,
                 "users/1@1",
             );
         });
@@ -303,62 +340,72 @@ mod tests {
     #[test]
     fn a_position_behind_one_that_was_acked_before_fails() {
         let verdict = judged(|story| {
-            story.event((0, 5), "a", EventOutcome::Accepted, "users/0@3").event(
+            story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (6, 9),
                 "b",
-                EventOutcome::Accepted,
+                RecordedEventOutcome::Accepted,
                 "users/0@3",
             );
         });
-        assert_eq!(kinds(&verdict), ["position went back"]);
+        assert_eq!(violation_kinds(&verdict), ["position went back"]);
     }
 
     #[test]
     fn a_gateway_whose_catalog_goes_back_fails_unless_it_was_started_anew() {
-        let catalog = |index| Outcome::Ok(Answer::Catalog { live_version: 1, index });
-        let read = |story: &mut Story| {
-            story.call((0, 1), Call::ReadCatalog {}, catalog(7)).call((10, 11), Call::ReadCatalog {}, catalog(6));
+        let catalog = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
+        let read = |story: &mut HistoryBuilder| {
+            story.call((0, 1), ClientCall::ReadCatalog {}, catalog(7)).call(
+                (10, 11),
+                ClientCall::ReadCatalog {},
+                catalog(6),
+            );
         };
-        assert_eq!(kinds(&judged(read)), ["catalog went back"]);
+        assert_eq!(violation_kinds(&judged(read)), ["catalog went back"]);
         let renewed = judged(|story| {
             read(story);
-            story.fault(5, "restart node-1", &[Member::node(1)]);
+            story.fault(5, "restart node-1", &[MemberName::node(1)]);
         });
         assert!(renewed.is_pass(), "{renewed}");
     }
 
     #[test]
     fn a_client_that_is_answered_with_an_older_version_by_the_same_gateway_fails() {
-        let back =
-            |story: &mut Story| end(story.listing((0, 1), "u1", of_version(2)).listing((5, 6), "u1", of_version(1)));
-        assert_eq!(kinds(&judged(back)), ["version went back"]);
-        let beside =
-            judged(|story| end(story.listing((0, 9), "u1", of_version(2)).listing((5, 6), "u1", of_version(1))));
+        let back = |story: &mut HistoryBuilder| {
+            discard(story.recommendation((0, 1), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+        };
+        assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
+        let beside = judged(|story| {
+            discard(story.recommendation((0, 9), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+        });
         assert!(beside.is_pass(), "{beside}");
         let elsewhere = judged(|story| {
-            story.listing((0, 1), "u1", of_version(2)).by(1, 2).listing((5, 6), "u1", of_version(1));
+            story.recommendation((0, 1), "u1", of_version(2)).with_client(1, 2).recommendation(
+                (5, 6),
+                "u1",
+                of_version(1),
+            );
         });
         assert!(elsewhere.is_pass(), "without a token another gateway may not have heard yet: {elsewhere}");
     }
 
     #[test]
     fn a_token_holds_through_another_gateway_while_nothing_is_broken() {
-        let ask = |story: &mut Story, times, version| {
+        let ask = |story: &mut HistoryBuilder, times, version| {
             let mut call = recommend("u1");
-            if let Call::Recommend { session, .. } = &mut call {
+            if let ClientCall::Recommend { session, .. } = &mut call {
                 *session = Some("token".to_owned());
             }
-            story.call(times, call, Outcome::Ok(Answer::Listing(of_version(version))));
+            story.call(times, call, CallOutcome::Ok(CallResponse::Listing(of_version(version))));
         };
-        let back = |story: &mut Story| {
+        let back = |story: &mut HistoryBuilder| {
             ask(story, (0, 1), 2);
-            story.by(1, 2);
+            story.with_client(1, 2);
             ask(story, (5, 6), 1);
         };
-        assert_eq!(kinds(&judged(back)), ["version went back"]);
+        assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
         let broken = judged(|story| {
             back(story);
-            story.fault(2, "partition node-2 from rest", &[Member::node(2)]);
+            story.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
         });
         assert!(broken.is_pass(), "{broken}");
     }
@@ -366,13 +413,17 @@ mod tests {
     #[test]
     fn a_rollback_makes_the_older_version_the_newer() {
         let verdict = judged(|story| {
-            let activated = |version, epoch| Outcome::Ok(Answer::Activated { version, epoch });
-            story.call((0, 1), Call::Activate { version: 2 }, activated(2, 2)).listing((2, 3), "u1", of_version(2));
-            story.call((4, 5), Call::RollBack {}, activated(1, 3)).listing((6, 7), "u1", of_version(1));
-            story.listing((8, 9), "u1", of_version(2));
+            let activated = |version, epoch| CallOutcome::Ok(CallResponse::Activated { version, epoch });
+            story.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2)).recommendation(
+                (2, 3),
+                "u1",
+                of_version(2),
+            );
+            story.call((4, 5), ClientCall::RollBack {}, activated(1, 3)).recommendation((6, 7), "u1", of_version(1));
+            story.recommendation((8, 9), "u1", of_version(2));
         });
-        assert_eq!(kinds(&verdict), ["version went back"]);
-        let Verdict::Fail { evidence, .. } = verdict else { panic!("checked above") };
+        assert_eq!(violation_kinds(&verdict), ["version went back"]);
+        let CheckVerdict::Fail { evidence, .. } = verdict else { panic!("checked above") };
         assert_eq!(
             evidence[0].operations,
             [3, 4],
@@ -382,30 +433,42 @@ mod tests {
 
     #[test]
     fn a_schema_is_one_for_all_and_no_gateway_goes_back() {
-        let schema = |revision, weight| Outcome::Ok(Answer::Schema { revision, weight });
-        let told = |tell: &dyn Fn(&mut Story)| {
-            let mut story = Story::new();
+        let schema = |revision, weight| CallOutcome::Ok(CallResponse::Schema { revision, weight });
+        let told = |tell: &dyn Fn(&mut HistoryBuilder)| {
+            let mut story = HistoryBuilder::new();
             tell(&mut story);
             check(&story.history)
         };
-        let (set, second) = (Call::SetSchema { weight: 3 }, 1_000_000);
+        let (set, second) = (ClientCall::SetSchema { weight: 3 }, 1_000_000);
         let fine = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).call((6, 9), Call::ReadSchema {}, schema(1, 1));
-            story.phase(10, Phase::Converge).call((9 * second, 9 * second + 1), Call::ReadSchema {}, schema(2, 3));
+            story.call((0, 5), set.clone(), schema(2, 3)).call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
+            story.phase(10, RunPhase::Converge).call(
+                (9 * second, 9 * second + 1),
+                ClientCall::ReadSchema {},
+                schema(2, 3),
+            );
         });
         assert!(fine.is_pass(), "{fine}");
         let two = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).by(1, 2).call((6, 9), Call::ReadSchema {}, schema(2, 1));
+            story.call((0, 5), set.clone(), schema(2, 3)).with_client(1, 2).call(
+                (6, 9),
+                ClientCall::ReadSchema {},
+                schema(2, 1),
+            );
         });
-        assert_eq!(kinds(&two), ["two schemas of one revision"]);
+        assert_eq!(violation_kinds(&two), ["two schemas of one revision"]);
         let back = told(&|story| {
-            story.call((0, 5), Call::ReadSchema {}, schema(2, 3)).call((6, 9), Call::ReadSchema {}, schema(1, 1));
+            story.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3)).call(
+                (6, 9),
+                ClientCall::ReadSchema {},
+                schema(1, 1),
+            );
         });
-        assert_eq!(kinds(&back), ["schema went back"]);
+        assert_eq!(violation_kinds(&back), ["schema went back"]);
         let late = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).phase(6, Phase::Converge).by(1, 2);
-            story.call((9 * second, 9 * second + 1), Call::ReadSchema {}, schema(1, 1));
+            story.call((0, 5), set.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
+            story.call((9 * second, 9 * second + 1), ClientCall::ReadSchema {}, schema(1, 1));
         });
-        assert_eq!(kinds(&late), ["schema not known"]);
+        assert_eq!(violation_kinds(&late), ["schema not known"]);
     }
 }

@@ -3,15 +3,15 @@
 //! They are separate from [`super::ClientOperation`], whose checkers treat each user id as an independent object. That
 //! does not hold for merged ids.
 
-use super::Consent;
-use crate::name::Member;
+use super::RecordedConsent;
+use crate::names::MemberName;
 use crate::text::named;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 named! {
-    /// One of the three flags of [`Consent`].
+    /// One of the three flags of [`RecordedConsent`].
     "consent flag" ConsentFlag {
         Collect = "collect",
         Recommend = "recommend",
@@ -19,7 +19,7 @@ named! {
     }
 }
 
-impl Consent {
+impl RecordedConsent {
     /// Returns the value of one flag.
     pub fn allows(self, flag: ConsentFlag) -> bool {
         match flag {
@@ -72,7 +72,7 @@ pub enum IdentityOutcome {
     /// The call may take effect at any later time, or never.
     Unknown { message: String },
     /// The user's record.
-    User(UserState),
+    User(RecordedUserState),
     /// A list of recommendations. `has_user_state` is false if it reports that the user's shard did not answer.
     Answer { recommendation_id: String, items: Vec<String>, is_personal: bool, has_user_state: bool },
     /// The ids of the stored recommendations.
@@ -85,7 +85,7 @@ pub enum IdentityOutcome {
 pub struct IdentityOperation {
     pub user: String,
     pub call: IdentityCall,
-    pub gateway: Member,
+    pub gateway: MemberName,
     pub called_us: u64,
     /// The time of the response, or at which the client gave up.
     pub returned_us: u64,
@@ -99,7 +99,7 @@ impl IdentityOperation {
     }
 
     /// Returns the time by which the call has had all its effect, or `u64::MAX` if its outcome is unknown.
-    pub fn settled_us(&self) -> u64 {
+    pub fn effect_complete_us(&self) -> u64 {
         match self.outcome {
             IdentityOutcome::Unknown { .. } => u64::MAX,
             _ => self.returned_us,
@@ -108,12 +108,12 @@ impl IdentityOperation {
 
     /// Returns true if the cluster confirmed the call before `at_us`.
     pub fn is_acked_before(&self, at_us: u64) -> bool {
-        self.may_apply() && self.settled_us() < at_us
+        self.may_apply() && self.effect_complete_us() < at_us
     }
 
     /// Returns true if the call may have taken effect between the two times.
     pub fn may_apply_within(&self, from_us: u64, until_us: u64) -> bool {
-        self.may_apply() && self.called_us <= until_us && self.settled_us() >= from_us
+        self.may_apply() && self.called_us <= until_us && self.effect_complete_us() >= from_us
     }
 }
 
@@ -127,8 +127,8 @@ impl fmt::Display for IdentityOperation {
 /// The parts of a user's record that merges and erasures change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct UserState {
-    pub consent: Consent,
+pub struct RecordedUserState {
+    pub consent: RecordedConsent,
     pub blocks: BTreeSet<String>,
     /// The account of which this id is an alias.
     pub merged_into: Option<String>,
@@ -138,7 +138,7 @@ pub struct UserState {
 
 named! {
     /// The way in which a [`RecordedUserSnapshot`] was read.
-    "source of a snapshot" SnapshotSource {
+    "source of a snapshot" UserSnapshotSource {
         /// A backup of every user shard, restored into empty shards.
         Backup = "backup",
         /// An export of users and events.
@@ -149,7 +149,7 @@ named! {
 /// An event in a [`RecordedUserSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct StoredEvent {
+pub struct SnapshotEvent {
     /// The id under which the client sent it. A merge gives the event another one.
     pub sent_as: String,
     /// The user id under which it is stored.
@@ -159,10 +159,10 @@ pub struct StoredEvent {
 /// The identity workload's users and events in a backup or export that reported success.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct UserSnapshot {
-    pub source: SnapshotSource,
+pub struct RecordedUserSnapshot {
+    pub source: UserSnapshotSource,
     pub started_us: u64,
     pub finished_us: u64,
-    pub users: BTreeMap<String, UserState>,
-    pub events: Vec<StoredEvent>,
+    pub users: BTreeMap<String, RecordedUserState>,
+    pub events: Vec<SnapshotEvent>,
 }

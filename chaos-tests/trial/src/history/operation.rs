@@ -1,6 +1,6 @@
 //! Client calls and their outcomes.
 
-use crate::name::{Group, Member, Position};
+use crate::names::{GroupName, MemberName, RecordedLogPosition};
 use crate::text::named;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,46 +8,46 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Operation {
+pub struct ClientOperation {
     /// An id that is unique within the history.
     pub id: u64,
     /// The caller. A client waits for a response before its next call. The events of one batch are separate operations
     /// with identical times.
     pub client: u32,
-    pub gateway: Member,
-    pub call: Call,
+    pub gateway: MemberName,
+    pub call: ClientCall,
     pub called_us: u64,
     /// The time at which the response arrived or the call timed out; `None` if the run ended first.
     #[serde(default)]
     pub returned_us: Option<u64>,
-    pub outcome: Outcome,
+    pub outcome: CallOutcome,
 }
 
-impl Operation {
+impl ClientOperation {
     /// Returns the time of the acknowledgement, by which the call has definitely taken effect, or `None` if there was
     /// none.
     pub fn acked_us(&self) -> Option<u64> {
-        matches!(self.outcome, Outcome::Ok(_)).then_some(self.returned_us).flatten()
+        matches!(self.outcome, CallOutcome::Ok(_)).then_some(self.returned_us).flatten()
     }
 
     /// Returns the response if the call succeeded.
-    pub fn answer(&self) -> Option<&Answer> {
+    pub fn response(&self) -> Option<&CallResponse> {
         match &self.outcome {
-            Outcome::Ok(answer) => Some(answer),
+            CallOutcome::Ok(answer) => Some(answer),
             _ => None,
         }
     }
 
     /// Returns the recommendation if the call was a successful query.
-    pub fn listing(&self) -> Option<&Listing> {
-        match self.answer() {
-            Some(Answer::Listing(listing)) => Some(listing),
+    pub fn recommendation(&self) -> Option<&RecordedRecommendation> {
+        match self.response() {
+            Some(CallResponse::Listing(listing)) => Some(listing),
             _ => None,
         }
     }
 
     /// Returns how long the client waited, or `None` if the call never returned.
-    pub fn took_us(&self) -> Option<u64> {
+    pub fn latency_us(&self) -> Option<u64> {
         self.returned_us.map(|returned| returned.saturating_sub(self.called_us))
     }
 }
@@ -55,7 +55,7 @@ impl Operation {
 /// A user's consent flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Consent {
+pub struct RecordedConsent {
     /// The user's events may be stored.
     pub collect: bool,
     /// Recommendations may be personalized.
@@ -64,17 +64,17 @@ pub struct Consent {
     pub train: bool,
 }
 
-impl Default for Consent {
+impl Default for RecordedConsent {
     /// Allows everything, as for a user who has not opted out.
-    fn default() -> Consent {
-        Consent { collect: true, recommend: true, train: true }
+    fn default() -> RecordedConsent {
+        RecordedConsent { collect: true, recommend: true, train: true }
     }
 }
 
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
-pub enum Call {
+pub enum ClientCall {
     /// Sends one event. Resending it under the same id is a separate operation.
     Event {
         /// Identifies the event uniquely within the run.
@@ -88,7 +88,7 @@ pub enum Call {
     /// Deletes an event.
     TakeBack { event_id: String, user: String },
     /// Sets all three of a user's consent flags.
-    SetConsent { user: String, consent: Consent },
+    SetConsent { user: String, consent: RecordedConsent },
     /// Reads a user's consent flags.
     ReadConsent { user: String },
     /// Replaces the block list.
@@ -150,51 +150,51 @@ pub enum Call {
     Train {},
 }
 
-impl Call {
+impl ClientCall {
     /// Returns the call's name in JSON.
     pub fn name(&self) -> &'static str {
         match self {
-            Call::Event { .. } => "event",
-            Call::TakeBack { .. } => "take_back",
-            Call::SetConsent { .. } => "set_consent",
-            Call::ReadConsent { .. } => "read_consent",
-            Call::SetBlocks { .. } => "set_blocks",
-            Call::ReadBlocks { .. } => "read_blocks",
-            Call::PutUser { .. } => "put_user",
-            Call::ReadUser { .. } => "read_user",
-            Call::EraseUser { .. } => "erase_user",
-            Call::PutItem { .. } => "put_item",
-            Call::ReadItem { .. } => "read_item",
-            Call::DeleteItem { .. } => "delete_item",
-            Call::TakeDown { .. } => "take_down",
-            Call::Restore { .. } => "restore",
-            Call::Recommend { .. } => "recommend",
-            Call::Similar { .. } => "similar",
-            Call::Popular { .. } => "popular",
-            Call::SetSchema { .. } => "set_schema",
-            Call::ReadSchema {} => "read_schema",
-            Call::ReadCatalog {} => "read_catalog",
-            Call::Activate { .. } => "activate",
-            Call::RollBack {} => "roll_back",
-            Call::Train {} => "train",
+            ClientCall::Event { .. } => "event",
+            ClientCall::TakeBack { .. } => "take_back",
+            ClientCall::SetConsent { .. } => "set_consent",
+            ClientCall::ReadConsent { .. } => "read_consent",
+            ClientCall::SetBlocks { .. } => "set_blocks",
+            ClientCall::ReadBlocks { .. } => "read_blocks",
+            ClientCall::PutUser { .. } => "put_user",
+            ClientCall::ReadUser { .. } => "read_user",
+            ClientCall::EraseUser { .. } => "erase_user",
+            ClientCall::PutItem { .. } => "put_item",
+            ClientCall::ReadItem { .. } => "read_item",
+            ClientCall::DeleteItem { .. } => "delete_item",
+            ClientCall::TakeDown { .. } => "take_down",
+            ClientCall::Restore { .. } => "restore",
+            ClientCall::Recommend { .. } => "recommend",
+            ClientCall::Similar { .. } => "similar",
+            ClientCall::Popular { .. } => "popular",
+            ClientCall::SetSchema { .. } => "set_schema",
+            ClientCall::ReadSchema {} => "read_schema",
+            ClientCall::ReadCatalog {} => "read_catalog",
+            ClientCall::Activate { .. } => "activate",
+            ClientCall::RollBack {} => "roll_back",
+            ClientCall::Train {} => "train",
         }
     }
 
     /// Returns true if the call requests recommendations.
     pub fn is_query(&self) -> bool {
-        matches!(self, Call::Recommend { .. } | Call::Similar { .. } | Call::Popular { .. })
+        matches!(self, ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. })
     }
 
     /// Returns true if the call changes no state.
     pub fn is_read(&self) -> bool {
         let reads = matches!(
             self,
-            Call::ReadConsent { .. }
-                | Call::ReadBlocks { .. }
-                | Call::ReadUser { .. }
-                | Call::ReadItem { .. }
-                | Call::ReadCatalog {}
-                | Call::ReadSchema {}
+            ClientCall::ReadConsent { .. }
+                | ClientCall::ReadBlocks { .. }
+                | ClientCall::ReadUser { .. }
+                | ClientCall::ReadItem { .. }
+                | ClientCall::ReadCatalog {}
+                | ClientCall::ReadSchema {}
         );
         reads || self.is_query()
     }
@@ -202,10 +202,16 @@ impl Call {
     /// Returns the user that the call concerns, if any.
     pub fn user(&self) -> Option<&str> {
         match self {
-            Call::Event { user, .. } | Call::SetConsent { user, .. } | Call::ReadConsent { user } => Some(user),
-            Call::SetBlocks { user, .. } | Call::ReadBlocks { user } | Call::PutUser { user, .. } => Some(user),
-            Call::ReadUser { user } | Call::EraseUser { user } | Call::Recommend { user, .. } => Some(user),
-            Call::TakeBack { user, .. } => Some(user),
+            ClientCall::Event { user, .. } | ClientCall::SetConsent { user, .. } | ClientCall::ReadConsent { user } => {
+                Some(user)
+            }
+            ClientCall::SetBlocks { user, .. } | ClientCall::ReadBlocks { user } | ClientCall::PutUser { user, .. } => {
+                Some(user)
+            }
+            ClientCall::ReadUser { user } | ClientCall::EraseUser { user } | ClientCall::Recommend { user, .. } => {
+                Some(user)
+            }
+            ClientCall::TakeBack { user, .. } => Some(user),
             _ => None,
         }
     }
@@ -214,20 +220,20 @@ impl Call {
 /// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum CallOutcome {
     /// The call succeeded. For a write, this is the acknowledgement.
-    Ok(Answer),
+    Ok(CallResponse),
     /// The call definitely had no effect.
-    Rejected(Refusal),
+    Rejected(CallError),
     /// The call may have taken effect, may do so later, or may never. This covers timeouts, broken connections, and the
     /// error kinds `unknown` and `deadline_exceeded`.
-    Unknown(Refusal),
+    Unknown(CallError),
 }
 
 /// The error of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Refusal {
+pub struct CallError {
     /// Docent's error kind, or `timeout`, `reset` or `refused` if no response arrived.
     pub kind: String,
     /// A human-readable description.
@@ -238,16 +244,16 @@ pub struct Refusal {
     pub is_of_gateway: bool,
 }
 
-impl Refusal {
+impl CallError {
     /// Creates an error that is not attributed to a fault of the gateway.
-    pub fn new(kind: impl Into<String>, message: impl Into<String>) -> Refusal {
-        Refusal { kind: kind.into(), message: message.into(), is_of_gateway: false }
+    pub fn new(kind: impl Into<String>, message: impl Into<String>) -> CallError {
+        CallError { kind: kind.into(), message: message.into(), is_of_gateway: false }
     }
 }
 
 named! {
     /// The status that the cluster returned for an event.
-    "outcome of an event" EventOutcome {
+    "outcome of an event" RecordedEventOutcome {
         /// The event is new and was stored.
         Accepted = "accepted",
         /// The event was already stored.
@@ -259,35 +265,35 @@ named! {
     }
 }
 
-impl EventOutcome {
+impl RecordedEventOutcome {
     /// Returns true if the cluster has stored the event.
-    pub fn is_kept(self) -> bool {
-        matches!(self, EventOutcome::Accepted | EventOutcome::Duplicate)
+    pub fn is_stored(self) -> bool {
+        matches!(self, RecordedEventOutcome::Accepted | RecordedEventOutcome::Duplicate)
     }
 }
 
 /// The response to a successful call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum CallResponse {
     /// The write was acknowledged.
     Done {},
     /// The response to [`ClientCall::Event`].
     Event {
-        outcome: EventOutcome,
+        outcome: RecordedEventOutcome,
         /// The event's position in its shard's log.
         #[serde(default)]
-        position: Option<Position>,
+        position: Option<RecordedLogPosition>,
     },
     /// The user, item or version does not exist. This counts as a successful call.
     Absent {},
     /// The response to [`ClientCall::ReadConsent`].
-    Consent(Consent),
+    Consent(RecordedConsent),
     /// The response to [`ClientCall::ReadBlocks`].
     Blocks(BTreeSet<String>),
     /// The response to [`ClientCall::ReadUser`].
     User {
-        consent: Consent,
+        consent: RecordedConsent,
         /// The ids of the blocked items.
         blocks: BTreeSet<String>,
         #[serde(default)]
@@ -304,7 +310,7 @@ pub enum Answer {
         events: u64,
     },
     /// Recommended items.
-    Listing(Listing),
+    Listing(RecordedRecommendation),
     /// The response to [`ClientCall::ReadCatalog`].
     Catalog {
         /// The live model version; 0 for none.
@@ -332,7 +338,7 @@ pub enum Answer {
 
 named! {
     /// The retrieval source of a recommended item.
-    "source" Source {
+    "source" RecordedItemSource {
         /// Retrieved with the user's own vector. This is the only personalized source.
         Model = "model",
         /// Retrieved by popularity.
@@ -345,16 +351,16 @@ named! {
 /// A recommended item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Scored {
+pub struct RecordedItem {
     pub id: String,
     /// Higher is better.
     pub score: f32,
-    pub source: Source,
+    pub source: RecordedItemSource,
 }
 
 named! {
     /// The way in which a response is degraded.
-    "degradation" Missing {
+    "degradation" RecordedDegradationKind {
         /// A shard did not respond.
         MissingShard = "missing_shard",
         /// The user's state was unavailable, so the response is not personalized.
@@ -367,15 +373,15 @@ named! {
 /// A degradation that a response reports, and the shard that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Degraded {
-    pub what: Missing,
-    pub shard: Group,
+pub struct RecordedDegradation {
+    pub what: RecordedDegradationKind,
+    pub shard: GroupName,
 }
 
 /// The extent of the data on which a response is based.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Coverage {
+pub struct RecordedCoverage {
     /// The number of shards queried.
     pub asked: u32,
     /// The number of shards that responded.
@@ -384,40 +390,40 @@ pub struct Coverage {
     #[serde(default)]
     pub items: u64,
     #[serde(default)]
-    pub degraded: Vec<Degraded>,
+    pub degraded: Vec<RecordedDegradation>,
 }
 
 /// The response to a recommendation query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listing {
+pub struct RecordedRecommendation {
     /// The recommended items, best first.
-    pub items: Vec<Scored>,
+    pub items: Vec<RecordedItem>,
     /// The model version: 0 if none is live, and `None` if the response omitted it.
     pub version: Option<u64>,
     /// The shard coverage; `None` if the response omitted it.
-    pub coverage: Option<Coverage>,
+    pub coverage: Option<RecordedCoverage>,
     /// Token for the next query.
     #[serde(default)]
     pub session: Option<String>,
     /// The expected items, if the backend can compute them by brute force from the state at the time of the query.
     #[serde(default)]
-    pub oracle: Option<Vec<Scored>>,
+    pub oracle: Option<Vec<RecordedItem>>,
 }
 
-impl Listing {
+impl RecordedRecommendation {
     /// Returns true if any item was retrieved with the user's own vector.
-    pub fn is_personal(&self) -> bool {
-        self.items.iter().any(|item| item.source == Source::Model)
+    pub fn is_personalized(&self) -> bool {
+        self.items.iter().any(|item| item.source == RecordedItemSource::Model)
     }
 
     /// Returns true if the response reports the given kind of degradation.
-    pub fn misses(&self, what: Missing) -> bool {
+    pub fn has_degradation(&self, what: RecordedDegradationKind) -> bool {
         self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degraded| degraded.what == what)
     }
 
     /// Returns true if every queried shard responded and no degradation is reported.
-    pub fn is_full(&self) -> bool {
+    pub fn has_full_coverage(&self) -> bool {
         self.coverage
             .as_ref()
             .is_some_and(|coverage| coverage.asked == coverage.answered && coverage.degraded.is_empty())

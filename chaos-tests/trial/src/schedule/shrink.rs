@@ -1,15 +1,15 @@
 //! Shrinks a failing schedule to a minimal one that still fails.
 
-use super::{Schedule, Step};
+use super::{FaultSchedule, FaultStep};
 use crate::fault::Fault;
-use crate::target::Target;
+use crate::target::FaultTarget;
 use std::collections::BTreeSet;
 
 /// The result of shrinking a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Minimised {
+pub struct MinimizedSchedule {
     /// The smallest schedule found that still fails.
-    pub schedule: Schedule,
+    pub schedule: FaultSchedule,
     /// Number of runs tried.
     pub tries: u32,
     /// True if no further reduction fails; false if the budget ran out first.
@@ -23,36 +23,44 @@ pub struct Minimised {
 ///
 /// `still_fails` runs a schedule and is called at most `budget` times. It should return false for an inconclusive run.
 /// To stay within a fault space, check [`super::FaultSpace::allows`] inside it.
-pub fn minimise(schedule: &Schedule, mut still_fails: impl FnMut(&Schedule) -> bool, budget: u32) -> Minimised {
-    let mut search = Search { best: schedule.clone(), tried: BTreeSet::new(), tries: 0, budget };
+pub fn minimize(
+    schedule: &FaultSchedule,
+    mut still_fails: impl FnMut(&FaultSchedule) -> bool,
+    budget: u32,
+) -> MinimizedSchedule {
+    let mut search = Shrinker { best: schedule.clone(), tried: BTreeSet::new(), tries: 0, budget };
     loop {
         let before = search.best.clone();
         search.drop_steps(&mut still_fails);
         search.simplify(&mut still_fails);
-        if search.best == before || search.is_spent() {
-            let is_minimal = search.best == before && !search.is_spent();
-            return Minimised { schedule: search.best, tries: search.tries, is_minimal };
+        if search.best == before || search.is_budget_exhausted() {
+            let is_minimal = search.best == before && !search.is_budget_exhausted();
+            return MinimizedSchedule { schedule: search.best, tries: search.tries, is_minimal };
         }
     }
 }
 
-struct Search {
-    best: Schedule,
+struct Shrinker {
+    best: FaultSchedule,
     /// Schedules that ran without failing. Cached because runs are expensive and different reductions reach the same
     /// schedule.
-    tried: BTreeSet<Schedule>,
+    tried: BTreeSet<FaultSchedule>,
     tries: u32,
     budget: u32,
 }
 
-impl Search {
-    fn is_spent(&self) -> bool {
+impl Shrinker {
+    fn is_budget_exhausted(&self) -> bool {
         self.tries >= self.budget
     }
 
     /// Runs a candidate that has not been tried yet. If it fails too, adopts it as the best schedule and returns true.
-    fn accepts(&mut self, candidate: Schedule, still_fails: &mut impl FnMut(&Schedule) -> bool) -> bool {
-        if self.is_spent() || candidate == self.best || self.tried.contains(&candidate) {
+    fn try_candidate(
+        &mut self,
+        candidate: FaultSchedule,
+        still_fails: &mut impl FnMut(&FaultSchedule) -> bool,
+    ) -> bool {
+        if self.is_budget_exhausted() || candidate == self.best || self.tried.contains(&candidate) {
             return false;
         }
         self.tries += 1;
@@ -66,14 +74,14 @@ impl Search {
     }
 
     /// Tries to remove consecutive steps, halving the chunk size after each pass.
-    fn drop_steps(&mut self, still_fails: &mut impl FnMut(&Schedule) -> bool) {
+    fn drop_steps(&mut self, still_fails: &mut impl FnMut(&FaultSchedule) -> bool) {
         let mut size = self.best.steps.len().max(1);
-        while size > 0 && !self.is_spent() {
+        while size > 0 && !self.is_budget_exhausted() {
             let mut from = 0;
             while from < self.best.steps.len() {
                 let mut candidate = self.best.clone();
                 candidate.steps.drain(from..(from + size).min(candidate.steps.len()));
-                if !self.accepts(candidate, still_fails) {
+                if !self.try_candidate(candidate, still_fails) {
                     from += size;
                 }
             }
@@ -82,19 +90,19 @@ impl Search {
     }
 
     /// Replaces each step with a simpler one for as long as the schedule still fails, trying the largest change first.
-    fn simplify(&mut self, still_fails: &mut impl FnMut(&Schedule) -> bool) {
+    fn simplify(&mut self, still_fails: &mut impl FnMut(&FaultSchedule) -> bool) {
         let mut place = 0;
-        while place < self.best.steps.len() && !self.is_spent() {
-            let replaced = smaller(&self.best.steps[place]).into_iter().map(|step| {
+        while place < self.best.steps.len() && !self.is_budget_exhausted() {
+            let replaced = simpler_steps(&self.best.steps[place]).into_iter().map(|step| {
                 let mut steps = self.best.steps.clone();
                 steps[place] = step;
                 steps
             });
-            let candidates: Vec<Vec<Step>> = replaced.chain(closer(&self.best.steps, place)).collect();
+            let candidates: Vec<Vec<FaultStep>> = replaced.chain(with_shorter_gap(&self.best.steps, place)).collect();
             let taken = candidates.into_iter().any(|steps| {
                 // Skip candidates that would change the order of the steps.
                 let is_ordered = steps.is_sorted_by_key(|step| step.at_ms);
-                is_ordered && self.accepts(Schedule { seed: self.best.seed, steps }, still_fails)
+                is_ordered && self.try_candidate(FaultSchedule { seed: self.best.seed, steps }, still_fails)
             });
             place += usize::from(!taken);
         }
@@ -102,20 +110,20 @@ impl Search {
 }
 
 /// Shrunk times are rounded down to a multiple of this, because finer differences do not matter.
-const GRAIN_MS: u64 = 100;
+const TIME_RESOLUTION_MS: u64 = 100;
 
 /// Returns candidate times in ascending order. All are strictly below `ms`, so that shrinking terminates.
-fn halves(ms: u64) -> impl Iterator<Item = u64> {
-    let coarse = |ms: u64| ms / GRAIN_MS * GRAIN_MS;
+fn shorter_times(ms: u64) -> impl Iterator<Item = u64> {
+    let coarse = |ms: u64| ms / TIME_RESOLUTION_MS * TIME_RESOLUTION_MS;
     [coarse(ms / 2), coarse(ms / 4 * 3), coarse(ms)].into_iter().filter(move |shorter| *shorter < ms)
 }
 
 /// Returns variants with a shorter gap before the given step. All later steps move with it, because the failure may
 /// depend on their spacing.
-fn closer(steps: &[Step], place: usize) -> Vec<Vec<Step>> {
+fn with_shorter_gap(steps: &[FaultStep], place: usize) -> Vec<Vec<FaultStep>> {
     let before = place.checked_sub(1).map_or(0, |place| steps[place].at_ms);
     let gap = steps[place].at_ms - before;
-    let moved = std::iter::once(0).filter(|_| gap > 0).chain(halves(gap)).map(|shorter| {
+    let moved = std::iter::once(0).filter(|_| gap > 0).chain(shorter_times(gap)).map(|shorter| {
         let mut steps = steps.to_vec();
         steps[place..].iter_mut().for_each(|step| step.at_ms -= gap - shorter);
         steps
@@ -124,33 +132,33 @@ fn closer(steps: &[Step], place: usize) -> Vec<Vec<Step>> {
 }
 
 /// Returns simpler variants of a step, simplest first. Each is strictly smaller, so shrinking cannot cycle.
-fn smaller(step: &Step) -> Vec<Step> {
-    let with = |fault: Fault| Step { fault, ..step.clone() };
+fn simpler_steps(step: &FaultStep) -> Vec<FaultStep> {
+    let with = |fault: Fault| FaultStep { fault, ..step.clone() };
     let mut found = Vec::new();
-    if step.when.is_some() {
-        found.push(Step { when: None, ..step.clone() });
+    if step.trigger.is_some() {
+        found.push(FaultStep { trigger: None, ..step.clone() });
     }
-    let narrower = step.fault.target().map(narrower).unwrap_or_default();
+    let narrower = step.fault.target().map(narrower_targets).unwrap_or_default();
     found.extend(narrower.into_iter().map(|target| with(step.fault.with_target(target))));
-    found.extend(weaker(&step.fault).map(with));
-    let lengths = step.for_ms.into_iter().flat_map(halves).filter(|length| *length > 0);
-    found.extend(lengths.map(|length| Step { for_ms: Some(length), ..step.clone() }));
-    found.extend(halves(step.at_ms).map(|at_ms| Step { at_ms, ..step.clone() }));
+    found.extend(weaker_fault(&step.fault).map(with));
+    let lengths = step.duration_ms.into_iter().flat_map(shorter_times).filter(|length| *length > 0);
+    found.extend(lengths.map(|length| FaultStep { duration_ms: Some(length), ..step.clone() }));
+    found.extend(shorter_times(step.at_ms).map(|at_ms| FaultStep { at_ms, ..step.clone() }));
     found
 }
 
 /// Returns targets that select fewer members: the parts of a union, or smaller random samples.
-fn narrower(target: &Target) -> Vec<Target> {
+fn narrower_targets(target: &FaultTarget) -> Vec<FaultTarget> {
     match target {
-        Target::Many(targets) if targets.len() > 1 => targets.clone(),
-        Target::Random(count) if *count > 1 => vec![Target::Random(1), Target::Random(count - 1)],
-        Target::All => vec![Target::AllCoordinators, Target::AllNodes],
+        FaultTarget::Many(targets) if targets.len() > 1 => targets.clone(),
+        FaultTarget::Random(count) if *count > 1 => vec![FaultTarget::Random(1), FaultTarget::Random(count - 1)],
+        FaultTarget::All => vec![FaultTarget::AllCoordinators, FaultTarget::AllNodes],
         _ => Vec::new(),
     }
 }
 
 /// Returns the fault with half its amount, or `None` if its amount cannot be halved or would become zero.
-fn weaker(fault: &Fault) -> Option<Fault> {
+fn weaker_fault(fault: &Fault) -> Option<Fault> {
     let mut weaker = fault.clone();
     match &mut weaker {
         Fault::Loss { percent, .. } | Fault::Reorder { percent, .. } | Fault::Duplicate { percent, .. } => {

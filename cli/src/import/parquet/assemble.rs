@@ -4,8 +4,8 @@
 
 use super::RowResult;
 use super::values::{self, ValueKind};
-use crate::import::row::Reason;
-use crate::json::read::Object;
+use crate::import::row::RejectReason;
+use crate::json::read::JsonObject;
 use parquet::basic::{ConvertedType, LogicalType, Repetition, Type as PhysicalType};
 use parquet::column::page::PageReader;
 use parquet::column::reader::ColumnReaderImpl;
@@ -19,12 +19,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The memory that one decoded row may take. A dictionary lets a tiny file repeat a long text any number of times.
-const ROW_BYTES_MAX: usize = 32 << 20;
+const MAX_ROW_BYTES: usize = 32 << 20;
 /// The approximate memory of a JSON value, and of a JSON object, without their texts.
 const VALUE_BYTES: usize = 64;
 const OBJECT_BYTES: usize = 640;
-const COLUMNS_MAX: usize = 10_000;
-const NESTING_MAX: usize = 32;
+const MAX_COLUMNS: usize = 10_000;
+const MAX_NESTING: usize = 32;
 /// A column's buffers are shrunk to this many values after a long row.
 const BUFFER_VALUES: usize = 256;
 
@@ -42,7 +42,7 @@ impl RowBudget {
     }
 
     fn is_exceeded(&self) -> bool {
-        self.used_bytes > ROW_BYTES_MAX
+        self.used_bytes > MAX_ROW_BYTES
     }
 }
 
@@ -75,7 +75,7 @@ impl<T: DataType> TypedReader<T> {
         pages: Box<dyn PageReader>,
         convert: fn(&T::T, ValueKind) -> Value,
     ) -> Box<dyn RecordReader> {
-        let kind = ValueKind::of(&column);
+        let kind = ValueKind::for_column(&column);
         Box::new(TypedReader::<T> { reader: ColumnReaderImpl::new(column, pages), buffer: Vec::new(), kind, convert })
     }
 }
@@ -139,7 +139,7 @@ impl ColumnCursor {
 
     fn load_row(&mut self, budget: &mut RowBudget) -> Result<(), ParquetError> {
         if !self.reader.read(&mut self.record, budget)? {
-            return Err(self.damaged());
+            return Err(self.corruption_error());
         }
         Ok(())
     }
@@ -165,10 +165,10 @@ impl ColumnCursor {
 
     fn take_value(&mut self) -> Result<Value, ParquetError> {
         self.record.position += 1;
-        self.record.values.pop_front().ok_or_else(|| self.damaged())
+        self.record.values.pop_front().ok_or_else(|| self.corruption_error())
     }
 
-    fn damaged(&self) -> ParquetError {
+    fn corruption_error(&self) -> ParquetError {
         ParquetError::General(format!("the column {} has too few values", self.column.path().string()))
     }
 }
@@ -177,7 +177,7 @@ impl ColumnCursor {
 struct FieldNode {
     name: String,
     repetition: Repetition,
-    levels: Levels,
+    levels: FieldLevels,
     /// The indexes of the leaf columns below this field; never empty.
     columns: Range<usize>,
     shape: FieldShape,
@@ -185,7 +185,7 @@ struct FieldNode {
 
 /// The levels at which a field is present, and at which it repeats.
 #[derive(Clone, Copy, Default)]
-struct Levels {
+struct FieldLevels {
     definition: i16,
     repetition: i16,
 }
@@ -217,11 +217,11 @@ pub(super) struct RowShape {
 }
 
 impl RowShape {
-    pub(super) fn of_schema(schema: &Type) -> Result<RowShape, ParquetError> {
+    pub(super) fn from_schema(schema: &Type) -> Result<RowShape, ParquetError> {
         let mut builder = ShapeBuilder { next_column: 0, depth: 0 };
-        let fields = builder.children(schema, Levels::default(), FieldRole::Plain)?;
-        if !(1..=COLUMNS_MAX).contains(&builder.next_column) {
-            let message = format!("it has {} columns; 1 to {COLUMNS_MAX} are read", builder.next_column);
+        let fields = builder.children(schema, FieldLevels::default(), FieldRole::Plain)?;
+        if !(1..=MAX_COLUMNS).contains(&builder.next_column) {
+            let message = format!("it has {} columns; 1 to {MAX_COLUMNS} are read", builder.next_column);
             return Err(ParquetError::General(message));
         }
         Ok(RowShape { fields })
@@ -239,7 +239,7 @@ impl RowShape {
         let row = read_struct(&self.fields, columns, &mut budget)?;
         columns.iter_mut().for_each(ColumnCursor::release_row);
         if budget.is_exceeded() {
-            return Ok(Err(Reason::of_line(format!("the row is larger than {} MiB", ROW_BYTES_MAX >> 20))));
+            return Ok(Err(RejectReason::for_line(format!("the row is larger than {} MiB", MAX_ROW_BYTES >> 20))));
         }
         Ok(Ok(row))
     }
@@ -251,9 +251,9 @@ struct ShapeBuilder {
 }
 
 impl ShapeBuilder {
-    fn children(&mut self, group: &Type, levels: Levels, role: FieldRole) -> Result<Vec<FieldNode>, ParquetError> {
-        if self.depth == NESTING_MAX {
-            return Err(ParquetError::General(format!("its columns are nested more than {NESTING_MAX} deep")));
+    fn children(&mut self, group: &Type, levels: FieldLevels, role: FieldRole) -> Result<Vec<FieldNode>, ParquetError> {
+        if self.depth == MAX_NESTING {
+            return Err(ParquetError::General(format!("its columns are nested more than {MAX_NESTING} deep")));
         }
         self.depth += 1;
         let mut nodes = Vec::new();
@@ -266,9 +266,9 @@ impl ShapeBuilder {
         Ok(nodes)
     }
 
-    fn field(&mut self, field: &Type, parent: Levels, role: FieldRole) -> Result<FieldNode, ParquetError> {
+    fn field(&mut self, field: &Type, parent: FieldLevels, role: FieldRole) -> Result<FieldNode, ParquetError> {
         let repetition = field.get_basic_info().repetition();
-        let levels = Levels {
+        let levels = FieldLevels {
             definition: parent.definition + i16::from(repetition != Repetition::REQUIRED),
             repetition: parent.repetition + i16::from(repetition == Repetition::REPEATED),
         };
@@ -288,7 +288,7 @@ impl ShapeBuilder {
         })
     }
 
-    fn group(&mut self, group: &Type, levels: Levels, role: FieldRole) -> Result<FieldShape, ParquetError> {
+    fn group(&mut self, group: &Type, levels: FieldLevels, role: FieldRole) -> Result<FieldShape, ParquetError> {
         let info = group.get_basic_info();
         let has_one_repeated_child =
             matches!(group.get_fields(), [child] if child.get_basic_info().repetition() == Repetition::REPEATED);
@@ -319,8 +319,8 @@ fn read_struct(
     fields: &[FieldNode],
     columns: &mut [ColumnCursor],
     budget: &mut RowBudget,
-) -> Result<Object, ParquetError> {
-    let mut object = Object::new();
+) -> Result<JsonObject, ParquetError> {
+    let mut object = JsonObject::new();
     budget.spend(OBJECT_BYTES);
     for field in fields {
         if budget.spend(field.name.len()) {
@@ -360,7 +360,7 @@ impl FieldNode {
             FieldShape::Wrapper(child) => child.read(columns, budget),
             FieldShape::Map(entries) => {
                 budget.spend(OBJECT_BYTES);
-                Ok(object_of_entries(entries.read(columns, budget)?))
+                Ok(object_from_entries(entries.read(columns, budget)?))
             }
             FieldShape::MapEntry(parts) => parts.iter().map(|part| part.read(columns, budget)).collect(),
             FieldShape::Variant(fields) => {
@@ -372,9 +372,9 @@ impl FieldNode {
 }
 
 /// Turns `[[key, value], ...]` into an object. Keys that are not texts are written as JSON.
-fn object_of_entries(entries: Value) -> Value {
+fn object_from_entries(entries: Value) -> Value {
     let Value::Array(entries) = entries else { return entries };
-    let mut object = Object::new();
+    let mut object = JsonObject::new();
     for entry in entries {
         let mut parts = match entry {
             Value::Array(parts) => parts.into_iter(),

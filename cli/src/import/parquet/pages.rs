@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-const FOOTER_BYTES_MAX: u64 = 64 << 20;
+const MAX_FOOTER_BYTES: u64 = 64 << 20;
 /// The footer's length and the magic number, which end a file.
 const TAIL_BYTES: u64 = 8;
 /// What the library allocates for each entry of a dictionary, and for each length in a delta-encoded page of texts.
@@ -42,7 +42,7 @@ impl Default for PageLimits {
 pub(super) struct BoundedFile {
     file: File,
     length: u64,
-    page_bytes_max: u64,
+    max_page_bytes: u64,
 }
 
 impl BoundedFile {
@@ -56,11 +56,11 @@ impl BoundedFile {
         if !tail.ends_with(b"PAR1") {
             return Err(ParquetError::General("it has no footer, so it is cut short or encrypted".to_owned()));
         }
-        if u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]])) > FOOTER_BYTES_MAX {
-            let message = format!("its footer is larger than {} MiB; split the file", FOOTER_BYTES_MAX >> 20);
+        if u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]])) > MAX_FOOTER_BYTES {
+            let message = format!("its footer is larger than {} MiB; split the file", MAX_FOOTER_BYTES >> 20);
             return Err(ParquetError::General(message));
         }
-        Ok(BoundedFile { file, length, page_bytes_max: limits.page_bytes })
+        Ok(BoundedFile { file, length, max_page_bytes: limits.page_bytes })
     }
 }
 
@@ -79,8 +79,8 @@ impl ChunkReader for BoundedFile {
         let mut header = [0; 18];
         self.file.read_at(&mut header, start)?;
         let is_tail = start.saturating_add(TAIL_BYTES) >= self.length;
-        if let Some(bytes) = page_bytes(&header).filter(|bytes| !is_tail && *bytes > self.page_bytes_max) {
-            let message = format!("a page has {bytes} bytes; at most {}. Write smaller pages", self.page_bytes_max);
+        if let Some(bytes) = page_bytes(&header).filter(|bytes| !is_tail && *bytes > self.max_page_bytes) {
+            let message = format!("a page has {bytes} bytes; at most {}. Write smaller pages", self.max_page_bytes);
             return Err(ParquetError::General(message));
         }
         self.file.get_read(start)
@@ -98,13 +98,13 @@ fn page_bytes(mut header: &[u8]) -> Option<u64> {
     let mut next_field = || {
         header = header.strip_prefix(&[NEXT_FIELD_IS_I32])?;
         // The lowest bit of a zigzag number is its sign.
-        Some(varint(&mut header)? >> 1)
+        Some(read_varint(&mut header)? >> 1)
     };
     let _page_type = next_field()?;
     Some(next_field()?.max(next_field()?))
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let byte = *bytes.split_off_first()?;
@@ -197,7 +197,7 @@ impl MeteredPages {
         let bits = self.repetition_bits as usize;
         let mut levels_left = u64::from(page.num_values());
         while levels_left > 0
-            && let Some(header) = varint(&mut levels)
+            && let Some(header) = read_varint(&mut levels)
         {
             let is_run = header & 1 == 0;
             if is_run {

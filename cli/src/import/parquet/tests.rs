@@ -1,10 +1,10 @@
 //! Tests of the Parquet reader, on files that they write themselves.
 
 use super::*;
-use crate::import::events::{Defaults, Jsonl};
-use crate::import::file::Input;
-use crate::import::row::Source;
-use crate::import::time::Times;
+use crate::import::events::{EventDefaults, JsonlEventSource};
+use crate::import::file::InputFile;
+use crate::import::row::ImportSource;
+use crate::import::time::TimestampParser;
 use docent_proto::v1::Event;
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::{ByteArray, FixedLenByteArray, Int96};
@@ -87,7 +87,7 @@ fn all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
 fn read_within(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
-    all_rows(ParquetRows::open_within(file.path(), limits)?)
+    all_rows(ParquetRows::open_with_limits(file.path(), limits)?)
 }
 
 /// Reads the values of the top-level field `x`.
@@ -96,12 +96,18 @@ fn read_x(fields: &str, columns: Vec<TestColumn>) -> Value {
     rows.into_iter().map(|row| row.unwrap().remove("x").unwrap()).collect()
 }
 
-fn read_events(fields: &str, columns: Vec<TestColumn>) -> Vec<Result<Event, Reason>> {
+fn read_events(fields: &str, columns: Vec<TestColumn>) -> Vec<Result<Event, RejectReason>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
-    let times = Times::default();
-    let defaults = Defaults { event_type: String::new(), timestamp_ms: None, times, now_ms: i64::MAX, unrated: None };
-    let mut events = Jsonl::open(Input::open(file.path()).unwrap(), &[], defaults).unwrap();
+    let times = TimestampParser::default();
+    let defaults = EventDefaults {
+        event_type: String::new(),
+        timestamp_ms: None,
+        timestamp_parser: times,
+        now_ms: i64::MAX,
+        unrated: None,
+    };
+    let mut events = JsonlEventSource::open(InputFile::open(file.path()).unwrap(), &[], defaults).unwrap();
     std::iter::from_fn(|| events.next_row().unwrap()).map(|row| row.record).collect()
 }
 
@@ -182,7 +188,7 @@ impl RowDecoder for FailingDecoder {
             return (self.end)();
         }
         self.rows_left -= 1;
-        Ok(Some(Ok(Object::new())))
+        Ok(Some(Ok(JsonObject::new())))
     }
 }
 
@@ -194,7 +200,7 @@ fn a_decoder_that_ends_early_fails_the_import() {
         let failure = all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
         let expected = "f cannot be read as a parquet file: it ended after 3 of 6 rows";
         assert!(failure.to_string().starts_with(expected), "{failure}");
-        assert_eq!(failure.exit, crate::failure::Exit::Failed);
+        assert_eq!(failure.exit_code, crate::error::ExitStatusCode::Failed);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts Parquet values to JSON by their logical type, so that an id or a time means what its writer meant.
 
-use crate::import::lines::LINE_BYTES_MAX;
+use crate::import::lines::MAX_LINE_BYTES;
 use crate::json::read;
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, date};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// is taken from it: a column of thumbnails must not stop an import.
 const UNREADABLE_KEY: &str = "\0unreadable";
 /// The widest decimal in use has 256 bits and 76 digits.
-const DECIMAL_BYTES_MAX: usize = 32;
+const MAX_DECIMAL_BYTES: usize = 32;
 const DECIMAL_SCALES: std::ops::RangeInclusive<i32> = 0..=76;
 
 const MILLISECOND_NANOS: i64 = 1_000_000;
@@ -45,7 +45,7 @@ pub(super) enum ValueKind {
 }
 
 impl ValueKind {
-    pub(super) fn of(column: &ColumnDescriptor) -> ValueKind {
+    pub(super) fn for_column(column: &ColumnDescriptor) -> ValueKind {
         let nanos = |unit: &TimeUnit| match unit {
             TimeUnit::MILLIS => MILLISECOND_NANOS,
             TimeUnit::MICROS => MICROSECOND_NANOS,
@@ -143,13 +143,13 @@ pub(super) fn double(float: f64) -> Value {
 }
 
 pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
-    if bytes.len() > LINE_BYTES_MAX {
-        return unreadable(format!("the value is longer than {LINE_BYTES_MAX} bytes"));
+    if bytes.len() > MAX_LINE_BYTES {
+        return unreadable(format!("the value is longer than {MAX_LINE_BYTES} bytes"));
     }
     match (kind, bytes) {
         (ValueKind::Decimal { scale }, _) => decimal(bytes, scale),
         (ValueKind::Uuid, _) => uuid(bytes).into(),
-        (ValueKind::Json, _) => read::value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
+        (ValueKind::Json, _) => read::parse_value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
         (ValueKind::Float16, &[low, high]) => float(float16(u16::from_le_bytes([low, high]))),
         (ValueKind::Unsupported(type_name), _) => unsupported(type_name),
         _ => match std::str::from_utf8(bytes) {
@@ -184,7 +184,7 @@ fn float16(bits: u16) -> f32 {
 
 /// Writes a big-endian two's complement decimal as exact text without trailing zeros, so that 42.000 is the id `42`.
 fn decimal(bytes: &[u8], scale: i32) -> Value {
-    if bytes.len() > DECIMAL_BYTES_MAX || !DECIMAL_SCALES.contains(&scale) {
+    if bytes.len() > MAX_DECIMAL_BYTES || !DECIMAL_SCALES.contains(&scale) {
         return unsupported("DECIMAL with more than 76 digits");
     }
     let is_negative = bytes.first().is_some_and(|first| *first >= 0x80);

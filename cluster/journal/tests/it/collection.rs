@@ -1,7 +1,7 @@
 //! Old segments go away, and nothing that counts goes with them.
 
 use bytes::Bytes;
-use docent_runtime::disk::{Crash, MemDisk};
+use docent_runtime::disk::{CrashKind, MemDisk};
 
 use crate::{append, entries, open, segments, wait};
 
@@ -20,11 +20,11 @@ fn segments_whose_records_are_all_dead_are_unlinked() {
     purge(&log, 299);
     append(&log, 301, 301);
     assert!(segments(&disk).len() <= 2, "{:?}", segments(&disk));
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     drop((log, journal));
     let log = open(&disk).group(1);
     assert_eq!(log.read(300..302).unwrap(), entries(300, 301, 100));
-    assert!(log.state().quarantined.is_none());
+    assert!(log.state().quarantine_reason.is_none());
 }
 
 #[test]
@@ -47,12 +47,12 @@ fn a_laggard_group_cannot_pin_old_segments() {
     assert_eq!(lazy.state(), before);
     assert_eq!(lazy.read(7..10).unwrap(), entries(7, 9, 100));
     append(&lazy, 10, 11);
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     drop((lazy, busy, journal));
     let lazy = open(&disk).group(1);
     assert_eq!(
-        (lazy.state().vote, lazy.state().purged, lazy.state().first),
-        (before.vote, before.purged, before.first)
+        (lazy.state().vote, lazy.state().purged, lazy.state().first_index),
+        (before.vote, before.purged, before.first_index)
     );
     assert_eq!(lazy.read(7..12).unwrap(), entries(7, 11, 100));
 }
@@ -66,7 +66,7 @@ fn a_quarantined_group_keeps_its_segments_until_it_is_removed() {
     journal.close();
     disk.corrupt(&segments(&disk)[0], 64 + 48 + 48 + 20, 1);
     let journal = open(&disk);
-    assert!(journal.group(1).state().quarantined.is_some());
+    assert!(journal.group(1).state().quarantine_reason.is_some());
     let busy = journal.group(2);
     for round in 0..20 {
         append(&busy, 2 + round * 20, 21 + round * 20);

@@ -6,43 +6,43 @@ mod collection;
 mod faults;
 mod model;
 mod promises;
-mod steps;
+mod stepped_writer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, bounded};
-use docent_journal::{Done, Entry, Error, GroupLog, Journal, Options};
+use docent_journal::{CompletionCallback, GroupLog, Journal, JournalEntry, JournalError, JournalOptions};
 use docent_runtime::disk::{Disk, MemDisk};
 
 pub(crate) const DIR: &str = "/journal";
 
 /// Small segments, so that a test has many.
-pub(crate) fn options() -> Options {
-    Options { segment_bytes_max: 4096, cache_bytes_max: 2048, queue_records_max: 64, ..Options::new(DIR) }
+pub(crate) fn options() -> JournalOptions {
+    JournalOptions { segment_bytes_max: 4096, cache_bytes_max: 2048, queue_records_max: 64, ..JournalOptions::new(DIR) }
 }
 
 pub(crate) fn open(disk: &MemDisk) -> Journal {
-    Journal::open(options(), Arc::new(disk.process())).unwrap()
+    Journal::open(options(), Arc::new(disk.process_handle())).unwrap()
 }
 
-pub(crate) fn entries(from: u64, through: u64, payload_bytes: usize) -> Vec<Entry> {
+pub(crate) fn entries(from: u64, through: u64, payload_bytes: usize) -> Vec<JournalEntry> {
     (from..=through).map(|index| entry(index, payload_bytes)).collect()
 }
 
-pub(crate) fn entry(index: u64, payload_bytes: usize) -> Entry {
-    Entry { index, term: 1, payload: Bytes::from(vec![index as u8 | 1; payload_bytes]) }
+pub(crate) fn entry(index: u64, payload_bytes: usize) -> JournalEntry {
+    JournalEntry { index, term: 1, payload: Bytes::from(vec![index as u8 | 1; payload_bytes]) }
 }
 
-pub(crate) fn waiting() -> (Done, Receiver<Result<(), Error>>) {
+pub(crate) fn completion_channel() -> (CompletionCallback, Receiver<Result<(), JournalError>>) {
     let (sender, receiver) = bounded(1);
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
 /// Makes the call and waits for its answer.
-pub(crate) fn wait(call: impl FnOnce(Done)) -> Result<(), Error> {
-    let (done, answer) = waiting();
+pub(crate) fn wait(call: impl FnOnce(CompletionCallback)) -> Result<(), JournalError> {
+    let (done, answer) = completion_channel();
     call(done);
     answer.recv().expect("every call is answered")
 }

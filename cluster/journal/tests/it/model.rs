@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
-use docent_journal::{Entry, Error, Journal};
-use docent_runtime::disk::{Crash, MemDisk};
+use docent_journal::{Journal, JournalEntry, JournalError};
+use docent_runtime::disk::{CrashKind, MemDisk};
 use proptest::prelude::*;
 
-use crate::{open, waiting};
+use crate::{completion_channel, open};
 
 const GROUPS: u64 = 4;
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ModelStep {
     Append { group: u64, entries: usize, payload_bytes: usize },
     Vote { group: u64 },
     Committed { group: u64, is_waited: bool },
@@ -21,43 +21,43 @@ enum Step {
     Purge { group: u64, keep: u64 },
     Remove { group: u64 },
     WaitForAll,
-    Crash(Crash),
+    Crash(CrashKind),
     Close,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelStep> {
     let group = 0..GROUPS;
     prop_oneof![
         12 => (group.clone(), 1usize..12, 0usize..600)
-            .prop_map(|(group, entries, payload_bytes)| Step::Append { group, entries, payload_bytes }),
-        4 => group.clone().prop_map(|group| Step::Vote { group }),
-        4 => (group.clone(), any::<bool>()).prop_map(|(group, is_waited)| Step::Committed { group, is_waited }),
-        3 => (group.clone(), 0u64..8).prop_map(|(group, back)| Step::Truncate { group, back }),
-        5 => (group.clone(), 0u64..8).prop_map(|(group, keep)| Step::Purge { group, keep }),
-        1 => group.prop_map(|group| Step::Remove { group }),
-        3 => Just(Step::WaitForAll),
-        1 => Just(Step::Crash(Crash::KillProcess)),
-        1 => Just(Step::Crash(Crash::DropUnsynced)),
-        2 => any::<u64>().prop_map(|seed| Step::Crash(Crash::Tear(seed))),
-        1 => Just(Step::Close),
+            .prop_map(|(group, entries, payload_bytes)| ModelStep::Append { group, entries, payload_bytes }),
+        4 => group.clone().prop_map(|group| ModelStep::Vote { group }),
+        4 => (group.clone(), any::<bool>()).prop_map(|(group, is_waited)| ModelStep::Committed { group, is_waited }),
+        3 => (group.clone(), 0u64..8).prop_map(|(group, back)| ModelStep::Truncate { group, back }),
+        5 => (group.clone(), 0u64..8).prop_map(|(group, keep)| ModelStep::Purge { group, keep }),
+        1 => group.prop_map(|group| ModelStep::Remove { group }),
+        3 => Just(ModelStep::WaitForAll),
+        1 => Just(ModelStep::Crash(CrashKind::KillProcess)),
+        1 => Just(ModelStep::Crash(CrashKind::DropUnsynced)),
+        2 => any::<u64>().prop_map(|seed| ModelStep::Crash(CrashKind::Tear(seed))),
+        1 => Just(ModelStep::Close),
     ]
 }
 
 /// A group as the model has it.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Group {
+struct GroupModel {
     vote: Option<Bytes>,
     committed: Option<Bytes>,
     purged: Option<(u64, Bytes)>,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, JournalEntry>,
 }
 
-impl Group {
-    fn of(journal: &Journal, id: u64) -> Self {
+impl GroupModel {
+    fn from_journal(journal: &Journal, id: u64) -> Self {
         let log = journal.group(id);
         let state = log.state();
-        assert_eq!(state.quarantined, None, "group {id}");
-        let entries = match (state.first, state.last) {
+        assert_eq!(state.quarantine_reason, None, "group {id}");
+        let entries = match (state.first_index, state.last_entry) {
             (Some(first), Some((last, term))) => {
                 let entries = log.read(first..last + 1).unwrap();
                 assert_eq!(entries.last().unwrap().term, term);
@@ -80,108 +80,112 @@ impl Group {
 }
 
 /// All states a group went through since the last opening, with the answer that makes each binding.
-struct History(Vec<(Group, Option<Answer>)>);
+struct GroupHistory(Vec<(GroupModel, Option<CompletionReceiver>)>);
 
-type Answer = Receiver<Result<(), Error>>;
+type CompletionReceiver = Receiver<Result<(), JournalError>>;
 
-struct Run {
+struct ModelRun {
     disk: MemDisk,
     journal: Journal,
-    groups: Vec<History>,
+    groups: Vec<GroupHistory>,
     unique: u64,
 }
 
-impl Run {
+impl ModelRun {
     fn new() -> Self {
         let disk = MemDisk::new();
         let journal = open(&disk);
-        let groups = (0..GROUPS).map(|_| History(vec![(Group::default(), None)])).collect();
+        let groups = (0..GROUPS).map(|_| GroupHistory(vec![(GroupModel::default(), None)])).collect();
         Self { disk, journal, groups, unique: 0 }
     }
 
-    fn unique(&mut self, bytes: usize) -> Bytes {
+    fn unique_payload(&mut self, bytes: usize) -> Bytes {
         self.unique += 1;
         let seed = self.unique.to_le_bytes();
         seed.iter().copied().cycle().take(bytes.max(8)).collect()
     }
 
-    fn now(&self, group: u64) -> Group {
+    fn current_state(&self, group: u64) -> GroupModel {
         self.groups[group as usize].0.last().unwrap().0.clone()
     }
 
-    fn then(&mut self, group: u64, state: Group, answer: Option<Answer>) {
+    fn push_state(&mut self, group: u64, state: GroupModel, answer: Option<CompletionReceiver>) {
         self.groups[group as usize].0.push((state, answer));
     }
 
-    fn take(&mut self, step: &Step) {
-        let (done, answer) = waiting();
+    fn apply_step(&mut self, step: &ModelStep) {
+        let (done, answer) = completion_channel();
         match *step {
-            Step::Append { group, entries, payload_bytes } => {
-                let mut state = self.now(group);
+            ModelStep::Append { group, entries, payload_bytes } => {
+                let mut state = self.current_state(group);
                 let from = state.end();
-                let run: Vec<Entry> = (from..from + entries as u64)
-                    .map(|index| Entry { index, term: self.unique + 1, payload: self.unique(payload_bytes) })
+                let run: Vec<JournalEntry> = (from..from + entries as u64)
+                    .map(|index| JournalEntry {
+                        index,
+                        term: self.unique + 1,
+                        payload: self.unique_payload(payload_bytes),
+                    })
                     .collect();
                 let mut answer = Some(answer);
                 for (left, entry) in (0..run.len()).rev().zip(&run) {
                     // Unanswered, a crash may keep any first part of it.
                     state.entries.insert(entry.index, entry.clone());
                     let answer = if left == 0 { answer.take() } else { None };
-                    self.then(group, state.clone(), answer);
+                    self.push_state(group, state.clone(), answer);
                 }
                 self.journal.group(group).append(run, done);
             }
-            Step::Vote { group } => {
-                let vote = self.unique(20);
+            ModelStep::Vote { group } => {
+                let vote = self.unique_payload(20);
                 self.journal.group(group).save_vote(vote.clone(), done);
-                self.then(group, Group { vote: Some(vote), ..self.now(group) }, Some(answer));
+                self.push_state(group, GroupModel { vote: Some(vote), ..self.current_state(group) }, Some(answer));
             }
-            Step::Committed { group, is_waited } => {
-                let committed = self.unique(20);
+            ModelStep::Committed { group, is_waited } => {
+                let committed = self.unique_payload(20);
                 self.journal.group(group).save_committed(committed.clone(), is_waited.then_some(done));
-                let state = Group { committed: Some(committed), ..self.now(group) };
-                self.then(group, state, is_waited.then_some(answer));
+                let state = GroupModel { committed: Some(committed), ..self.current_state(group) };
+                self.push_state(group, state, is_waited.then_some(answer));
             }
-            Step::Truncate { group, back } => {
-                let mut state = self.now(group);
+            ModelStep::Truncate { group, back } => {
+                let mut state = self.current_state(group);
                 let purged = state.purged.as_ref().map_or(0, |(index, _)| *index);
                 let keep = state.end().saturating_sub(1 + back).max(purged);
                 state.entries.split_off(&(keep + 1));
                 self.journal.group(group).truncate_after(keep, done);
-                self.then(group, state, Some(answer));
+                self.push_state(group, state, Some(answer));
             }
-            Step::Purge { group, keep } => {
-                let mut state = self.now(group);
+            ModelStep::Purge { group, keep } => {
+                let mut state = self.current_state(group);
                 let purged = state.purged.as_ref().map_or(0, |(index, _)| *index);
                 let through = state.end().saturating_sub(1 + keep).max(purged);
-                let marker = self.unique(10);
+                let marker = self.unique_payload(10);
                 state.entries = state.entries.split_off(&(through + 1));
                 state.purged = Some((through, marker.clone()));
                 self.journal.group(group).purge_to(through, marker, done);
-                self.then(group, state, Some(answer));
+                self.push_state(group, state, Some(answer));
             }
-            Step::Remove { group } => {
+            ModelStep::Remove { group } => {
                 self.journal.remove_group(group, done);
-                self.then(group, Group::default(), Some(answer));
+                self.push_state(group, GroupModel::default(), Some(answer));
             }
-            Step::WaitForAll => self.wait_for_all(),
-            Step::Crash(crash) => {
+            ModelStep::WaitForAll => self.wait_for_all(),
+            ModelStep::Crash(crash) => {
                 self.disk.crash(crash);
                 self.reopen();
             }
-            Step::Close => {
+            ModelStep::Close => {
                 self.journal.close();
-                let before: Vec<Group> = (0..GROUPS).map(|group| self.now(group)).collect();
+                let before: Vec<GroupModel> = (0..GROUPS).map(|group| self.current_state(group)).collect();
                 self.reopen();
                 for (group, before) in (0..GROUPS).zip(before) {
-                    assert_eq!(self.now(group), before, "an orderly end loses nothing");
+                    assert_eq!(self.current_state(group), before, "an orderly end loses nothing");
                 }
             }
         }
     }
 
     fn wait_for_all(&mut self) {
-        for History(states) in &mut self.groups {
+        for GroupHistory(states) in &mut self.groups {
             for answer in states.iter().filter_map(|(_, answer)| answer.as_ref()) {
                 answer.recv().unwrap().unwrap();
             }
@@ -196,11 +200,10 @@ impl Run {
     fn reopen(&mut self) {
         self.journal.close();
         self.journal = open(&self.disk);
-        for (id, History(states)) in (0..GROUPS).zip(&mut self.groups) {
-            let is_kept =
-                |answer: &Option<Answer>| matches!(answer, Some(answer) if matches!(answer.recv(), Ok(Ok(()))));
+        for (id, GroupHistory(states)) in (0..GROUPS).zip(&mut self.groups) {
+            let is_kept = |answer: &Option<CompletionReceiver>| matches!(answer, Some(answer) if matches!(answer.recv(), Ok(Ok(()))));
             let bound = states.iter().rposition(|(_, answer)| is_kept(answer)).unwrap_or(0);
-            let found = Group::of(&self.journal, id);
+            let found = GroupModel::from_journal(&self.journal, id);
             assert!(
                 states[bound..].iter().any(|(state, _)| *state == found),
                 "group {id} lost something answered, or mixes two states:\nfound {found:?}\nwant at least {:?}",
@@ -216,13 +219,13 @@ proptest! {
 
     #[test]
     fn what_was_answered_is_there_after_any_crash(steps in prop::collection::vec(step(), 1..80)) {
-        let mut run = Run::new();
+        let mut run = ModelRun::new();
         for step in &steps {
-            run.take(step);
-            if let Step::Append { group, .. } = step {
-                prop_assert_eq!(Group::of(&run.journal, *group), run.now(*group), "visible at once");
+            run.apply_step(step);
+            if let ModelStep::Append { group, .. } = step {
+                prop_assert_eq!(GroupModel::from_journal(&run.journal, *group), run.current_state(*group), "visible at once");
             }
         }
-        run.take(&Step::Crash(Crash::DropUnsynced));
+        run.apply_step(&ModelStep::Crash(CrashKind::DropUnsynced));
     }
 }

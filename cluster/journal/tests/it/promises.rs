@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use docent_journal::{Entry, Error, Journal, Options, Purged};
-use docent_runtime::disk::{Crash, MemDisk, RealDisk};
+use docent_journal::{Journal, JournalEntry, JournalError, JournalOptions, PurgePoint};
+use docent_runtime::disk::{CrashKind, MemDisk, RealDisk};
 
-use crate::{append, entries, entry, open, options, wait, waiting};
+use crate::{append, completion_channel, entries, entry, open, options, wait};
 
 #[test]
 fn everything_answered_survives_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { segment_bytes_max: 16 * 1024, ..Options::new(dir.path().join("deep/journal")) };
+    let options =
+        JournalOptions { segment_bytes_max: 16 * 1024, ..JournalOptions::new(dir.path().join("deep/journal")) };
     let journal = Journal::open(options.clone(), Arc::new(RealDisk)).unwrap();
     for id in [1, 7] {
         let log = journal.group(id);
@@ -25,11 +26,11 @@ fn everything_answered_survives_on_the_real_disk() {
     let before = journal.group(7).state();
     journal.close();
     let journal = Journal::open(options, Arc::new(RealDisk)).unwrap();
-    assert_eq!(journal.groups(), [1, 7]);
+    assert_eq!(journal.group_ids(), [1, 7]);
     let log = journal.group(7);
     assert_eq!(log.state(), before);
-    assert_eq!((before.first, before.last), (Some(10), Some((89, 1))));
-    assert_eq!(before.purged, Some(Purged { index: 9, marker: Bytes::from_static(b"marker") }));
+    assert_eq!((before.first_index, before.last_entry), (Some(10), Some((89, 1))));
+    assert_eq!(before.purged, Some(PurgePoint { index: 9, marker: Bytes::from_static(b"marker") }));
     assert_eq!(log.read(10..90).unwrap(), entries(10, 89, 512));
 }
 
@@ -38,14 +39,14 @@ fn a_call_is_answered_only_after_the_sync() {
     let disk = MemDisk::new();
     let log = open(&disk).group(1);
     disk.hold_syncs(true);
-    let (syncs, seen) = (disk.syncs(), Arc::new(AtomicU64::new(0)));
-    let (done, answer) = waiting();
+    let (syncs, seen) = (disk.sync_count(), Arc::new(AtomicU64::new(0)));
+    let (done, answer) = completion_channel();
     let (at_answer, observed) = (disk.clone(), Arc::clone(&seen));
     log.append(
         vec![entry(1, 10)],
         Box::new(move |result| {
             assert_eq!(at_answer.unsynced_bytes(), 0);
-            observed.store(at_answer.syncs(), Ordering::SeqCst);
+            observed.store(at_answer.sync_count(), Ordering::SeqCst);
             done(result);
         }),
     );
@@ -61,7 +62,7 @@ fn calls_that_wait_together_share_a_sync_and_are_answered_in_order() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     disk.hold_syncs(true);
-    let before = disk.syncs();
+    let before = disk.sync_count();
     let (sender, order) = crossbeam::channel::bounded(64);
     for number in 0..40u64 {
         let sender = sender.clone();
@@ -72,7 +73,7 @@ fn calls_that_wait_together_share_a_sync_and_are_answered_in_order() {
     let answered: Vec<_> = order.iter().take(40).collect();
     assert_eq!(answered, (0..40).map(|number| (number, true)).collect::<Vec<_>>());
     // How many calls the first batch caught depends on the scheduler; the rest is at most one batch per segment's end.
-    assert!(disk.syncs() - before <= 8, "{} syncs for 40 calls", disk.syncs() - before);
+    assert!(disk.sync_count() - before <= 8, "{} syncs for 40 calls", disk.sync_count() - before);
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn committed_without_a_waiter_rides_on_the_next_sync_and_keeps_its_order() {
     log.save_committed(Bytes::from_static(b"1"), None);
     log.save_committed(Bytes::from_static(b"2"), None);
     append(&log, 1, 1);
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     drop((log, journal));
     assert_eq!(open(&disk).group(1).state().committed, Some(Bytes::from_static(b"2")));
 }
@@ -93,16 +94,16 @@ fn closing_answers_everybody_and_keeps_what_was_queued() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(3);
-    let (done, answer) = waiting();
+    let (done, answer) = completion_channel();
     log.append(entries(1, 30, 100), done);
     log.save_committed(Bytes::from_static(b"c"), None);
     journal.close();
     journal.close();
     answer.recv().unwrap().unwrap();
-    assert!(matches!(wait(|done| log.append(entries(31, 31, 1), done)), Err(Error::Closed)));
-    disk.crash(Crash::DropUnsynced);
+    assert!(matches!(wait(|done| log.append(entries(31, 31, 1), done)), Err(JournalError::Closed)));
+    disk.crash(CrashKind::DropUnsynced);
     let state = open(&disk).group(3).state();
-    assert_eq!((state.last, state.committed), (Some((30, 1)), Some(Bytes::from_static(b"c"))));
+    assert_eq!((state.last_entry, state.committed), (Some((30, 1)), Some(Bytes::from_static(b"c"))));
 }
 
 #[test]
@@ -113,15 +114,15 @@ fn the_journal_closes_with_its_last_handle() {
     drop(journal);
     append(&log, 1, 3);
     drop(log);
-    assert_eq!(open(&disk).group(1).state().last, Some((3, 1)));
+    assert_eq!(open(&disk).group(1).state().last_entry, Some((3, 1)));
 }
 
 #[test]
 fn a_second_open_is_refused_by_name() {
     let disk = MemDisk::new();
     let journal = open(&disk);
-    let error = Journal::open(options(), Arc::new(disk.process())).err().unwrap();
-    assert!(matches!(&error, Error::Locked { dir } if dir == &options().dir));
+    let error = Journal::open(options(), Arc::new(disk.process_handle())).err().unwrap();
+    assert!(matches!(&error, JournalError::Locked { dir } if dir == &options().dir));
     assert!(error.to_string().contains("/journal"), "{error}");
     journal.close();
     open(&disk);
@@ -134,13 +135,13 @@ fn a_removed_group_stays_gone_and_can_begin_again() {
     append(&journal.group(1), 1, 50);
     append(&journal.group(2), 1, 5);
     wait(|done| journal.remove_group(1, done)).unwrap();
-    assert_eq!(journal.groups(), [2]);
+    assert_eq!(journal.group_ids(), [2]);
     append(&journal.group(1), 9, 10);
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     drop(journal);
     let journal = open(&disk);
-    assert_eq!(journal.groups(), [1, 2]);
-    assert_eq!((journal.group(1).state().first, journal.group(1).state().quarantined), (Some(9), None));
+    assert_eq!(journal.group_ids(), [1, 2]);
+    assert_eq!((journal.group(1).state().first_index, journal.group(1).state().quarantine_reason), (Some(9), None));
 }
 
 #[test]
@@ -156,13 +157,13 @@ fn calls_that_break_the_rules_change_nothing() {
         wait(|done| log.append(vec![entry(11, 17 << 20)], done)),
         wait(|done| log.truncate_after(3, done)),
         wait(|done| log.purge_to(u64::MAX, Bytes::new(), done)),
-        wait(|done| open(&MemDisk::new()).group(1).append(vec![Entry { index: u64::MAX, ..entry(0, 1) }], done)),
+        wait(|done| open(&MemDisk::new()).group(1).append(vec![JournalEntry { index: u64::MAX, ..entry(0, 1) }], done)),
     ];
-    assert!(refused.iter().all(|result| matches!(result, Err(Error::Refused { .. }))), "{refused:?}");
+    assert!(refused.iter().all(|result| matches!(result, Err(JournalError::Rejected { .. }))), "{refused:?}");
     wait(|done| log.purge_to(2, Bytes::from_static(b"2"), done)).unwrap();
     assert_eq!(log.state(), before);
     for absent in [4..6, 10..12, 11..12, 0..u64::MAX] {
-        assert!(matches!(log.read(absent), Err(Error::Missing { .. })));
+        assert!(matches!(log.read(absent), Err(JournalError::MissingEntry { .. })));
     }
     assert_eq!(log.read(7..7).unwrap(), []);
 }
@@ -174,11 +175,11 @@ fn an_append_after_a_truncation_is_never_mixed_up_with_what_was_there() {
     disk.hold_syncs(true);
     let mut answers = Vec::new();
     for term in 1..=5 {
-        let (done, answer) = waiting();
+        let (done, answer) = completion_channel();
         log.truncate_after(0, done);
         answers.push(answer);
-        let (done, answer) = waiting();
-        let run = entries(1, 3, 600).into_iter().map(|entry| Entry { term, ..entry }).collect();
+        let (done, answer) = completion_channel();
+        let run = entries(1, 3, 600).into_iter().map(|entry| JournalEntry { term, ..entry }).collect();
         log.append(run, done);
         answers.push(answer);
     }
@@ -187,7 +188,7 @@ fn an_append_after_a_truncation_is_never_mixed_up_with_what_was_there() {
     // The cache is smaller than the log: some come from disk.
     assert!(log.read(1..4).unwrap().iter().all(|entry| entry.term == 5));
     wait(|done| log.truncate_all(done)).unwrap();
-    assert_eq!(log.state().last, None);
+    assert_eq!(log.state().last_entry, None);
     append(&log, 0, 2);
 }
 
@@ -198,10 +199,10 @@ fn a_snapshot_may_purge_beyond_the_end() {
     let log = journal.group(1);
     append(&log, 1, 5);
     wait(|done| log.purge_to(100, Bytes::from_static(b"100"), done)).unwrap();
-    assert_eq!((log.state().first, log.state().last), (None, None));
+    assert_eq!((log.state().first_index, log.state().last_entry), (None, None));
     assert!(wait(|done| log.append(entries(6, 6, 1), done)).is_err());
     append(&log, 101, 102);
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     drop((log, journal));
     assert_eq!(open(&disk).group(1).read(101..103).unwrap(), entries(101, 102, 100));
 }
@@ -213,9 +214,11 @@ fn the_entries_within_some_bytes_are_known_without_reading_them() {
     let log = journal.group(1);
     append(&log, 1, 10);
     // 100 bytes of payload, and 48 of head: 152 with the padding.
-    let first = |log: &docent_journal::GroupLog| [0, 151, 152, 3 * 152, 9_999].map(|bytes| log.first_within(8, bytes));
+    let first = |log: &docent_journal::GroupLog| {
+        [0, 151, 152, 3 * 152, 9_999].map(|bytes| log.first_index_within_bytes(8, bytes))
+    };
     assert_eq!(first(&log), [9, 9, 8, 6, 1]);
-    assert_eq!((log.first_within(99, 152), journal.group(2).first_within(8, 9_999)), (10, 0));
+    assert_eq!((log.first_index_within_bytes(99, 152), journal.group(2).first_index_within_bytes(8, 9_999)), (10, 0));
     drop((log, journal));
     assert_eq!(first(&open(&disk).group(1)), [9, 9, 8, 6, 1]);
 }

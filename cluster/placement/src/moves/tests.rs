@@ -1,7 +1,7 @@
 //! The promises of `plan`, against brute force on tiny clusters and against counting on larger ones.
 
 use super::*;
-use crate::initial::place;
+use crate::initial::place_shards;
 use docent_types::Keyspace;
 use proptest::prelude::*;
 use proptest::sample::subsequence;
@@ -11,19 +11,19 @@ const ITEMS: Keyspace = Keyspace::Items;
 
 /// A placement and who may hold it.
 #[derive(Clone, Debug)]
-struct Cluster {
-    shards: Vec<Placed>,
-    candidates: Vec<Candidate>,
+struct PlacementFixture {
+    shards: Vec<ShardAssignment>,
+    candidates: Vec<CandidateNode>,
     replication: u8,
 }
 
-impl Cluster {
-    fn plan(&self) -> Vec<Change> {
+impl PlacementFixture {
+    fn plan(&self) -> Vec<MoveStep> {
         plan(&self.shards, &self.candidates, self.replication)
     }
 
     /// Carries a change out as a coordinator would, and checks that it can be.
-    fn carry_out(&mut self, change: Change) {
+    fn apply(&mut self, change: MoveStep) {
         assert!(self.zone(change.to).is_some(), "{change:?} goes to a candidate");
         let placed = self.shards.iter_mut().find(|placed| placed.shard == change.shard).unwrap();
         assert!(!placed.nodes.contains(&change.to), "{change:?}: two replicas on a node");
@@ -36,9 +36,9 @@ impl Cluster {
         }
     }
 
-    fn after(&self, changes: &[Change]) -> Cluster {
+    fn after(&self, changes: &[MoveStep]) -> PlacementFixture {
         let mut cluster = self.clone();
-        changes.iter().for_each(|&change| cluster.carry_out(change));
+        changes.iter().for_each(|&change| cluster.apply(change));
         cluster
     }
 
@@ -49,28 +49,29 @@ impl Cluster {
     /// Replicas on each candidate.
     fn loads(&self, keyspaces: &[Keyspace]) -> Vec<i64> {
         let of = |node| {
-            let holds = |placed: &&Placed| keyspaces.contains(&placed.shard.keyspace) && placed.nodes.contains(&node);
+            let holds =
+                |placed: &&ShardAssignment| keyspaces.contains(&placed.shard.keyspace) && placed.nodes.contains(&node);
             self.shards.iter().filter(holds).count() as i64
         };
         self.candidates.iter().map(|candidate| of(candidate.node)).collect()
     }
 
     /// Pairs of a shard's replicas on candidates that share a zone.
-    fn pairs(&self, placed: &Placed) -> i64 {
+    fn pairs(&self, placed: &ShardAssignment) -> i64 {
         let mut zones = BTreeMap::<&str, i64>::new();
         placed.nodes.iter().filter_map(|&node| self.zone(node)).for_each(|zone| *zones.entry(zone).or_default() += 1);
         zones.values().map(|n| n * (n - 1) / 2).sum()
     }
 
     /// The objective that a stable placement minimizes: shared zones, squared loads per keyspace, squared total loads.
-    fn unrest(&self) -> [i64; 3] {
+    fn imbalance(&self) -> [i64; 3] {
         let squares = |keyspaces: &[Keyspace]| self.loads(keyspaces).into_iter().map(|n| n * n).sum::<i64>();
         let pairs = self.shards.iter().map(|placed| self.pairs(placed)).sum();
         [pairs, squares(&[USERS]) + squares(&[ITEMS]), squares(&[USERS, ITEMS])]
     }
 
     /// Replicas each shard should end with on candidates.
-    fn wanted(&self, placed: &Placed) -> usize {
+    fn target_replica_count(&self, placed: &ShardAssignment) -> usize {
         placed.nodes.len().max(usize::from(self.replication)).min(self.candidates.len())
     }
 
@@ -79,27 +80,27 @@ impl Cluster {
     }
 
     fn join(&mut self, node: u64, zone: &str) {
-        self.candidates.push(Candidate { node: NodeId(node), zone: zone.into() });
+        self.candidates.push(CandidateNode { node: NodeId(node), zone: zone.into() });
     }
 }
 
-fn candidates(nodes: u64, zones: u64) -> Vec<Candidate> {
-    (1..=nodes).map(|node| Candidate { node: NodeId(node), zone: format!("z{}", node % zones) }).collect()
+fn candidates(nodes: u64, zones: u64) -> Vec<CandidateNode> {
+    (1..=nodes).map(|node| CandidateNode { node: NodeId(node), zone: format!("z{}", node % zones) }).collect()
 }
 
-fn fresh(users: u16, items: u16, replication: u8, candidates: Vec<Candidate>) -> Cluster {
-    let shards = place(users, items, replication, &candidates, 1).unwrap();
-    let placed = |nodes: Vec<NodeId>, shard| Placed { shard, nodes };
+fn fresh(users: u16, items: u16, replication: u8, candidates: Vec<CandidateNode>) -> PlacementFixture {
+    let shards = place_shards(users, items, replication, &candidates, 1).unwrap();
+    let placed = |nodes: Vec<NodeId>, shard| ShardAssignment { shard, nodes };
     let shards = shards.iter().map(|s| placed(s.replicas.iter().map(|r| r.node).collect(), s.id)).collect();
-    Cluster { shards, candidates, replication }
+    PlacementFixture { shards, candidates, replication }
 }
 
-fn cluster(shards: &[(Keyspace, &[u64])], candidates: Vec<Candidate>, replication: u8) -> Cluster {
-    let placed = |(index, (keyspace, nodes)): (u16, &(Keyspace, &[u64]))| Placed {
+fn cluster(shards: &[(Keyspace, &[u64])], candidates: Vec<CandidateNode>, replication: u8) -> PlacementFixture {
+    let placed = |(index, (keyspace, nodes)): (u16, &(Keyspace, &[u64]))| ShardAssignment {
         shard: ShardId { keyspace: *keyspace, index },
         nodes: nodes.iter().copied().map(NodeId).collect(),
     };
-    Cluster { shards: (0..).zip(shards).map(placed).collect(), candidates, replication }
+    PlacementFixture { shards: (0..).zip(shards).map(placed).collect(), candidates, replication }
 }
 
 fn spread(loads: &[i64]) -> i64 {
@@ -107,33 +108,33 @@ fn spread(loads: &[i64]) -> i64 {
 }
 
 /// Fewest changes to a placement at rest, by looking at every placement there is.
-fn fewest_by_brute_force(cluster: &Cluster) -> usize {
+fn fewest_by_brute_force(cluster: &PlacementFixture) -> usize {
     let nodes: Vec<NodeId> = cluster.candidates.iter().map(|c| c.node).collect();
     let mut ends = vec![(cluster.clone(), 0)];
     for i in 0..cluster.shards.len() {
-        let (placed, wanted) = (&cluster.shards[i], cluster.wanted(&cluster.shards[i]));
+        let (placed, wanted) = (&cluster.shards[i], cluster.target_replica_count(&cluster.shards[i]));
         let subsets = (0u32..1 << nodes.len()).filter(|bits| bits.count_ones() as usize == wanted);
         let choices = subsets.map(|bits| (0..nodes.len()).filter(|n| bits & (1 << n) != 0).map(|n| nodes[n]).collect());
         let choices: Vec<Vec<NodeId>> = choices.collect();
-        let with = |(end, changes): &(Cluster, usize), choice: &Vec<NodeId>| {
+        let with = |(end, changes): &(PlacementFixture, usize), choice: &Vec<NodeId>| {
             let mut end = end.clone();
             end.shards[i].nodes = choice.clone();
             (end, changes + choice.iter().filter(|node| !placed.nodes.contains(node)).count())
         };
         ends = ends.iter().flat_map(|end| choices.iter().map(move |choice| with(end, choice))).collect();
     }
-    ends.iter().map(|(end, changes)| (end.unrest(), *changes)).min().unwrap().1
+    ends.iter().map(|(end, changes)| (end.imbalance(), *changes)).min().unwrap().1
 }
 
 /// No plan can do with less: evacuated and missing replicas come anew, and so does all that a node is short of; what a node
 /// has too much goes.
-fn fewest_by_counting(cluster: &Cluster) -> i64 {
+fn fewest_by_counting(cluster: &PlacementFixture) -> i64 {
     let nodes = cluster.candidates.len() as i64;
-    let live = |placed: &Placed| placed.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count();
+    let live = |placed: &ShardAssignment| placed.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count();
     let bound = |keyspaces: &[Keyspace]| {
         let of = || cluster.shards.iter().filter(|placed| keyspaces.contains(&placed.shard.keyspace));
-        let anew: i64 = of().map(|placed| cluster.wanted(placed) as i64 - live(placed) as i64).sum();
-        let all: i64 = of().map(|placed| cluster.wanted(placed) as i64).sum();
+        let anew: i64 = of().map(|placed| cluster.target_replica_count(placed) as i64 - live(placed) as i64).sum();
+        let all: i64 = of().map(|placed| cluster.target_replica_count(placed) as i64).sum();
         let (floor, ceil) = (all / nodes, (all + nodes - 1) / nodes);
         let loads = cluster.loads(keyspaces);
         let surplus: i64 = loads.iter().map(|load| (load - ceil).max(0)).sum();
@@ -145,7 +146,7 @@ fn fewest_by_counting(cluster: &Cluster) -> i64 {
 
 /// Clusters in any state: dead and draining nodes (not candidates), joins (candidates without replicas), missing and too many
 /// replicas.
-fn any_cluster(shards: usize, nodes: u64, zones: u64, replication: u8) -> impl Strategy<Value = Cluster> {
+fn any_cluster(shards: usize, nodes: u64, zones: u64, replication: u8) -> impl Strategy<Value = PlacementFixture> {
     let all: Vec<u64> = (1..=nodes).collect();
     let held = subsequence(all.clone(), 1..=usize::from(replication).min(all.len()));
     let candidates = subsequence(candidates(nodes, zones), 1..=all.len());
@@ -213,7 +214,7 @@ fn a_planner_for_the_largest_cluster_comes_to_rest() {
     let after = cluster.after(&plan);
     assert_eq!(after.plan(), []);
     assert!(spread(&after.loads(&[USERS, ITEMS])) <= 1);
-    assert_eq!(after.unrest()[0], 0, "five zones, five replicas");
+    assert_eq!(after.imbalance()[0], 0, "five zones, five replicas");
 }
 
 proptest! {
@@ -249,7 +250,7 @@ proptest! {
         let after = cluster.after(&cluster.plan());
         for (placed, before) in after.shards.iter().zip(&cluster.shards) {
             let live = placed.nodes.iter().filter(|node| after.zone(**node).is_some()).count();
-            prop_assert_eq!(live, cluster.wanted(before));
+            prop_assert_eq!(live, cluster.target_replica_count(before));
             prop_assert!(placed.nodes.len() <= before.nodes.len().max(usize::from(cluster.replication)));
         }
         for keyspaces in [&[USERS][..], &[ITEMS], &[USERS, ITEMS]] {
@@ -272,14 +273,14 @@ proptest! {
             let before = cluster.pairs(&cluster.shards[i]);
             let balances = change.from.is_some_and(|from| cluster.zone(from).is_some());
             let nodes = cluster.shards[i].nodes.clone();
-            cluster.carry_out(change);
+            cluster.apply(change);
             let after = cluster.pairs(&cluster.shards[i]);
             if balances {
                 prop_assert!(after <= before, "{:?}: {} pairs, then {}", change, before, after);
             } else {
                 let least = cluster.candidates.iter().filter(|c| !nodes.contains(&c.node)).map(|c| {
                     let with = nodes.iter().copied().filter(|n| Some(*n) != change.from).chain([c.node]);
-                    cluster.pairs(&Placed { shard: change.shard, nodes: with.collect() })
+                    cluster.pairs(&ShardAssignment { shard: change.shard, nodes: with.collect() })
                 });
                 prop_assert_eq!(Some(after), least.min(), "{:?} goes where it shares least", change);
             }

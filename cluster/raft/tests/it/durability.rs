@@ -6,11 +6,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use docent_raft::{MessageKind, ProposeError, Status};
-use docent_runtime::disk::{Crash, Disk, DiskFile, DiskLock, MemDisk, RealDisk, Space};
+use docent_raft::{GroupStatus, ProposeError, RaftMessageKind};
+use docent_runtime::disk::{CrashKind, Disk, DiskFile, DiskLock, DiskSpace, MemDisk, RealDisk};
 
-use crate::cluster::{Cluster, GROUP, LONG, agreed, leader, member, options, propose};
-use crate::machine::recorder;
+use crate::cluster::{GROUP, RaftTestCluster, TEST_TIMEOUT, leader, member, options, propose, wait_for_agreed_leader};
+use crate::state_machine::recorder;
 
 /// The real disk with a gate before every sync of a file.
 #[derive(Clone, Default)]
@@ -75,7 +75,7 @@ impl Disk for GatedDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         RealDisk.lock(path)
     }
-    fn space(&self, dir: &Path) -> io::Result<Space> {
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
         RealDisk.space(dir)
     }
 }
@@ -83,22 +83,22 @@ impl Disk for GatedDisk {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_is_not_answered_before_its_sync() {
     let disk = GatedDisk::default();
-    let cluster = Cluster::on(options(), Arc::new(disk.clone()));
+    let cluster = RaftTestCluster::with_disk(options(), Arc::new(disk.clone()));
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "open").await;
     disk.hold_syncs(true);
     let held = nodes[0].group.propose(Bytes::from_static(b"held"), Duration::from_millis(300)).await;
     assert!(matches!(held, Err(ProposeError::Unknown { .. })), "{held:?}");
-    assert_eq!(nodes[0].machine.payloads().len(), 1, "nothing is applied before it is durable");
+    assert_eq!(nodes[0].state_machine.payloads().len(), 1, "nothing is applied before it is durable");
     disk.hold_syncs(false);
     // Unknown was the right word: it is committed after all.
     propose(&nodes, "after").await;
-    assert_eq!(nodes[0].machine.payloads(), ["open", "held", "after"]);
+    assert_eq!(nodes[0].state_machine.payloads(), ["open", "held", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_the_loss_of_every_state_machine() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(3).await;
     for n in 0..40 {
         propose(&nodes, &format!("p{n}")).await;
@@ -119,7 +119,7 @@ async fn acknowledged_writes_survive_the_loss_of_every_state_machine() {
     for node in &nodes {
         node.wait_applied(last.index).await;
         let expected: Vec<Bytes> = (0..40).map(|n| format!("p{n}").into()).chain(["after".into()]).collect();
-        assert_eq!(node.machine.payloads(), expected);
+        assert_eq!(node.state_machine.payloads(), expected);
     }
 }
 
@@ -127,21 +127,21 @@ async fn acknowledged_writes_survive_the_loss_of_every_state_machine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_killed_on_a_slow_disk_can_lead_and_bring_a_new_one_up_to_date() {
     let disk = MemDisk::new();
-    let mut cluster = Cluster::new(options());
+    let mut cluster = RaftTestCluster::new(options());
     let mut nodes = vec![cluster.start(1, recorder()).await, cluster.start(2, recorder()).await];
     let real = std::mem::replace(&mut cluster.disk, Arc::new(disk.clone()));
     nodes.push(cluster.start(3, recorder()).await);
     nodes[0].group.initialize((1..=3).map(member).collect()).await.unwrap();
-    agreed(&nodes).await;
+    wait_for_agreed_leader(&nodes).await;
     if leader(&nodes).await == 2 {
-        nodes[2].group.transfer_leader(1, LONG).await.unwrap();
+        nodes[2].group.transfer_leadership(1, TEST_TIMEOUT).await.unwrap();
     }
     let first = propose(&nodes, "in the snapshot").await;
     nodes[2].wait_applied(first.index).await;
     let snapshot = nodes[2].group.snapshot_now().await.unwrap();
-    nodes[2].wait("the purge", |status| status.purged == snapshot).await;
+    nodes[2].wait("the purge", |status| status.purged_index == snapshot).await;
     // It gets entries that the others have committed already, while its journal is busy with another group's.
-    cluster.net.starve(3);
+    cluster.net.drop_appends_to(3);
     disk.hold_syncs(true);
     nodes[2].journal.group(GROUP + 1).save_vote(Bytes::from_static(b"vote"), Box::new(|_| {}));
     let mut last = first.index;
@@ -149,27 +149,27 @@ async fn a_replica_killed_on_a_slow_disk_can_lead_and_bring_a_new_one_up_to_date
         last = propose(&nodes[..2], &format!("p{n}")).await.index;
     }
     cluster.net.heal();
-    nodes[2].wait("the commit", |status| status.committed >= Some(last)).await;
+    nodes[2].wait("the commit", |status| status.commit_index >= Some(last)).await;
     // Time enough to apply, for whoever does not wait for the disk.
     let place = leader(&nodes[..2]).await as u64 + 1;
-    let heartbeats = cluster.net.count(place, MessageKind::Heartbeat);
-    cluster.net.wait_sent(place, MessageKind::Heartbeat, heartbeats + 20).await;
-    disk.crash(Crash::KillProcess);
+    let heartbeats = cluster.net.count(place, RaftMessageKind::Heartbeat);
+    cluster.net.wait_sent(place, RaftMessageKind::Heartbeat, heartbeats + 20).await;
+    disk.crash(CrashKind::KillProcess);
     let machine = nodes.remove(2).stop(&cluster.net).await;
     nodes.push(cluster.start(3, machine).await);
     nodes[2].wait_applied(last).await;
     let place = leader(&nodes).await;
-    nodes[place].group.transfer_leader(3, LONG).await.unwrap();
+    nodes[place].group.transfer_leadership(3, TEST_TIMEOUT).await.unwrap();
     cluster.disk = real;
     let new = cluster.start(4, recorder()).await;
-    nodes[2].group.add_learner(member(4), LONG).await.unwrap();
+    nodes[2].group.add_learner(member(4), TEST_TIMEOUT).await.unwrap();
     new.wait_applied(last).await;
-    assert_eq!(new.machine.payloads(), nodes[0].machine.payloads());
+    assert_eq!(new.state_machine.payloads(), nodes[0].state_machine.payloads());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_committed_position_survives_a_restart_without_any_peer() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(3).await;
     let place = leader(&nodes).await;
     let last = nodes[place].propose("x").await.unwrap();
@@ -184,18 +184,18 @@ async fn the_committed_position_survives_a_restart_without_any_peer() {
     let node = cluster.start(id, machine).await;
     node.wait_applied(last.index).await;
     assert!(!node.group.status().is_leader());
-    assert_eq!(node.machine.payloads(), ["x"]);
+    assert_eq!(node.state_machine.payloads(), ["x"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_machine_that_fails_stops_the_group_and_tells_the_supervisor() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "fine").await;
-    nodes[0].machine.fail.store(true, std::sync::atomic::Ordering::SeqCst);
+    nodes[0].state_machine.fail.store(true, std::sync::atomic::Ordering::SeqCst);
     let error = nodes[0].propose("fatal").await.unwrap_err();
-    assert!(error.outcome_is_unknown(), "{error}");
-    nodes[0].wait("the end", |status: &Status| status.fatal.is_some()).await;
+    assert!(error.is_outcome_unknown(), "{error}");
+    nodes[0].wait("the end", |status: &GroupStatus| status.fatal_error.is_some()).await;
     let message = nodes[0].supervisor.wait_fatal().await;
     assert!(message.contains("raft group 7"), "{message}");
     let error = nodes[0].propose("after").await.unwrap_err();
@@ -217,8 +217,8 @@ fn copy(from: &Path, to: &Path) {
 /// Found by setting a node back to a snapshot of its machine: the leader knew it better, and never sent what it lacked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_on_an_old_copy_of_its_log_is_filled_again() {
-    let cluster = Cluster::new(options());
-    let mut nodes = cluster.start_led(3).await;
+    let cluster = RaftTestCluster::new(options());
+    let mut nodes = cluster.start_with_leader(3).await;
     let first = propose(&nodes, "first").await;
     let follower = nodes.remove((leader(&nodes).await + 1) % 3);
     let (id, saved) = (follower.id, cluster.dir(9));
@@ -230,7 +230,9 @@ async fn a_follower_on_an_old_copy_of_its_log_is_filled_again() {
     follower.wait_applied(second.index).await;
     // The leader has heard that it has everything.
     let place = leader(&nodes).await;
-    nodes[place].wait("the acknowledgement", |status| status.matched.get(&id) == Some(&Some(second.index))).await;
+    nodes[place]
+        .wait("the acknowledgement", |status| status.matched_indexes.get(&id) == Some(&Some(second.index)))
+        .await;
     follower.stop(&cluster.net).await;
     std::fs::remove_dir_all(cluster.dir(id)).unwrap();
     copy(&saved, &cluster.dir(id));

@@ -3,30 +3,30 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use docent_raft::MessageKind;
+use docent_raft::RaftMessageKind;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Node, leader, options, propose};
+use crate::cluster::{RaftTestCluster, RaftTestNode, leader, options, propose};
 
 /// Waits for that many more heartbeats of a leader with two followers.
-async fn heartbeats(cluster: &Cluster, leader: &Node, rounds: u64) {
-    let sent = cluster.net.count(leader.id, MessageKind::Heartbeat);
-    cluster.net.wait_sent(leader.id, MessageKind::Heartbeat, sent + 2 * rounds).await;
+async fn heartbeats(cluster: &RaftTestCluster, leader: &RaftTestNode, rounds: u64) {
+    let sent = cluster.net.count(leader.id, RaftMessageKind::Heartbeat);
+    cluster.net.wait_sent(leader.id, RaftMessageKind::Heartbeat, sent + 2 * rounds).await;
 }
 
-fn age(node: &Node) -> Option<Duration> {
+fn age(node: &RaftTestNode) -> Option<Duration> {
     node.group.millis_since_leader_contact().map(Duration::from_millis)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_gets_heartbeats_but_no_entries_grows_stale() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(3).await;
     let last = propose(&nodes, "before").await;
     let place = leader(&nodes).await;
     let (lead, starved) = (&nodes[place], &nodes[(place + 1) % 3]);
     starved.wait_applied(last.index).await;
-    cluster.net.starve(starved.id);
+    cluster.net.drop_appends_to(starved.id);
     let missed = lead.propose("missed").await.unwrap();
     // Heartbeats that were on their way before the commit.
     heartbeats(&cluster, lead, 2).await;
@@ -46,7 +46,7 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_grows_stale() {
 /// followed, so that both refused to show items although neither was behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_leaders_makes_nobody_forget_how_fresh_it_is() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(3).await;
     for round in 0..6 {
         let last = propose(&nodes, &format!("round {round}")).await;
@@ -74,7 +74,7 @@ async fn a_change_of_leaders_makes_nobody_forget_how_fresh_it_is() {
                 .collect();
             let moved = tokio::task::block_in_place(|| {
                 tokio::runtime::Handle::current().block_on(async {
-                    let moved = nodes[from].group.transfer_leader(nodes[to].id, Duration::from_secs(20)).await;
+                    let moved = nodes[from].group.transfer_leadership(nodes[to].id, Duration::from_secs(20)).await;
                     propose(&nodes, "after").await;
                     moved
                 })
@@ -88,7 +88,7 @@ async fn a_change_of_leaders_makes_nobody_forget_how_fresh_it_is() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_comes_back_far_behind_is_not_fresh_before_it_has_caught_up() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
     propose(&nodes, "before").await;
     let place = leader(&nodes).await;
@@ -99,7 +99,7 @@ async fn a_follower_that_comes_back_far_behind_is_not_fresh_before_it_has_caught
     for n in 0..50 {
         last = propose(&nodes, &format!("p{n}")).await.index;
     }
-    cluster.net.starve(id);
+    cluster.net.drop_appends_to(id);
     let back = cluster.start(id, machine).await;
     let place = leader(&nodes).await;
     heartbeats(&cluster, &nodes[place], 5).await;
@@ -108,5 +108,5 @@ async fn a_follower_that_comes_back_far_behind_is_not_fresh_before_it_has_caught
     while age(&back).is_none() {
         heartbeats(&cluster, &nodes[place], 1).await;
     }
-    assert!(back.group.status().applied >= Some(last) || back.machine.payloads().len() == 51);
+    assert!(back.group.status().applied_index >= Some(last) || back.state_machine.payloads().len() == 51);
 }

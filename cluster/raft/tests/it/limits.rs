@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use docent_raft::{Options, ProposeError};
+use docent_raft::{ProposeError, RaftOptions};
 use docent_runtime::disk::MemDisk;
 
-use crate::cluster::{Cluster, LONG, options, propose};
+use crate::cluster::{RaftTestCluster, TEST_TIMEOUT, options, propose};
 use crate::durability::GatedDisk;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_beyond_the_limits_are_refused_even_when_their_callers_stopped_waiting() {
     let disk = GatedDisk::default();
-    let few = Options { proposals_in_flight_max: 4, ..options() };
-    let cluster = Cluster::on(few, Arc::new(disk.clone()));
+    let few = RaftOptions { proposals_in_flight_max: 4, ..options() };
+    let cluster = RaftTestCluster::with_disk(few, Arc::new(disk.clone()));
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "open").await;
     disk.hold_syncs(true);
@@ -27,7 +27,7 @@ async fn proposals_beyond_the_limits_are_refused_even_when_their_callers_stopped
     assert!(matches!(refused, Err(ProposeError::Overloaded { retry_after_ms: 1.., .. })), "{refused:?}");
     disk.hold_syncs(false);
     // Room comes back with the entries.
-    nodes[0].wait("all five", |_| nodes[0].machine.payloads().len() == 5).await;
+    nodes[0].wait("all five", |_| nodes[0].state_machine.payloads().len() == 5).await;
     loop {
         match nodes[0].propose("again").await {
             Ok(_) => break,
@@ -39,9 +39,9 @@ async fn proposals_beyond_the_limits_are_refused_even_when_their_callers_stopped
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bytes_in_flight_are_bounded_and_a_huge_proposal_is_refused_by_name() {
-    let small = Options { payload_bytes_max: 1_000, proposal_bytes_in_flight_max: 1_500, ..options() };
+    let small = RaftOptions { payload_bytes_max: 1_000, proposal_bytes_in_flight_max: 1_500, ..options() };
     let disk = GatedDisk::default();
-    let cluster = Cluster::on(small, Arc::new(disk.clone()));
+    let cluster = RaftTestCluster::with_disk(small, Arc::new(disk.clone()));
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "open").await;
     let huge = nodes[0].propose(vec![0; 1_001]).await;
@@ -58,7 +58,7 @@ async fn bytes_in_flight_are_bounded_and_a_huge_proposal_is_refused_by_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_proposals_before_it_stops_anything_and_room_brings_them_back() {
     let disk = MemDisk::new();
-    let cluster = Cluster::on(options(), Arc::new(disk.clone()));
+    let cluster = RaftTestCluster::with_disk(options(), Arc::new(disk.clone()));
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "open").await;
     disk.set_capacity(Some(disk.used_bytes()));
@@ -70,7 +70,7 @@ async fn a_full_disk_refuses_proposals_before_it_stops_anything_and_room_brings_
     assert!(matches!(refused, ProposeError::Overloaded { retry_after_ms: 1_000, .. }), "{refused:?}");
     let again = nodes[0].propose("small").await;
     assert!(matches!(again, Err(ProposeError::Overloaded { .. })), "{again:?}");
-    assert!(nodes[0].group.read_barrier(LONG).await.unwrap().recheck().await, "reads go on");
+    assert!(nodes[0].group.read_barrier(TEST_TIMEOUT).await.unwrap().is_still_leader().await, "reads go on");
     disk.set_capacity(None);
     loop {
         match nodes[0].propose("room again").await {
@@ -81,5 +81,5 @@ async fn a_full_disk_refuses_proposals_before_it_stops_anything_and_room_brings_
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(nodes[0].group.status().fatal.is_none());
+    assert!(nodes[0].group.status().fatal_error.is_none());
 }

@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use docent_raft::{Error, MessageKind, Options};
+use docent_raft::{GroupError, RaftMessageKind, RaftOptions};
 use futures::StreamExt;
 
-use crate::cluster::{Cluster, GROUP, leader, options, propose};
-use crate::machine::recorder;
-use crate::network::Damage;
+use crate::cluster::{GROUP, RaftTestCluster, leader, options, propose};
+use crate::network::SnapshotFault;
+use crate::state_machine::recorder;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_lags_behind_the_purge_catches_up_by_the_snapshot_kept_over_a_restart() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
     let place = leader(&nodes).await;
     propose(&nodes, "before").await;
@@ -25,7 +25,7 @@ async fn a_follower_that_lags_behind_the_purge_catches_up_by_the_snapshot_kept_o
     // Both others purge everything that the missing one would need ...
     for node in &nodes {
         let index = node.group.snapshot_now().await.unwrap().unwrap();
-        node.wait("the purge", |status| status.purged == Some(index)).await;
+        node.wait("the purge", |status| status.purged_index == Some(index)).await;
     }
     let last = propose(&nodes, "after the snapshot").await;
     for node in &nodes {
@@ -41,71 +41,73 @@ async fn a_follower_that_lags_behind_the_purge_catches_up_by_the_snapshot_kept_o
     let back = cluster.start(id, machine).await;
     leader(&restarted).await;
     back.wait_applied(last.index).await;
-    assert_eq!(back.machine.installs.load(Ordering::SeqCst), 1);
-    assert_eq!(back.machine.payloads(), restarted[0].machine.payloads());
-    assert_eq!(back.machine.payloads().len(), 102);
+    assert_eq!(back.state_machine.installs.load(Ordering::SeqCst), 1);
+    assert_eq!(back.state_machine.payloads(), restarted[0].state_machine.payloads());
+    assert_eq!(back.state_machine.payloads().len(), 102);
     let last = propose(&restarted, "and on").await;
     back.wait_applied(last.index).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_purged_that_the_machine_has_not_made_durable() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     let node = &nodes[0];
     for n in 0..20 {
         propose(&nodes, &format!("p{n}")).await;
     }
-    node.machine.never_flush.store(true, Ordering::SeqCst);
+    node.state_machine.never_flush.store(true, Ordering::SeqCst);
     let index = node.group.snapshot_now().await.unwrap().unwrap();
-    assert_eq!(node.group.status().purged, None);
-    node.machine.never_flush.store(false, Ordering::SeqCst);
+    assert_eq!(node.group.status().purged_index, None);
+    node.state_machine.never_flush.store(false, Ordering::SeqCst);
     assert_eq!(node.group.snapshot_now().await.unwrap(), Some(index));
-    node.wait("the purge", |status| status.purged == Some(index)).await;
+    node.wait("the purge", |status| status.purged_index == Some(index)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_makes_snapshots_and_purges_by_itself_with_the_margin_kept() {
-    let own = Options { snapshot_entries: 50, purge_margin_entries: 10, compaction_interval_ms: 20, ..options() };
-    let cluster = Cluster::new(own);
+    let own = RaftOptions { snapshot_entries: 50, purge_margin_entries: 10, compaction_interval_ms: 20, ..options() };
+    let cluster = RaftTestCluster::new(own);
     let nodes = cluster.start_all(1).await;
     for n in 0..60 {
         propose(&nodes, &format!("p{n}")).await;
     }
-    let status = nodes[0].wait("a purge", |status| status.purged.is_some()).await;
-    assert!(status.purged.unwrap() + 10 <= status.snapshot.unwrap());
+    let status = nodes[0].wait("a purge", |status| status.purged_index.is_some()).await;
+    assert!(status.purged_index.unwrap() + 10 <= status.snapshot_index.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_that_lost_everything_is_rebuilt_from_snapshot_and_journal() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(1).await;
     for n in 0..30 {
         propose(&nodes, &format!("p{n}")).await;
     }
     nodes[0].group.snapshot_now().await.unwrap();
     let last = propose(&nodes, "tail").await;
-    let before = nodes[0].machine.payloads();
+    let before = nodes[0].state_machine.payloads();
     nodes.remove(0).stop(&cluster.net).await;
     let node = cluster.start(1, recorder()).await;
     node.wait_applied(last.index).await;
-    assert_eq!(node.machine.payloads(), before);
+    assert_eq!(node.state_machine.payloads(), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn junk_from_the_wire_is_refused_and_leaves_nothing_behind() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     let committed = propose(&nodes, "kept").await;
-    let host = &nodes[0].host;
+    let host = &nodes[0].multi_raft;
     let chunks = |bytes: &'static [u8]| futures::stream::iter([Ok(Bytes::from_static(bytes))]).boxed();
     for header in [&b""[..], b"\x01", b"\x09abc", b"\x01\xff\xff\xff\xff"] {
         let answer = host.handle_snapshot(GROUP, 1, Bytes::from_static(header), chunks(b"junk")).await;
-        assert!(matches!(answer, Err(Error::Malformed { .. })), "{answer:?}");
+        assert!(matches!(answer, Err(GroupError::Malformed { .. })), "{answer:?}");
     }
-    for kind in [MessageKind::Append, MessageKind::Vote, MessageKind::PreVote, MessageKind::TransferLeader] {
-        let answer = host.handle(GROUP, 1, kind, Bytes::from_static(b"\x01junk")).await;
-        assert!(matches!(answer, Err(Error::Malformed { .. })), "{answer:?}");
+    for kind in
+        [RaftMessageKind::Append, RaftMessageKind::Vote, RaftMessageKind::PreVote, RaftMessageKind::TransferLeader]
+    {
+        let answer = host.handle_message(GROUP, 1, kind, Bytes::from_static(b"\x01junk")).await;
+        assert!(matches!(answer, Err(GroupError::Malformed { .. })), "{answer:?}");
     }
     nodes[0].wait_applied(committed.index).await;
     let names = std::fs::read_dir(cluster.dir(1).join("snapshots")).unwrap().count();
@@ -114,7 +116,7 @@ async fn junk_from_the_wire_is_refused_and_leaves_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_and_a_cut_snapshot_are_refused_and_the_next_whole_one_is_installed() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
     let place = leader(&nodes).await;
     let away = nodes.remove((place + 1) % 3);
@@ -125,30 +127,30 @@ async fn a_damaged_and_a_cut_snapshot_are_refused_and_the_next_whole_one_is_inst
     }
     for node in &nodes {
         let index = node.group.snapshot_now().await.unwrap().unwrap();
-        node.wait("the purge", |status| status.purged == Some(index)).await;
+        node.wait("the purge", |status| status.purged_index == Some(index)).await;
     }
-    *cluster.net.damage.lock().unwrap() = vec![Damage::Cut, Damage::Flip];
+    *cluster.net.snapshot_faults.lock().unwrap() = vec![SnapshotFault::Truncate, SnapshotFault::FlipBit];
     let back = cluster.start(id, machine).await;
     let last = propose(&nodes, "after").await;
     back.wait_applied(last.index).await;
-    assert!(cluster.net.damage.lock().unwrap().is_empty(), "both damaged streams were tried");
-    assert_eq!(back.machine.installs.load(Ordering::SeqCst), 1);
-    assert_eq!(back.machine.payloads().len(), 101);
+    assert!(cluster.net.snapshot_faults.lock().unwrap().is_empty(), "both damaged streams were tried");
+    assert_eq!(back.state_machine.installs.load(Ordering::SeqCst), 1);
+    assert_eq!(back.state_machine.payloads().len(), 101);
     let names = std::fs::read_dir(cluster.dir(id).join("snapshots")).unwrap().count();
     assert_eq!(names, 1, "only the snapshot itself is left");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_destroyed_while_its_snapshot_is_built_leaves_no_file_behind() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "events of somebody who is erased later").await;
     let node = &nodes[0];
-    node.machine.hold_snapshots(true);
+    node.state_machine.hold_snapshots(true);
     let destroyed = async {
-        node.machine.wait_snapshot_begun().await;
-        node.host.destroy(GROUP, 1).await.unwrap();
-        node.machine.hold_snapshots(false);
+        node.state_machine.wait_snapshot_begun().await;
+        node.multi_raft.delete_replica(GROUP, 1).await.unwrap();
+        node.state_machine.hold_snapshots(false);
     };
     let (built, ()) = tokio::join!(node.group.snapshot_now(), destroyed);
     assert!(built.is_err());
@@ -157,7 +159,7 @@ async fn a_replica_destroyed_while_its_snapshot_is_built_leaves_no_file_behind()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_that_destroyed_replicas_left_behind_are_swept() {
-    let cluster = Cluster::new(options());
+    let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "kept").await;
     nodes[0].group.snapshot_now().await.unwrap();
@@ -169,19 +171,22 @@ async fn snapshots_that_destroyed_replicas_left_behind_are_swept() {
     let left = ours[0].replace("-0000000000000001", "-0000000000000000");
     std::fs::copy(dir.join(&ours[0]), dir.join(left)).unwrap();
     assert_eq!(names().len(), 2);
-    assert_eq!(nodes[0].host.sweep(|group, replica| group == GROUP && replica < 1).await.unwrap(), 1);
+    assert_eq!(
+        nodes[0].multi_raft.remove_orphan_snapshots(|group, replica| group == GROUP && replica < 1).await.unwrap(),
+        1
+    );
     assert_eq!(names(), ours);
 }
 
 /// Ten thousand entries of 2 MiB stayed in the journal of each shard, and every start read them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_large_entries_is_purged_by_its_bytes() {
-    let own = Options { purge_margin_entries: 10_000, purge_margin_bytes: 100 << 10, ..options() };
-    let cluster = Cluster::new(own);
+    let own = RaftOptions { purge_margin_entries: 10_000, purge_margin_bytes: 100 << 10, ..options() };
+    let cluster = RaftTestCluster::new(own);
     let nodes = cluster.start_all(1).await;
     for _ in 0..20 {
         propose(&nodes, &"x".repeat(30 << 10)).await;
     }
     let last = nodes[0].group.snapshot_now().await.unwrap().unwrap();
-    nodes[0].wait("the purge", |status| status.purged == Some(last - 3)).await;
+    nodes[0].wait("the purge", |status| status.purged_index == Some(last - 3)).await;
 }

@@ -3,25 +3,25 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, process};
 
-use super::{Crash, Disk, Files, MemDisk, RealDisk};
+use super::{CrashKind, Disk, DiskSnapshot, MemDisk, RealDisk};
 
 /// A directory of the real disk that goes away with the test.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     fn new(name: &str) -> Self {
         Self(env::temp_dir().join(format!("docent-disk-{}-{name}", process::id())))
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn on_each(name: &str, promise: impl Fn(&dyn Disk, &Path)) {
-    let scratch = Scratch::new(name);
+fn on_each_disk(name: &str, promise: impl Fn(&dyn Disk, &Path)) {
+    let scratch = ScratchDir::new(name);
     for (disk, dir) in [(&RealDisk as &dyn Disk, scratch.0.join("a/b")), (&MemDisk::new(), PathBuf::from("/d"))] {
         disk.create_dir_all(&dir).unwrap();
         disk.create_dir_all(&dir).unwrap();
@@ -31,7 +31,7 @@ fn on_each(name: &str, promise: impl Fn(&dyn Disk, &Path)) {
 
 #[test]
 fn what_is_written_is_read_back_and_gaps_are_zeros() {
-    on_each("read", |disk, dir| {
+    on_each_disk("read", |disk, dir| {
         let file = disk.create(&dir.join("f")).unwrap();
         file.write_at(b"tail", 8).unwrap();
         file.write_at(b"he", 0).unwrap();
@@ -47,7 +47,7 @@ fn what_is_written_is_read_back_and_gaps_are_zeros() {
 
 #[test]
 fn names_are_created_renamed_listed_and_removed() {
-    on_each("names", |disk, dir| {
+    on_each_disk("names", |disk, dir| {
         let [a, b, c] = ["a", "b", "c"].map(|name| dir.join(name));
         disk.create(&b).unwrap().write_at(b"b", 0).unwrap();
         disk.create(&a).unwrap();
@@ -68,7 +68,7 @@ fn names_are_created_renamed_listed_and_removed() {
 
 #[test]
 fn a_lock_has_one_holder_until_it_is_dropped() {
-    on_each("lock", |disk, dir| {
+    on_each_disk("lock", |disk, dir| {
         let path = dir.join("lock");
         let held = disk.lock(&path).unwrap();
         assert_eq!(disk.lock(&path).err().unwrap().kind(), io::ErrorKind::WouldBlock);
@@ -80,14 +80,14 @@ fn a_lock_has_one_holder_until_it_is_dropped() {
 #[test]
 fn the_fake_loses_what_was_not_synced() {
     let (disk, dir) = (MemDisk::new(), Path::new("/d"));
-    let process = disk.process();
+    let process = disk.process_handle();
     let file = process.create(&dir.join("f")).unwrap();
     file.write_at(b"kept", 0).unwrap();
     file.sync().unwrap();
     process.sync_dir(dir).unwrap();
     file.write_at(b"lost", 2).unwrap();
     process.create(&dir.join("g")).unwrap().sync().unwrap();
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::DropUnsynced);
     assert!(file.sync().is_err() && process.list(dir).is_err(), "the process is dead");
     assert_eq!(disk.list(dir).unwrap(), ["f"]);
     let mut bytes = [0; 6];
@@ -102,7 +102,7 @@ fn the_fake_tears_an_unsynced_write_at_sectors_and_the_same_way_each_time() {
         let file = disk.create(Path::new("/f")).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         file.write_at(&[1; 512 * 64], 0).unwrap();
-        disk.crash(Crash::Tear(seed));
+        disk.crash(CrashKind::Tear(seed));
         let file = disk.open(Path::new("/f")).unwrap();
         let mut bytes = vec![0; 512 * 64];
         file.read_at(&mut bytes, 0).unwrap();
@@ -119,16 +119,16 @@ fn the_fake_tears_an_unsynced_write_at_sectors_and_the_same_way_each_time() {
 fn the_fake_is_put_back_to_a_copy_as_a_machine_is_to_its_snapshot() {
     let (disk, dir) = (MemDisk::new(), Path::new("/d"));
     disk.create(&dir.join("a")).unwrap().write_at(b"old", 0).unwrap();
-    let copy = disk.files();
+    let copy = disk.snapshot();
     disk.open(&dir.join("a")).unwrap().write_at(b"new", 0).unwrap();
     disk.create(&dir.join("b")).unwrap();
-    disk.crash(Crash::KillProcess);
-    disk.replace(&copy);
-    disk.crash(Crash::DropUnsynced);
+    disk.crash(CrashKind::KillProcess);
+    disk.restore_snapshot(&copy);
+    disk.crash(CrashKind::DropUnsynced);
     let mut bytes = [0; 3];
     disk.open(&dir.join("a")).unwrap().read_at(&mut bytes, 0).unwrap();
     assert_eq!((disk.list(dir).unwrap(), &bytes), (vec!["a".to_owned()], b"old"));
-    disk.replace(&Files::default());
+    disk.restore_snapshot(&DiskSnapshot::default());
     assert!(disk.list(dir).unwrap().is_empty());
 }
 

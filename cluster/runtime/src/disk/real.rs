@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskFile, DiskLock, Space};
+use super::{Disk, DiskFile, DiskLock, DiskSpace};
 
 /// The operating system's files.
 #[derive(Debug, Default, Clone, Copy)]
@@ -79,10 +79,10 @@ impl Disk for RealDisk {
         }
     }
 
-    fn space(&self, dir: &Path) -> io::Result<Space> {
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
         let stat = nix::sys::statvfs::statvfs(dir)?;
         let unit = stat.fragment_size();
-        Ok(Space { total_bytes: stat.blocks() * unit, free_bytes: stat.blocks_available() * unit })
+        Ok(DiskSpace { total_bytes: stat.blocks() * unit, free_bytes: stat.blocks_available() * unit })
     }
 }
 

@@ -1,9 +1,9 @@
 //! Room kept back on a file system, so that a member stops taking data before its disk runs out, and never runs out half-way through
 //! what it has taken.
 //!
-//! Two marks and a ballast. Below the first mark the member is [`Room::Low`]: it takes no more data and gives its leaderships away.
-//! Below the second it is [`Room::Out`], and the ballast, a file that only takes room, is let go: what is in flight still fits. The
-//! ballast also goes as soon as any write through [`Reserve::disk`] meets a full disk, however fast somebody else filled it.
+//! Two marks and a ballast. Below the first mark the member is [`DiskSpaceLevel::Low`]: it takes no more data and gives its leaderships away.
+//! Below the second it is [`DiskSpaceLevel::Exhausted`], and the ballast, a file that only takes room, is let go: what is in flight still fits. The
+//! ballast also goes as soon as any write through [`DiskReserve::disk`] meets a full disk, however fast somebody else filled it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,19 +13,19 @@ use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
-use super::{Disk, DiskFile, DiskLock, Space};
+use super::{Disk, DiskFile, DiskLock, DiskSpace};
 
 /// On a small disk the reserve is this part of it.
-const SHARE_OF_DISK: u64 = 8;
+const MAX_RESERVE_DIVISOR: u64 = 8;
 /// The polling interval while waiting for free space.
-const LOOK: Duration = Duration::from_millis(100);
-const BALLAST: &str = "ballast";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BALLAST_FILE: &str = "ballast";
 
 /// Free space relative to the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum DiskSpaceLevel {
     /// Less than half of the reserve: nothing is taken.
-    Out,
+    Exhausted,
     /// Less than the reserve: nothing is taken from others, and leaderships are given away.
     Low,
     /// At least the reserve.
@@ -34,44 +34,51 @@ pub enum Room {
 
 /// Watches one file system. Clones share it.
 #[derive(Clone)]
-pub struct Reserve {
-    shared: Arc<Shared>,
+pub struct DiskReserve {
+    shared: Arc<DiskReserveInner>,
 }
 
-struct Shared {
+struct DiskReserveInner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     bytes: u64,
-    room: watch::Sender<Room>,
-    state: Mutex<State>,
+    space_level: watch::Sender<DiskSpaceLevel>,
+    state: Mutex<ReserveState>,
     /// Notified when the wait for room is over for good.
     closed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct ReserveState {
     has_ballast: bool,
     is_closed: bool,
 }
 
-impl Reserve {
+impl DiskReserve {
     /// Keeps `bytes` back, an eighth of the disk at most, on the file system of `dir`; 0 keeps nothing. A disk that is full already is no
     /// error: it gets its ballast back.
     ///
     /// # Errors
     /// What the operating system says.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> io::Result<Reserve> {
-        let bytes = bytes.min(disk.space(dir)?.total_bytes / SHARE_OF_DISK);
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> io::Result<DiskReserve> {
+        let bytes = bytes.min(disk.space(dir)?.total_bytes / MAX_RESERVE_DIVISOR);
         // One that was left may be full of holes (a copied directory), and on a full disk its room is wanted now.
-        if disk.list(dir)?.iter().any(|name| name == BALLAST) {
-            disk.remove(&dir.join(BALLAST))?;
+        if disk.list(dir)?.iter().any(|name| name == BALLAST_FILE) {
+            disk.remove(&dir.join(BALLAST_FILE))?;
         }
         let state = Mutex::default();
-        let room = watch::channel(Room::Enough).0;
-        let reserve = Reserve {
-            shared: Arc::new(Shared { disk, dir: dir.to_owned(), bytes, room, state, closed: Condvar::new() }),
+        let room = watch::channel(DiskSpaceLevel::Enough).0;
+        let reserve = DiskReserve {
+            shared: Arc::new(DiskReserveInner {
+                disk,
+                dir: dir.to_owned(),
+                bytes,
+                space_level: room,
+                state,
+                closed: Condvar::new(),
+            }),
         };
-        reserve.look()?;
+        reserve.poll()?;
         Ok(reserve)
     }
 
@@ -81,50 +88,50 @@ impl Reserve {
     }
 
     /// The room as of the last look.
-    pub fn room(&self) -> Room {
-        *self.shared.room.borrow()
+    pub fn space_level(&self) -> DiskSpaceLevel {
+        *self.shared.space_level.borrow()
     }
 
     /// The room and its changes.
-    pub fn watch(&self) -> watch::Receiver<Room> {
-        self.shared.room.subscribe()
+    pub fn watch(&self) -> watch::Receiver<DiskSpaceLevel> {
+        self.shared.space_level.subscribe()
     }
 
     /// Looks how much room there is, and lets go of the ballast or takes it again. Blocks for moments.
     ///
     /// # Errors
     /// What the operating system says.
-    pub fn look(&self) -> io::Result<Space> {
+    pub fn poll(&self) -> io::Result<DiskSpace> {
         let mut state = self.shared.state();
         let space = self.shared.disk.space(&self.shared.dir)?;
-        let room = next(*self.shared.room.borrow(), space.free_bytes, self.shared.bytes);
+        let room = next_space_level(*self.shared.space_level.borrow(), space.free_bytes, self.shared.bytes);
         match room {
-            Room::Out => self.shared.drop_ballast(&mut state)?,
-            Room::Enough => self.shared.take_ballast(&mut state, space.free_bytes)?,
-            Room::Low => {}
+            DiskSpaceLevel::Exhausted => self.shared.drop_ballast(&mut state)?,
+            DiskSpaceLevel::Enough => self.shared.take_ballast(&mut state, space.free_bytes)?,
+            DiskSpaceLevel::Low => {}
         }
-        self.shared.room.send_if_modified(|last| std::mem::replace(last, room) != room);
+        self.shared.space_level.send_if_modified(|last| std::mem::replace(last, room) != room);
         Ok(space)
     }
 
-    /// Waits until `bytes` and a little more fit, or [`Reserve::close`] is called. Blocks the thread, unless it is the only one: nobody else could make
+    /// Waits until `bytes` and a little more fit, or [`DiskReserve::close`] is called. Blocks the thread, unless it is the only one: nobody else could make
     /// room then.
     ///
     /// # Errors
     /// What the operating system says.
-    pub fn wait_for(&self, bytes: u64) -> io::Result<()> {
+    pub fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
         let need = bytes + self.shared.bytes / 16;
         if self.shared.bytes == 0 || self.shared.disk.space(&self.shared.dir)?.free_bytes >= need {
             return Ok(());
         }
         let is_alone = Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::CurrentThread);
         // The ballast goes, and the wait starts only where that is not enough.
-        while self.look()?.free_bytes < need && self.shared.disk.space(&self.shared.dir)?.free_bytes < need {
+        while self.poll()?.free_bytes < need && self.shared.disk.space(&self.shared.dir)?.free_bytes < need {
             let state = self.shared.state();
             if state.is_closed || is_alone {
                 return Ok(());
             }
-            drop(self.shared.closed.wait_timeout(state, LOOK).unwrap_or_else(PoisonError::into_inner));
+            drop(self.shared.closed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner));
         }
         Ok(())
     }
@@ -137,54 +144,56 @@ impl Reserve {
 
     /// The disk, except that a write that finds it full lets go of the ballast and is made again.
     pub fn disk(&self) -> Arc<dyn Disk> {
-        Arc::new(Reserved(self.clone()))
+        Arc::new(ReservedDisk(self.clone()))
     }
 
     /// The disk ran full under a write: whether there may be room now.
-    fn ran_full(&self) -> bool {
+    fn handle_disk_full(&self) -> bool {
         let mut state = self.shared.state();
         let had_ballast = state.has_ballast;
         if self.shared.bytes == 0 {
             return false;
         }
-        self.shared.room.send_if_modified(|last| std::mem::replace(last, Room::Out) != Room::Out);
+        self.shared
+            .space_level
+            .send_if_modified(|last| std::mem::replace(last, DiskSpaceLevel::Exhausted) != DiskSpaceLevel::Exhausted);
         self.shared.drop_ballast(&mut state).is_ok() && had_ballast
     }
 }
 
 /// The next room; what comes back must be more than what went, so that it does not go to and fro.
-fn next(last: Room, free: u64, reserve: u64) -> Room {
+fn next_space_level(last: DiskSpaceLevel, free: u64, reserve: u64) -> DiskSpaceLevel {
     let (low, out) = match last {
-        Room::Enough => (reserve, reserve / 2),
-        Room::Low => (reserve + reserve / 2, reserve / 2),
-        Room::Out => (reserve + reserve / 2, reserve),
+        DiskSpaceLevel::Enough => (reserve, reserve / 2),
+        DiskSpaceLevel::Low => (reserve + reserve / 2, reserve / 2),
+        DiskSpaceLevel::Exhausted => (reserve + reserve / 2, reserve),
     };
     match free {
-        free if free < out => Room::Out,
-        free if free < low => Room::Low,
-        _ => Room::Enough,
+        free if free < out => DiskSpaceLevel::Exhausted,
+        free if free < low => DiskSpaceLevel::Low,
+        _ => DiskSpaceLevel::Enough,
     }
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl DiskReserveInner {
+    fn state(&self) -> MutexGuard<'_, ReserveState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn drop_ballast(&self, state: &mut State) -> io::Result<()> {
+    fn drop_ballast(&self, state: &mut ReserveState) -> io::Result<()> {
         if std::mem::take(&mut state.has_ballast) {
-            self.disk.remove(&self.dir.join(BALLAST))?;
+            self.disk.remove(&self.dir.join(BALLAST_FILE))?;
         }
         Ok(())
     }
 
     /// Takes a quarter of the reserve, where the rest stays above the first mark.
-    fn take_ballast(&self, state: &mut State, free_bytes: u64) -> io::Result<()> {
+    fn take_ballast(&self, state: &mut ReserveState, free_bytes: u64) -> io::Result<()> {
         let bytes = self.bytes / 4;
         if state.has_ballast || bytes == 0 || free_bytes < self.bytes + 2 * bytes {
             return Ok(());
         }
-        let path = self.dir.join(BALLAST);
+        let path = self.dir.join(BALLAST_FILE);
         let file = self.disk.create(&path)?;
         match file.allocate(bytes) {
             Ok(()) => state.has_ballast = true,
@@ -195,9 +204,9 @@ impl Shared {
     }
 }
 
-struct Reserved(Reserve);
+struct ReservedDisk(DiskReserve);
 
-impl Reserved {
+impl ReservedDisk {
     fn disk(&self) -> &dyn Disk {
         &*self.0.shared.disk
     }
@@ -207,7 +216,7 @@ impl Reserved {
     }
 }
 
-impl Disk for Reserved {
+impl Disk for ReservedDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.disk().create_dir_all(dir)
     }
@@ -244,14 +253,14 @@ impl Disk for Reserved {
         self.disk().lock(path)
     }
 
-    fn space(&self, dir: &Path) -> io::Result<Space> {
+    fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
         self.disk().space(dir)
     }
 }
 
 struct ReservedFile {
     file: Arc<dyn DiskFile>,
-    reserve: Reserve,
+    reserve: DiskReserve,
 }
 
 impl DiskFile for ReservedFile {
@@ -261,7 +270,7 @@ impl DiskFile for ReservedFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         match self.file.write_at(bytes, offset) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && self.reserve.ran_full() => {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && self.reserve.handle_disk_full() => {
                 self.file.write_at(bytes, offset)
             }
             done => done,
@@ -301,42 +310,59 @@ mod tests {
     #[test]
     fn room_goes_step_by_step_and_comes_back_later_than_it_went() {
         let rooms = [
-            (Room::Enough, 99),
-            (Room::Low, 149),
-            (Room::Low, 49),
-            (Room::Out, 99),
-            (Room::Out, 149),
-            (Room::Out, 150),
+            (DiskSpaceLevel::Enough, 99),
+            (DiskSpaceLevel::Low, 149),
+            (DiskSpaceLevel::Low, 49),
+            (DiskSpaceLevel::Exhausted, 99),
+            (DiskSpaceLevel::Exhausted, 149),
+            (DiskSpaceLevel::Exhausted, 150),
         ];
-        let next: Vec<Room> = rooms.iter().map(|(last, free)| next(*last, *free, 100)).collect();
-        assert_eq!(next, [Room::Low, Room::Low, Room::Out, Room::Out, Room::Low, Room::Enough]);
-        assert_eq!(super::next(Room::Enough, 0, 0), Room::Enough);
+        let next: Vec<DiskSpaceLevel> = rooms.iter().map(|(last, free)| next_space_level(*last, *free, 100)).collect();
+        assert_eq!(
+            next,
+            [
+                DiskSpaceLevel::Low,
+                DiskSpaceLevel::Low,
+                DiskSpaceLevel::Exhausted,
+                DiskSpaceLevel::Exhausted,
+                DiskSpaceLevel::Low,
+                DiskSpaceLevel::Enough
+            ]
+        );
+        assert_eq!(super::next_space_level(DiskSpaceLevel::Enough, 0, 0), DiskSpaceLevel::Enough);
     }
 
     #[test]
     fn a_disk_that_runs_full_gets_its_ballast_and_takes_it_again_when_there_is_room() {
         let (fake, disk) = disk();
-        let reserve = Reserve::open(Arc::clone(&disk), Path::new("/d"), 256 * MIB).unwrap();
-        assert_eq!((reserve.bytes(), reserve.room(), fake.used_bytes()), (16 * MIB, Room::Enough, 4 * MIB));
+        let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 256 * MIB).unwrap();
+        assert_eq!(
+            (reserve.bytes(), reserve.space_level(), fake.used_bytes()),
+            (16 * MIB, DiskSpaceLevel::Enough, 4 * MIB)
+        );
         fill(&*disk, "/other", 110 * MIB);
-        reserve.look().unwrap();
-        assert_eq!((reserve.room(), fake.used_bytes()), (Room::Low, 114 * MIB));
+        reserve.poll().unwrap();
+        assert_eq!((reserve.space_level(), fake.used_bytes()), (DiskSpaceLevel::Low, 114 * MIB));
         fill(&*disk, "/another", 10 * MIB);
-        reserve.look().unwrap();
-        assert_eq!((reserve.room(), fake.used_bytes()), (Room::Out, 120 * MIB), "the ballast is gone");
+        reserve.poll().unwrap();
+        assert_eq!(
+            (reserve.space_level(), fake.used_bytes()),
+            (DiskSpaceLevel::Exhausted, 120 * MIB),
+            "the ballast is gone"
+        );
         disk.remove(Path::new("/other")).unwrap();
-        reserve.look().unwrap();
-        assert_eq!((reserve.room(), fake.used_bytes()), (Room::Enough, 14 * MIB));
+        reserve.poll().unwrap();
+        assert_eq!((reserve.space_level(), fake.used_bytes()), (DiskSpaceLevel::Enough, 14 * MIB));
     }
 
     #[test]
     fn a_write_that_meets_a_full_disk_is_made_in_the_place_of_the_ballast() {
         let (_, disk) = disk();
-        let reserve = Reserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
+        let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
         let file = reserve.disk().create(Path::new("/d/journal")).unwrap();
         fill(&*disk, "/other", 124 * MIB);
         file.write_at(b"a vote", 0).unwrap();
-        assert_eq!(reserve.room(), Room::Out);
+        assert_eq!(reserve.space_level(), DiskSpaceLevel::Exhausted);
         fill(&*disk, "/more", 4 * MIB - 6);
         assert_eq!(file.write_at(b"more", 6).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
@@ -344,17 +370,17 @@ mod tests {
     #[test]
     fn who_waits_for_room_goes_on_when_it_is_there_or_the_process_ends() {
         let (_, disk) = disk();
-        let reserve = Reserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
+        let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
         fill(&*disk, "/other", 124 * MIB);
-        reserve.wait_for(MIB).unwrap();
+        reserve.wait_for_space(MIB).unwrap();
         fill(&*disk, "/more", 4 * MIB);
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| reserve.wait_for(MIB));
+            let waiting = scope.spawn(|| reserve.wait_for_space(MIB));
             disk.remove(Path::new("/more")).unwrap();
             waiting.join().unwrap().unwrap();
         });
         fill(&*disk, "/more", 4 * MIB);
         reserve.close();
-        reserve.wait_for(MIB).unwrap();
+        reserve.wait_for_space(MIB).unwrap();
     }
 }

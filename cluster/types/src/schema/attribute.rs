@@ -6,11 +6,11 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The separator in a list of tags.
-pub const BETWEEN_TAGS: char = '|';
+pub const TAG_SEPARATOR: char = '|';
 /// Between the numbers of a place or a vector.
-const BETWEEN_NUMBERS: char = ',';
+const NUMBER_SEPARATOR: char = ',';
 /// The longest vector. Sentence and image encoders give 384 to 1,536 numbers.
-pub const VECTOR_MAX: u16 = 1_536;
+pub const MAX_VECTOR_LENGTH: u16 = 1_536;
 
 /// The type of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +38,14 @@ impl AttributeType {
     pub fn check(self, value: &str) -> Result<(), String> {
         let is_right = match self {
             AttributeType::Text => true,
-            AttributeType::Tags => value.is_empty() || value.split(BETWEEN_TAGS).all(|tag| !tag.trim().is_empty()),
-            AttributeType::Number => number(value).is_some(),
-            AttributeType::Time => time_ms(value).is_some(),
+            AttributeType::Tags => value.is_empty() || value.split(TAG_SEPARATOR).all(|tag| !tag.trim().is_empty()),
+            AttributeType::Number => parse_number(value).is_some(),
+            AttributeType::Time => parse_time_ms(value).is_some(),
             AttributeType::Flag => matches!(value, "true" | "false"),
-            AttributeType::Place => place(value).is_some(),
-            AttributeType::Vector(length) => numbers(value).is_some_and(|numbers| numbers.len() == usize::from(length)),
+            AttributeType::Place => parse_location(value).is_some(),
+            AttributeType::Vector(length) => {
+                parse_numbers(value).is_some_and(|numbers| numbers.len() == usize::from(length))
+            }
         };
         let form = match self {
             AttributeType::Text => "a text",
@@ -62,24 +64,24 @@ impl AttributeType {
     pub fn labels(self, value: &str) -> Vec<String> {
         let plain = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
         let label = match self {
-            AttributeType::Tags => return value.split(BETWEEN_TAGS).filter_map(plain).collect(),
+            AttributeType::Tags => return value.split(TAG_SEPARATOR).filter_map(plain).collect(),
             AttributeType::Text | AttributeType::Flag => plain(value),
             // Sign, exponent and the first bit of the mantissa.
-            AttributeType::Number => number(value).map(|number| (number.to_bits() >> 51).to_string()),
-            AttributeType::Place => place(value).map(|[lat, lon]| format!("{},{}", lat.floor(), lon.floor())),
+            AttributeType::Number => parse_number(value).map(|number| (number.to_bits() >> 51).to_string()),
+            AttributeType::Place => parse_location(value).map(|[lat, lon]| format!("{},{}", lat.floor(), lon.floor())),
             AttributeType::Time | AttributeType::Vector(_) => None,
         };
         label.into_iter().collect()
     }
 
     /// The type that all values have, the narrowest first; `None` where there are none.
-    pub fn of_values<'a>(values: impl Iterator<Item = &'a str> + Clone) -> Option<AttributeType> {
+    pub fn infer_from_values<'a>(values: impl Iterator<Item = &'a str> + Clone) -> Option<AttributeType> {
         let first = values.clone().next()?;
-        let length = numbers(first).and_then(|numbers| u16::try_from(numbers.len()).ok());
-        let vector = length.filter(|length| (3..=VECTOR_MAX).contains(length)).map(AttributeType::Vector);
+        let length = parse_numbers(first).and_then(|numbers| u16::try_from(numbers.len()).ok());
+        let vector = length.filter(|length| (3..=MAX_VECTOR_LENGTH).contains(length)).map(AttributeType::Vector);
         let narrow = [AttributeType::Flag, AttributeType::Number, AttributeType::Time, AttributeType::Place];
         let fits = |candidate: &AttributeType| values.clone().all(|value| candidate.check(value).is_ok());
-        let has_several = || values.clone().any(|value| value.contains(BETWEEN_TAGS));
+        let has_several = || values.clone().any(|value| value.contains(TAG_SEPARATOR));
         let tags = AttributeType::Tags;
         let found = narrow.into_iter().chain(vector).find(fits);
         Some(found.or_else(|| (has_several() && fits(&tags)).then_some(tags)).unwrap_or(AttributeType::Text))
@@ -87,22 +89,22 @@ impl AttributeType {
 }
 
 /// Reads a finite number.
-pub fn number(text: &str) -> Option<f64> {
+pub fn parse_number(text: &str) -> Option<f64> {
     text.trim().parse::<f64>().ok().filter(|number| number.is_finite())
 }
 
 /// Reads the finite numbers of a vector.
-pub fn numbers(text: &str) -> Option<Vec<f64>> {
-    text.split(BETWEEN_NUMBERS).map(number).collect()
+pub fn parse_numbers(text: &str) -> Option<Vec<f64>> {
+    text.split(NUMBER_SEPARATOR).map(parse_number).collect()
 }
 
 /// Reads a latitude and a longitude in degrees.
-pub fn place(text: &str) -> Option<[f64; 2]> {
-    <[f64; 2]>::try_from(numbers(text)?).ok().filter(|[lat, lon]| lat.abs() <= 90.0 && lon.abs() <= 180.0)
+pub fn parse_location(text: &str) -> Option<[f64; 2]> {
+    <[f64; 2]>::try_from(parse_numbers(text)?).ok().filter(|[lat, lon]| lat.abs() <= 90.0 && lon.abs() <= 180.0)
 }
 
 /// Reads a time as milliseconds since 1970. Without an offset it is UTC, and a date is its midnight.
-pub fn time_ms(text: &str) -> Option<i64> {
+pub fn parse_time_ms(text: &str) -> Option<i64> {
     let civil = || {
         let since = text.parse::<jiff::civil::DateTime>().ok()?.duration_since(jiff::civil::date(1970, 1, 1).into());
         i64::try_from(since.as_millis()).ok()
@@ -132,10 +134,12 @@ impl FromStr for AttributeType {
         let plain = [Text, Tags, Number, Time, Flag, Place].into_iter().find(|plain| plain.to_string() == text.trim());
         let vector = || {
             let length = text.trim().strip_prefix("vector ")?.trim().parse().ok()?;
-            (1..=VECTOR_MAX).contains(&length).then_some(AttributeType::Vector(length))
+            (1..=MAX_VECTOR_LENGTH).contains(&length).then_some(AttributeType::Vector(length))
         };
         plain.or_else(vector).ok_or_else(|| {
-            format!("{text:?} is not text, tags, number, time, flag, place or vector N with N of 1 to {VECTOR_MAX}")
+            format!(
+                "{text:?} is not text, tags, number, time, flag, place or vector N with N of 1 to {MAX_VECTOR_LENGTH}"
+            )
         })
     }
 }
@@ -167,7 +171,8 @@ mod tests {
 
     #[test]
     fn the_type_of_a_column_is_the_narrowest_that_fits_all() {
-        let of = |values: &[&str]| AttributeType::of_values(values.iter().copied()).map(|found| found.to_string());
+        let of =
+            |values: &[&str]| AttributeType::infer_from_values(values.iter().copied()).map(|found| found.to_string());
         assert_eq!(of(&["true", "false"]).as_deref(), Some("flag"));
         assert_eq!(of(&["1", "9.5"]).as_deref(), Some("number"));
         assert_eq!(of(&["1", "n/a"]).as_deref(), Some("text"));

@@ -1,10 +1,10 @@
 //! The types that a new cluster knows: what shops, players and feeds send.
 
-use super::{EventType, Hides, INTERACTION, Meaning, RATING};
+use super::{EventType, FeedbackKind, HidePolicy, INTERACTION, RATING};
 use std::collections::BTreeMap;
 
 /// Somebody looked at it or used it, and may do so again.
-const USED: [&str; 17] = [
+const ENGAGEMENT_TYPES: [&str; 17] = [
     "add_to_cart",
     "addtocart",
     "cart",
@@ -24,7 +24,7 @@ const USED: [&str; 17] = [
     "use",
 ];
 /// Somebody said yes, or has done what is done once.
-const LIKED: [&str; 21] = [
+const LIKE_TYPES: [&str; 21] = [
     "add_to_wishlist",
     "bookmark",
     "complete",
@@ -48,11 +48,11 @@ const LIKED: [&str; 21] = [
     "wishlist",
 ];
 /// Somebody paid. Coffee is bought again.
-pub(super) const BOUGHT: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
+pub(super) const PURCHASE_TYPES: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
 /// Days for which a purchased item stays hidden.
-const BOUGHT_DAYS: u32 = 90;
+const PURCHASE_HIDE_DAYS: u32 = 90;
 /// Somebody said no.
-const REFUSED: [&str; 19] = [
+const NEGATIVE_TYPES: [&str; 19] = [
     "block",
     "cancel",
     "dislike",
@@ -74,16 +74,16 @@ const REFUSED: [&str; 19] = [
     "unsubscribe",
 ];
 /// Only the shop did something.
-const SHOWN: [&str; 2] = ["exposure", "impression"];
+const IMPRESSION_TYPES: [&str; 2] = ["exposure", "impression"];
 /// Their values are opinions.
-const RATED: [&str; 2] = [RATING, "review"];
+const RATING_TYPES: [&str; 2] = [RATING, "review"];
 /// The like threshold if no scale is declared: the middle of the upper half of five stars.
-const LIKES_FROM: f32 = 3.5;
+const DEFAULT_LIKES_FROM: f32 = 3.5;
 
 /// A rating whose scale nobody declared.
 pub fn rating() -> EventType {
-    let (likes_from, dislikes_below) = (Some(LIKES_FROM), Some(LIKES_FROM));
-    EventType { likes_from, dislikes_below, ..EventType::new(Meaning::Positive, Hides::Always) }
+    let (likes_from, dislikes_below) = (Some(DEFAULT_LIKES_FROM), Some(DEFAULT_LIKES_FROM));
+    EventType { likes_from, dislikes_below, ..EventType::new(FeedbackKind::Positive, HidePolicy::Always) }
 }
 
 /// All of them.
@@ -91,11 +91,11 @@ pub(super) fn types() -> BTreeMap<String, EventType> {
     let plain = |names: &'static [&'static str], meaning, hides| {
         names.iter().map(move |name| ((*name).to_owned(), EventType::new(meaning, hides)))
     };
-    plain(&USED, Meaning::Positive, Hides::Never)
-        .chain(plain(&LIKED, Meaning::Positive, Hides::Always))
-        .chain(plain(&BOUGHT, Meaning::Positive, Hides::Days(BOUGHT_DAYS)))
-        .chain(plain(&REFUSED, Meaning::Negative, Hides::Always))
-        .chain(plain(&SHOWN, Meaning::Impression, Hides::Never))
-        .chain(RATED.map(|name| (name.to_owned(), rating())))
+    plain(&ENGAGEMENT_TYPES, FeedbackKind::Positive, HidePolicy::Never)
+        .chain(plain(&LIKE_TYPES, FeedbackKind::Positive, HidePolicy::Always))
+        .chain(plain(&PURCHASE_TYPES, FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS)))
+        .chain(plain(&NEGATIVE_TYPES, FeedbackKind::Negative, HidePolicy::Always))
+        .chain(plain(&IMPRESSION_TYPES, FeedbackKind::Impression, HidePolicy::Never))
+        .chain(RATING_TYPES.map(|name| (name.to_owned(), rating())))
         .collect()
 }

@@ -1,6 +1,6 @@
 //! The `[features]` table of the schema: counts, rates and recency of likes in windows of time, for the ranker.
 
-use super::Declared;
+use super::AttributeTypes;
 use super::attribute::AttributeType;
 use crate::error::{Error, Result};
 use crate::event;
@@ -9,25 +9,25 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Features of a schema. Each takes a column of the ranker's examples, which one host holds in memory.
-pub const FEATURES_MAX: usize = 8;
+pub const MAX_FEATURES: usize = 8;
 /// The longest window: ten years.
-pub const WINDOW_DAYS_MAX: u32 = 3_650;
+pub const MAX_WINDOW_DAYS: u32 = 3_650;
 
 /// Declared features by name.
-pub type Features = BTreeMap<String, Feature>;
+pub type WindowFeatures = BTreeMap<String, WindowFeature>;
 
 /// A statistic of the likes in the days before a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Feature {
-    pub of: Scope,
-    pub measure: Measure,
-    /// Length of the window, 1 to [`WINDOW_DAYS_MAX`].
+pub struct WindowFeature {
+    pub scope: FeatureScope,
+    pub measure: FeatureMeasure,
+    /// Length of the window, 1 to [`MAX_WINDOW_DAYS`].
     pub days: u32,
 }
 
 /// The likes that a feature looks at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Scope {
+pub enum FeatureScope {
     /// Everybody's likes of the candidate.
     Item,
     /// All of the user's likes.
@@ -40,7 +40,7 @@ pub enum Scope {
 
 /// The statistic of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Measure {
+pub enum FeatureMeasure {
     /// Likes in the window.
     Count,
     /// Their share: of all likes so far, or for a pair of the user's likes in the window.
@@ -49,63 +49,63 @@ pub enum Measure {
     Recency,
 }
 
-const MEASURES: [(&str, Measure); 3] =
-    [("count", Measure::Count), ("rate", Measure::Rate), ("recency", Measure::Recency)];
+const MEASURES: [(&str, FeatureMeasure); 3] =
+    [("count", FeatureMeasure::Count), ("rate", FeatureMeasure::Rate), ("recency", FeatureMeasure::Recency)];
 
-/// A [`Feature`] as people write it.
+/// A [`WindowFeature`] as people write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FeatureForm {
+pub struct FeatureSpec {
     /// `item`, `user`, `user x category` or `user x ATTRIBUTE`.
-    pub of: String,
+    pub scope: String,
     /// `count`, `rate` or `recency`.
     pub measure: String,
     pub days: u32,
 }
 
-impl TryFrom<FeatureForm> for Feature {
+impl TryFrom<FeatureSpec> for WindowFeature {
     type Error = Error;
 
-    fn try_from(FeatureForm { of, measure, days }: FeatureForm) -> Result<Feature> {
+    fn try_from(FeatureSpec { scope: of, measure, days }: FeatureSpec) -> Result<WindowFeature> {
         let of = match (of.as_str(), of.strip_prefix("user x ")) {
-            ("item", _) => Scope::Item,
-            ("user", _) => Scope::User,
-            (_, Some("category")) => Scope::UserByCategory,
-            (_, Some(name)) => Scope::UserByAttribute(name.to_owned()),
-            _ => return Err(Error::invalid("of", "of must be item, user, user x category or user x ATTRIBUTE")),
+            ("item", _) => FeatureScope::Item,
+            ("user", _) => FeatureScope::User,
+            (_, Some("category")) => FeatureScope::UserByCategory,
+            (_, Some(name)) => FeatureScope::UserByAttribute(name.to_owned()),
+            _ => return Err(Error::invalid("scope", "scope must be item, user, user x category or user x ATTRIBUTE")),
         };
         let named = MEASURES.into_iter().find(|(name, _)| *name == measure);
         let (_, measure) = named.ok_or_else(|| Error::invalid("measure", "measure must be count, rate or recency"))?;
-        Ok(Feature { of, measure, days })
+        Ok(WindowFeature { scope: of, measure, days })
     }
 }
 
-impl From<&Feature> for FeatureForm {
-    fn from(Feature { of, measure, days }: &Feature) -> FeatureForm {
+impl From<&WindowFeature> for FeatureSpec {
+    fn from(WindowFeature { scope: of, measure, days }: &WindowFeature) -> FeatureSpec {
         let of = match of {
-            Scope::Item => "item".to_owned(),
-            Scope::User => "user".to_owned(),
-            Scope::UserByCategory => "user x category".to_owned(),
-            Scope::UserByAttribute(name) => format!("user x {name}"),
+            FeatureScope::Item => "item".to_owned(),
+            FeatureScope::User => "user".to_owned(),
+            FeatureScope::UserByCategory => "user x category".to_owned(),
+            FeatureScope::UserByAttribute(name) => format!("user x {name}"),
         };
         let measure = MEASURES.into_iter().filter(|(_, named)| named == measure).map(|(name, _)| name).collect();
-        FeatureForm { of, measure, days: *days }
+        FeatureSpec { scope: of, measure, days: *days }
     }
 }
 
-impl fmt::Display for Feature {
+impl fmt::Display for WindowFeature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FeatureForm { of, measure, days } = self.into();
+        let FeatureSpec { scope: of, measure, days } = self.into();
         write!(f, "{measure} of {of} in {days} day{}", if days == 1 { "" } else { "s" })
     }
 }
 
-impl Feature {
-    fn validate(&self, attributes: &Declared) -> Result<()> {
-        if !(1..=WINDOW_DAYS_MAX).contains(&self.days) {
-            return Err(Error::invalid("days", format!("days must be 1 to {WINDOW_DAYS_MAX}")));
+impl WindowFeature {
+    fn validate(&self, attributes: &AttributeTypes) -> Result<()> {
+        if !(1..=MAX_WINDOW_DAYS).contains(&self.days) {
+            return Err(Error::invalid("days", format!("days must be 1 to {MAX_WINDOW_DAYS}")));
         }
-        let Scope::UserByAttribute(name) = &self.of else { return Ok(()) };
+        let FeatureScope::UserByAttribute(name) = &self.scope else { return Ok(()) };
         let why = match attributes.get(name) {
             // A misspelt name would otherwise give a feature that is always 0.
             None => format!("`{name:.64}` is not among the item_attributes; declare it there"),
@@ -114,21 +114,21 @@ impl Feature {
             }
             Some(_) => return Ok(()),
         };
-        Err(Error::invalid("of", why))
+        Err(Error::invalid("scope", why))
     }
 }
 
 /// Checks the features of a schema against its item attributes.
-pub(super) fn validate(features: &Features, attributes: &Declared) -> Result<()> {
-    if features.len() > FEATURES_MAX {
+pub(super) fn validate(features: &WindowFeatures, attributes: &AttributeTypes) -> Result<()> {
+    if features.len() > MAX_FEATURES {
         return Err(Error::invalid(
             "features",
-            format!("there are {} features; at most {FEATURES_MAX}", features.len()),
+            format!("there are {} features; at most {MAX_FEATURES}", features.len()),
         ));
     }
     features.iter().try_for_each(|(name, feature)| {
-        event::name("features", name)?;
-        feature.validate(attributes).map_err(|error| error.at(&format!("features.{name}")))
+        event::validate_name("features", name)?;
+        feature.validate(attributes).map_err(|error| error.with_field_prefix(&format!("features.{name}")))
     })
 }
 
@@ -136,16 +136,16 @@ pub(super) fn validate(features: &Features, attributes: &Declared) -> Result<()>
 mod tests {
     use super::*;
     use crate::schema::Schema;
-    use crate::schema::form::{Form, Holding};
+    use crate::schema::spec::{AttributeTypeSpec, SchemaSpec};
 
     /// A schema with so many features of one kind.
-    fn form(count: usize, of: &str, measure: &str, days: u32) -> Form {
-        let feature = FeatureForm { of: of.into(), measure: measure.into(), days };
+    fn form(count: usize, of: &str, measure: &str, days: u32) -> SchemaSpec {
+        let feature = FeatureSpec { scope: of.into(), measure: measure.into(), days };
         let attributes = [("brand", AttributeType::Text), ("launch", AttributeType::Time)];
-        Form {
-            item_attributes: attributes.map(|(name, kind)| (name.into(), Holding(kind))).into(),
+        SchemaSpec {
+            item_attributes: attributes.map(|(name, kind)| (name.into(), AttributeTypeSpec(kind))).into(),
             features: (0..count).map(|n| (format!("f{n}"), feature.clone())).collect(),
-            ..Form::default()
+            ..SchemaSpec::default()
         }
     }
 
@@ -154,9 +154,9 @@ mod tests {
         for (of, measure) in
             [("item", "count"), ("user", "rate"), ("user x category", "recency"), ("user x brand", "rate")]
         {
-            let declared = form(1, of, measure, 7).schema().unwrap();
-            assert_eq!(Form::from(&declared).features, form(1, of, measure, 7).features);
-            let told = Schema { features: Features::new(), ..declared.clone() }.changes(&declared);
+            let declared = form(1, of, measure, 7).into_schema().unwrap();
+            assert_eq!(SchemaSpec::from(&declared).features, form(1, of, measure, 7).features);
+            let told = Schema { features: WindowFeatures::new(), ..declared.clone() }.describe_changes(&declared);
             assert_eq!(told, [format!("feature f0: new, {measure} of {of} in 7 days")]);
         }
     }
@@ -164,15 +164,15 @@ mod tests {
     #[test]
     fn a_mistake_is_refused_by_its_field() {
         for (form, field) in [
-            (form(1, "shop", "count", 7), "features.f0.of"),
-            (form(1, "user x brnad", "count", 7), "features.f0.of"),
-            (form(1, "user x launch", "count", 7), "features.f0.of"),
+            (form(1, "shop", "count", 7), "features.f0.scope"),
+            (form(1, "user x brnad", "count", 7), "features.f0.scope"),
+            (form(1, "user x launch", "count", 7), "features.f0.scope"),
             (form(1, "item", "sum", 7), "features.f0.measure"),
             (form(1, "item", "count", 0), "features.f0.days"),
             (form(1, "item", "count", 3_651), "features.f0.days"),
             (form(9, "item", "count", 7), "features"),
         ] {
-            assert_eq!(form.schema().unwrap_err().field.as_deref(), Some(field));
+            assert_eq!(form.into_schema().unwrap_err().field.as_deref(), Some(field));
         }
     }
 }

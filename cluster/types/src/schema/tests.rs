@@ -1,15 +1,15 @@
 //! The schema's promises: what events say, what is refused, and that people's form of it loses nothing.
 
-use super::form::{Form, TypeForm};
+use super::spec::{EventTypeSpec, SchemaSpec};
 use super::*;
 
-fn plain(meaning: Meaning) -> TypeForm {
-    let form = TypeForm::from(&EventType::new(meaning, Hides::Never));
-    TypeForm { hides: None, ..form }
+fn plain(meaning: FeedbackKind) -> EventTypeSpec {
+    let form = EventTypeSpec::from(&EventType::new(meaning, HidePolicy::Never));
+    EventTypeSpec { hides: None, ..form }
 }
 
 fn scaled(min: f64, max: f64) -> EventType {
-    TypeForm { scale: Some([min, max]), ..plain(Meaning::Positive) }.into()
+    EventTypeSpec { scale: Some([min, max]), ..plain(FeedbackKind::Positive) }.into()
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn the_defaults_say_what_people_mean() {
         ("impression", None, 0.0, 0, false),
         ("nobody's", None, 0.0, 0, false),
     ] {
-        let said = (schema.word(event_type, value), schema.counts_as_popular(event_type, value));
+        let said = (schema.signal(event_type, value), schema.counts_as_popular(event_type, value));
         assert_eq!(said, (word, is_popular), "{event_type} {value:?}");
         for days in [1, 89, 91, 9_999] {
             let hidden = |declared: &EventType| declared.hidden_until(value, now - days * DAY_MS, now).is_some();
@@ -52,7 +52,7 @@ fn thresholds_follow_from_the_scale() {
         let declared = scaled(min, max);
         assert_eq!(declared.validate(), Ok(()), "{declared}");
         for (values, word) in [(likes, 1.0), (dislikes, -1.0), (silent, 0.0)] {
-            values.iter().for_each(|value| assert_eq!(declared.word(Some(*value)), word, "{value} of {declared}"));
+            values.iter().for_each(|value| assert_eq!(declared.signal(Some(*value)), word, "{value} of {declared}"));
         }
     }
 }
@@ -70,39 +70,45 @@ fn a_scale_is_told_from_a_sample() {
         (&[1.0, 1.0], None),
         (&[f32::NAN], None),
     ] {
-        let found = Scale::of_values(values.iter().copied()).map(|scale| (scale.min, scale.max));
+        let found = RatingScale::infer_from_values(values.iter().copied()).map(|scale| (scale.min, scale.max));
         assert_eq!(found, scale, "{values:?}");
     }
 }
 
 #[test]
 fn what_is_wrong_is_named() {
-    let field = |change: &dyn Fn(&mut TypeForm)| {
-        let mut form = TypeForm { scale: Some([1.0, 5.0]), ..plain(Meaning::Positive) };
+    let field = |change: &dyn Fn(&mut EventTypeSpec)| {
+        let mut form = EventTypeSpec { scale: Some([1.0, 5.0]), ..plain(FeedbackKind::Positive) };
         change(&mut form);
         let types = BTreeMap::from([("x".to_owned(), form)]);
-        Form { types, ..Form::default() }.schema().map(drop).map_err(|error| error.field.unwrap())
+        SchemaSpec { types, ..SchemaSpec::default() }.into_schema().map(drop).map_err(|error| error.field.unwrap())
     };
     assert_eq!(field(&|_| ()), Ok(()));
-    let wrong = |change: &dyn Fn(&mut TypeForm)| field(change).unwrap_err();
+    let wrong = |change: &dyn Fn(&mut EventTypeSpec)| field(change).unwrap_err();
     assert_eq!(wrong(&|form| form.weight = Some(0.0)), "types.x.weight");
     assert_eq!(wrong(&|form| form.weight = Some(1e300)), "types.x.weight");
     assert_eq!(wrong(&|form| form.scale = Some([5.0, 1.0])), "types.x.scale");
     assert_eq!(wrong(&|form| form.likes_from = Some(7.0)), "types.x.likes_from");
-    assert_eq!(wrong(&|form| form.hides = Some(form::Hiding(Hides::Days(0)))), "types.x.hides");
+    assert_eq!(wrong(&|form| form.hides = Some(spec::HidePolicySpec(HidePolicy::Days(0)))), "types.x.hides");
     assert_eq!(
         wrong(&|form| (form.likes_from, form.dislikes_below) = (Some(2.0), Some(3.0))),
         "types.x.dislikes_below"
     );
     assert_eq!(
-        wrong(&|form| (form.meaning, form.likes_from) = (Meaning::Negative, Some(2.0))),
+        wrong(&|form| (form.meaning, form.likes_from) = (FeedbackKind::Negative, Some(2.0))),
         "types.x.likes_from",
         "a condition divides likes from dislikes"
     );
-    let types = (0..=TYPES_MAX).map(|n| (n.to_string(), plain(Meaning::Neutral))).collect();
-    assert_eq!(Form { types, ..Form::default() }.schema().unwrap_err().field.as_deref(), Some("types"));
-    let types = BTreeMap::from([(String::new(), plain(Meaning::Neutral))]);
-    assert_eq!(Form { types, ..Form::default() }.schema().unwrap_err().field.as_deref(), Some("types"));
+    let types = (0..=MAX_TYPES).map(|n| (n.to_string(), plain(FeedbackKind::Neutral))).collect();
+    assert_eq!(
+        SchemaSpec { types, ..SchemaSpec::default() }.into_schema().unwrap_err().field.as_deref(),
+        Some("types")
+    );
+    let types = BTreeMap::from([(String::new(), plain(FeedbackKind::Neutral))]);
+    assert_eq!(
+        SchemaSpec { types, ..SchemaSpec::default() }.into_schema().unwrap_err().field.as_deref(),
+        Some("types")
+    );
 }
 
 #[test]
@@ -112,16 +118,17 @@ fn people_s_form_loses_nothing() {
         weight: 0.1,
         likes_from: None,
         counts_as_popular: false,
-        ..EventType::rated(Scale { min: -0.3, max: 0.7 }, Hides::Days(7))
+        ..EventType::for_rating_scale(RatingScale { min: -0.3, max: 0.7 }, HidePolicy::Days(7))
     };
     schema.types.insert("odd".into(), EventType { scale: None, ..odd });
-    schema.types.insert("shown".into(), EventType::new(Meaning::Impression, Hides::Days(1)));
-    assert_eq!(Form::from(&schema).schema(), Ok(schema.clone()));
-    let changed = Schema::default().changes(&schema);
+    schema.types.insert("shown".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Days(1)));
+    assert_eq!(SchemaSpec::from(&schema).into_schema(), Ok(schema.clone()));
+    let changed = Schema::default().describe_changes(&schema);
     assert_eq!(changed.len(), 2, "{changed:?}");
     assert_eq!(changed[1], "shown: new, impression, hides 1 day");
-    for (text, hides) in [("90 days", Hides::Days(90)), ("7", Hides::Days(7)), ("always", Hides::Always)] {
-        assert_eq!(text.parse(), Ok(form::Hiding(hides)));
+    for (text, hides) in [("90 days", HidePolicy::Days(90)), ("7", HidePolicy::Days(7)), ("always", HidePolicy::Always)]
+    {
+        assert_eq!(text.parse(), Ok(spec::HidePolicySpec(hides)));
     }
-    assert!("soon".parse::<form::Hiding>().is_err() && "-1 days".parse::<form::Hiding>().is_err());
+    assert!("soon".parse::<spec::HidePolicySpec>().is_err() && "-1 days".parse::<spec::HidePolicySpec>().is_err());
 }

@@ -1,75 +1,75 @@
 //! The graph filter, a model with vectors and popularity in one ranking, by weights that are learned on what is held out (decision 0020).
-mod drive;
-mod host;
-mod rank;
-mod serve;
+mod driver;
+mod ranker;
+mod serving;
+mod worker;
 
-pub use host::Request;
+pub use worker::BlendRequest;
 
-use crate::graph::{self, Graph, GraphGlobal, rank::ByNeighbours};
-use crate::part::{self, Global};
-use crate::vectors::{VectorFamily, Vectors, rank::ByRows};
-use crate::{gradient::Gradient, ials::Ials};
+use crate::graph::{self, GraphAlgorithm, GraphGlobal, ranker::NeighbourRanker};
+use crate::part::{self, GlobalPart};
+use crate::vectors::{VectorAlgorithm, VectorParameters, ranker::VectorRanker};
+use crate::{gradient::GradientAlgorithm, ials::IalsAlgorithm};
 use async_trait::async_trait;
-use docent_serving::family::{Model, Servable};
-use docent_train::driver::Job;
-use docent_train::family::{Fit, Host, Ranking, Trainable};
-use docent_train::message::{Open, Side};
-use docent_train::worker::{Measure, Session, Stored};
-use docent_train::{Error, Outcome};
-use docent_types::training::Unset::Is;
-use docent_types::training::{Algorithm, Declared, GivenSettings, Table, TrainSettings, choice};
+use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
+use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::driver::JobContext;
+use docent_train::message::{MatrixSide, OpenSessionRequest};
+use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::{JobResult, TrainError};
+use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::{AlgorithmSettings, AlgorithmSpec, RawSettings, SettingsTable, TrainSettings, choice};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 docent_types::settings! {
     /// iALS adds three quarters of what sampled softmax adds, for a twelfth of the training.
-    struct Own {
+    struct BlendOptions {
         /// Family that is blended with graph; the settings of both apply
-        blend_with: String = choice(&["ials", "softmax", "tower"]), Is("ials");
+        blend_with: String = choice(&["ials", "softmax", "tower"]), Fixed("ials");
     }
 }
 
-const PARTNERS: [&dyn VectorFamily; 3] = [&Ials, &Gradient::Softmax, &Gradient::Tower];
+const PARTNERS: [&dyn VectorAlgorithm; 3] = [&IalsAlgorithm, &GradientAlgorithm::Softmax, &GradientAlgorithm::Tower];
 /// Channels: the graph filter, the other model, popularity.
 const CHANNELS: usize = 3;
 /// Of each model so many of a user's best are candidates, if no more are asked for.
-const DEPTH: usize = 100;
+const CANDIDATES_PER_MODEL: usize = 100;
 
 /// The family: better than either of its models on all of six data sets (decision 0039).
-pub struct Blend;
+pub struct BlendAlgorithm;
 
-fn partner(algorithm: &Algorithm) -> docent_types::Result<&'static dyn VectorFamily> {
-    let name = Own::read(algorithm)?.blend_with;
+fn partner(algorithm: &AlgorithmSettings) -> docent_types::Result<&'static dyn VectorAlgorithm> {
+    let name = BlendOptions::read(algorithm)?.blend_with;
     let unknown =
         || docent_types::Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}"));
     PARTNERS.into_iter().find(|partner| partner.name() == name).ok_or_else(unknown)
 }
 
 /// The family that a run trains: they take turns, the graph filter first.
-fn of_run(open: &Open) -> Result<&'static dyn Trainable, Error> {
-    Ok(if open.key.run.is_multiple_of(2) { &Graph } else { partner(&open.algorithm)? })
+fn algorithm_for_run(open: &OpenSessionRequest) -> Result<&'static dyn TrainableAlgorithm, TrainError> {
+    Ok(if open.key.run.is_multiple_of(2) { &GraphAlgorithm } else { partner(&open.algorithm)? })
 }
 
-impl Declared for Blend {
+impl AlgorithmSpec for BlendAlgorithm {
     fn name(&self) -> &'static str {
         "blend"
     }
 
-    fn about(&self) -> &'static str {
+    fn description(&self) -> &'static str {
         "graph, another family and popularity in one ranking"
     }
 
-    fn tables(&self) -> &'static [Table] {
-        &[Own::TABLE]
+    fn tables(&self) -> &'static [SettingsTable] {
+        &[BlendOptions::TABLE]
     }
 
-    fn borrowed(&self, own: &Algorithm) -> docent_types::Result<Vec<Table>> {
-        Ok([Graph.tables(), partner(own)?.blended_tables()].concat())
+    fn inherited_tables(&self, own: &AlgorithmSettings) -> docent_types::Result<Vec<SettingsTable>> {
+        Ok([GraphAlgorithm.tables(), partner(own)?.blended_tables()].concat())
     }
 
     /// A blend needs something held out, and has nothing to go on from.
-    fn suits(&self, given: &GivenSettings) -> bool {
+    fn can_be_default_for(&self, given: &RawSettings) -> bool {
         !given.is_zero("holdout") && !given.0.keys().any(|key| key.starts_with("warm_") && !given.is_zero(key))
     }
 
@@ -79,52 +79,66 @@ impl Declared for Blend {
             return Err(docent_types::Error::invalid("holdout", why));
         }
         let partner = partner(&settings.algorithm)?;
-        settings.algorithm.title = format!("blend of {} and {}", Graph.name(), partner.name());
-        Graph.complete(settings)?;
+        settings.algorithm.title = format!("blend of {} and {}", GraphAlgorithm.name(), partner.name());
+        GraphAlgorithm.complete(settings)?;
         partner.complete(settings)
     }
 }
 
 #[async_trait]
-impl Trainable for Blend {
-    fn fit(&self, open: &Open) -> Result<Box<dyn Fit>, Error> {
-        of_run(open)?.fit(open)
+impl TrainableAlgorithm for BlendAlgorithm {
+    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        algorithm_for_run(open)?.driver_trainer(open)
     }
 
-    fn host(&self, session: Arc<Session>) -> Result<Arc<dyn Host>, Error> {
-        Ok(Arc::new(host::Blending::new(of_run(&session.open)?.host(session.clone())?, session)?))
+    fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        Ok(Arc::new(worker::BlendWorker::new(
+            algorithm_for_run(&session.request)?.worker_trainer(session.clone())?,
+            session,
+        )?))
     }
 
-    fn ranking(&self, stored: Stored, measure: &Measure) -> Result<(Measure, Arc<dyn Ranking>), Error> {
+    fn load_ranker(
+        &self,
+        stored: StoredModelParts,
+        measure: &EvaluationInput,
+    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
         let global = BlendGlobal::decode(&stored.global)?;
         let parts = stored
             .parts
             .into_iter()
-            .map(|bytes| part::Blended::decode(&bytes).map(|part| (part.neighbours, part.rows)));
+            .map(|bytes| part::BlendPart::decode(&bytes).map(|part| (part.neighbours, part.rows)));
         let (neighbours, rows) = parts.collect::<Result<_, _>>()?;
-        let (measure, by_source) = graph::rank::of_parts(neighbours, measure);
-        let rows = ByRows::of_parts(&global.vectors()?.fold, rows, &measure)?;
-        let models: rank::Models = [Arc::new(ByNeighbours(by_source)), Arc::new(rows)];
-        Ok((measure, Arc::new(rank::Blended { blends: [global.blend.clone(), global.blend], models, chosen: None })))
+        let (measure, by_source) = graph::ranker::neighbours_from_parts(neighbours, measure);
+        let rows = VectorRanker::from_parts(&global.vectors()?.encoder, rows, &measure)?;
+        let models: ranker::ChannelRankers = [Arc::new(NeighbourRanker(by_source)), Arc::new(rows)];
+        Ok((
+            measure,
+            Arc::new(ranker::BlendRanker {
+                blends: [global.blend.clone(), global.blend],
+                models,
+                candidate_cache: None,
+            }),
+        ))
     }
 
-    fn sides(&self, open: &Open) -> &'static [Side] {
-        of_run(open).map_or(&[], |family| family.sides(open))
+    fn checkpointed_sides(&self, open: &OpenSessionRequest) -> &'static [MatrixSide] {
+        algorithm_for_run(open).map_or(&[], |family| family.checkpointed_sides(open))
     }
 
-    fn models(&self) -> u8 {
+    fn model_count(&self) -> u8 {
         2
     }
 
-    async fn drive(&self, job: &mut Job<'_>) -> Result<Outcome, Error> {
-        drive::blend(job).await
+    async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
+        driver::run_blend_job(job).await
     }
 }
 
-impl Servable for Blend {
-    fn load(&self, global: &[u8]) -> docent_types::Result<Box<dyn Model>> {
+impl ServableAlgorithm for BlendAlgorithm {
+    fn load(&self, global: &[u8]) -> docent_types::Result<Box<dyn ServingModel>> {
         let global = BlendGlobal::decode(global)?;
-        Ok(Box::new(serve::BlendModel { with: Arc::new(global.vectors()?), blend: Arc::new(global.blend) }))
+        Ok(Box::new(serving::BlendModel { partner: Arc::new(global.vectors()?), blend: Arc::new(global.blend) }))
     }
 }
 
@@ -134,24 +148,26 @@ pub struct BlendGlobal {
     /// Scales, units and weights of the channels.
     pub blend: docent_model::blend::Blend,
     pub graph: Vec<u8>,
-    pub with: Vec<u8>,
+    pub partner: Vec<u8>,
 }
 
 impl BlendGlobal {
-    fn vectors(&self) -> Result<Vectors, part::Error> {
-        let code = part::code_of(&self.with)?;
+    fn vectors(&self) -> Result<VectorParameters, part::PartFormatError> {
+        let code = part::algorithm_code(&self.partner)?;
         let partner = PARTNERS.into_iter().find(|partner| partner.code() == code);
-        partner.ok_or(part::Error::Damaged("a blend with a model that has no vectors"))?.vectors(&self.with)
+        partner
+            .ok_or(part::PartFormatError::Corrupt("a blend with a model that has no vectors"))?
+            .load_parameters(&self.partner)
     }
 }
 
-impl Global for BlendGlobal {
+impl GlobalPart for BlendGlobal {
     const CODE: u8 = 5;
 
-    fn check(&self) -> Result<(), part::Error> {
+    fn validate(&self) -> Result<(), part::PartFormatError> {
         self.blend.validate()?;
         if self.blend.channels.len() != CHANNELS {
-            return Err(part::Error::Damaged("a blend of another number of channels"));
+            return Err(part::PartFormatError::Corrupt("a blend of another number of channels"));
         }
         GraphGlobal::decode(&self.graph)?;
         self.vectors().map(drop)

@@ -1,7 +1,7 @@
 //! The global parts of sampled softmax and of two towers.
 
-use crate::part::{Error, Global};
-use crate::vectors::means::Means;
+use crate::part::{GlobalPart, PartFormatError};
+use crate::vectors::means::MeanVectors;
 use docent_model::{softmax, tower};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SoftmaxGlobal {
     /// As trained, seed included.
-    pub settings: softmax::Settings,
-    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS`).
+    pub settings: softmax::SoftmaxHyperparameters,
+    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
     /// Users, items and positives trained on.
     pub users: u64,
@@ -21,13 +21,13 @@ pub struct SoftmaxGlobal {
     pub positives: u64,
     /// The mean loss of a positive in the last epoch.
     pub loss: f64,
-    pub means: Means,
+    pub means: MeanVectors,
 }
 
-impl Global for SoftmaxGlobal {
+impl GlobalPart for SoftmaxGlobal {
     const CODE: u8 = 3;
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), PartFormatError> {
         self.settings.validate()?;
         self.means.check(width(self.settings.dim, &self.means.all))
     }
@@ -37,8 +37,8 @@ impl Global for SoftmaxGlobal {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TowerGlobal {
     /// As trained, seed included.
-    pub settings: tower::Settings,
-    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS`).
+    pub settings: tower::TowerHyperparameters,
+    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
     /// Users, items and positives trained on.
     pub users: u64,
@@ -48,10 +48,10 @@ pub struct TowerGlobal {
     pub positives: u64,
     /// The mean loss of a positive in the last epoch.
     pub loss: f64,
-    pub means: Means,
+    pub means: MeanVectors,
     /// Features with a row, sorted.
     pub features: Vec<Arc<str>>,
-    /// `docent_model::tower::Dense::to_vec` for so many features.
+    /// `docent_model::tower::DenseWeights::to_vec` for so many features.
     pub dense: Vec<f32>,
 }
 
@@ -59,21 +59,21 @@ impl TowerGlobal {
     /// The dense weights.
     ///
     /// # Errors
-    /// [`Error::Damaged`] for another number of weights, or some that are not finite.
-    pub fn dense(&self) -> Result<tower::Dense, Error> {
-        tower::Dense::from_vec(&self.settings, self.features.len(), &self.dense)
-            .map_err(|_| Error::Damaged("its weights are not those of its settings"))
+    /// [`PartFormatError::Corrupt`] for another number of weights, or some that are not finite.
+    pub fn dense(&self) -> Result<tower::DenseWeights, PartFormatError> {
+        tower::DenseWeights::from_vec(&self.settings, self.features.len(), &self.dense)
+            .map_err(|_| PartFormatError::Corrupt("its weights are not those of its settings"))
     }
 }
 
-impl Global for TowerGlobal {
+impl GlobalPart for TowerGlobal {
     const CODE: u8 = 4;
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), PartFormatError> {
         self.settings.validate()?;
         self.means.check(width(self.settings.base.dim, &self.means.all))?;
         if self.features.windows(2).any(|pair| pair[0] >= pair[1]) {
-            return Err(Error::Damaged("features are not in order"));
+            return Err(PartFormatError::Corrupt("features are not in order"));
         }
         self.dense().map(|_| ())
     }

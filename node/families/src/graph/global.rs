@@ -1,6 +1,6 @@
 //! The global part of a graph filter.
 
-use crate::part::{Error, Global, whole};
+use crate::part::{GlobalPart, PartFormatError, decode_exact};
 use docent_model::graph::{self, ItemNorm};
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GraphGlobal {
     /// The settings used for training.
-    pub settings: graph::Settings,
+    pub settings: graph::GraphFilterSettings,
     /// Users, items and positives trained on.
     pub users: u64,
     /// Items of the model.
@@ -19,7 +19,7 @@ pub struct GraphGlobal {
 
 /// [`GraphGlobal`] as it is stored: with masses, their two exponents stand behind it, and with inverse frequencies or another norm those too.
 #[derive(Serialize, Deserialize)]
-struct StoredGraph {
+struct GraphGlobalRecord {
     exponents: [f32; 3],
     power: f32,
     neighbours: u32,
@@ -28,20 +28,21 @@ struct StoredGraph {
     positives: u64,
 }
 
-impl Global for GraphGlobal {
+impl GlobalPart for GraphGlobal {
     const CODE: u8 = 2;
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), PartFormatError> {
         Ok(self.settings.validate()?)
     }
 
-    fn write(&self) -> Result<Vec<u8>, postcard::Error> {
-        let graph::Settings { power, neighbours, source_mass_exponent: e, target_mass_exponent: f, .. } = self.settings;
+    fn encode_body(&self) -> Result<Vec<u8>, postcard::Error> {
+        let graph::GraphFilterSettings { power, neighbours, source_mass_exponent: e, target_mass_exponent: f, .. } =
+            self.settings;
         let later = (self.settings.idf_power, self.settings.item_norm);
         let is_later = later != (0.0, ItemNorm::Positives);
         let exponents = [self.settings.user_exponent, self.settings.source_exponent, self.settings.target_exponent];
         let (users, items, positives) = (self.users, self.items, self.positives);
-        let stored = StoredGraph { exponents, power, neighbours, users, items, positives };
+        let stored = GraphGlobalRecord { exponents, power, neighbours, users, items, positives };
         let mut bytes = postcard::to_stdvec(&stored)?;
         if is_later || e > 0.0 || f > 0.0 {
             bytes = postcard::to_extend(&[e, f], bytes)?;
@@ -52,16 +53,16 @@ impl Global for GraphGlobal {
         Ok(bytes)
     }
 
-    fn read(body: &[u8]) -> Result<Self, Error> {
-        let damaged = |_| Error::Damaged("it is not a graph filter");
-        let (stored, rest): (StoredGraph, _) = postcard::take_from_bytes(body).map_err(damaged)?;
+    fn decode_body(body: &[u8]) -> Result<Self, PartFormatError> {
+        let damaged = |_| PartFormatError::Corrupt("it is not a graph filter");
+        let (stored, rest): (GraphGlobalRecord, _) = postcard::take_from_bytes(body).map_err(damaged)?;
         let none = ([0.0; 2], &[][..]);
         let (masses, rest) = if rest.is_empty() { none } else { postcard::take_from_bytes(rest).map_err(damaged)? };
         let [source_mass_exponent, target_mass_exponent] = masses;
-        let (idf_power, item_norm) = if rest.is_empty() { (0.0, ItemNorm::Positives) } else { whole(rest)? };
-        let StoredGraph { exponents, power, neighbours, users, items, positives } = stored;
+        let (idf_power, item_norm) = if rest.is_empty() { (0.0, ItemNorm::Positives) } else { decode_exact(rest)? };
+        let GraphGlobalRecord { exponents, power, neighbours, users, items, positives } = stored;
         let [user_exponent, source_exponent, target_exponent] = exponents;
-        let settings = graph::Settings {
+        let settings = graph::GraphFilterSettings {
             user_exponent,
             source_exponent,
             target_exponent,

@@ -1,35 +1,35 @@
 //! Pure: lists of numbered items with a value each, as bytes and back: what is liked together, and the weights of neighbours.
-use docent_train::Error;
+use docent_train::TrainError;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Rows with their entries, both ascending.
-pub(crate) type Lists<T> = Vec<(u32, Vec<(u32, T)>)>;
+pub(crate) type SparseLists<T> = Vec<(u32, Vec<(u32, T)>)>;
 
 /// Bytes of lists. Numbers are sent as differences to the one before, so most take a byte.
-pub(crate) fn encode<T: Serialize + Copy>(lists: &Lists<T>) -> Result<Vec<u8>, Error> {
+pub(crate) fn encode<T: Serialize + Copy>(lists: &SparseLists<T>) -> Result<Vec<u8>, TrainError> {
     let mut last = 0;
     let rows = lists.iter().map(|(row, entries)| {
         let mut before = 0;
         let entries = entries.iter().map(|(at, value)| (at - std::mem::replace(&mut before, *at), *value));
         (row - std::mem::replace(&mut last, *row), entries.collect::<Vec<_>>())
     });
-    postcard::to_stdvec(&rows.collect::<Vec<_>>()).map_err(|error| Error::Internal(error.to_string()))
+    postcard::to_stdvec(&rows.collect::<Vec<_>>()).map_err(|error| TrainError::Internal(error.to_string()))
 }
 
 /// The lists that `node` sent: rows and entries strictly ascending and below `items`, as they are asked for.
-pub(crate) fn decode<T: DeserializeOwned>(node: u64, bytes: &[u8], items: usize) -> Result<Lists<T>, Error> {
-    let malformed = || Error::Malformed { node, reason: "lists of items".to_owned() };
-    let mut lists: Lists<T> = match postcard::take_from_bytes(bytes) {
+pub(crate) fn decode<T: DeserializeOwned>(node: u64, bytes: &[u8], items: usize) -> Result<SparseLists<T>, TrainError> {
+    let malformed = || TrainError::Malformed { node, reason: "lists of items".to_owned() };
+    let mut lists: SparseLists<T> = match postcard::take_from_bytes(bytes) {
         Ok((lists, [])) => lists,
         _ => return Err(malformed()),
     };
     let mut last = None;
     for (row, entries) in &mut lists {
-        *row = next(last, *row, items).ok_or_else(malformed)?;
+        *row = apply_delta(last, *row, items).ok_or_else(malformed)?;
         last = Some(*row);
         let mut before = None;
         for (at, _) in entries {
-            *at = next(before, *at, items).ok_or_else(malformed)?;
+            *at = apply_delta(before, *at, items).ok_or_else(malformed)?;
             before = Some(*at);
         }
     }
@@ -37,7 +37,7 @@ pub(crate) fn decode<T: DeserializeOwned>(node: u64, bytes: &[u8], items: usize)
 }
 
 /// The number that is `step` beyond the last one, if it is above it and below `items`.
-fn next(last: Option<u32>, step: u32, items: usize) -> Option<u32> {
+fn apply_delta(last: Option<u32>, step: u32, items: usize) -> Option<u32> {
     let number = match last {
         Some(last) if step > 0 => last.checked_add(step)?,
         Some(_) => return None,
@@ -56,7 +56,7 @@ mod tests {
         fn lists_come_back(
             lists in prop::collection::btree_map(0u32..500, prop::collection::btree_map(0u32..500, any::<u64>(), 0..9), 0..9)
         ) {
-            let lists: Lists<u64> = lists.into_iter().map(|(row, entries)| (row, entries.into_iter().collect())).collect();
+            let lists: SparseLists<u64> = lists.into_iter().map(|(row, entries)| (row, entries.into_iter().collect())).collect();
             let bytes = encode(&lists).unwrap();
             prop_assert_eq!(&decode::<u64>(1, &bytes, 500).unwrap(), &lists);
             let highest = lists.iter().flat_map(|(row, entries)| entries.iter().map(|(at, _)| *at).chain([*row])).max();

@@ -1,28 +1,28 @@
 //! The ranker's features, and scores from them. docs/recommending.md says what each one means.
 
 use docent_model::arithmetic::{dot, ln};
-use docent_model::ranker::{Example, Features, Linear, Ranker, WIDTH};
-use docent_types::schema::feature::FEATURES_MAX;
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, Ranker, RankingExample};
+use docent_types::schema::feature::MAX_FEATURES;
 use serde::{Deserialize, Serialize};
 
 /// Features that every version has. Those that the schema declares follow them.
-pub(super) const BUILT_IN: usize = WIDTH - FEATURES_MAX;
+pub(super) const BUILT_IN_FEATURE_COUNT: usize = FEATURE_COUNT - MAX_FEATURES;
 
-const fn widened(built_in: [f32; BUILT_IN]) -> Features {
-    let mut all = [0.0; WIDTH];
-    all.split_at_mut(BUILT_IN).0.copy_from_slice(&built_in);
+const fn widened(built_in: [f32; BUILT_IN_FEATURE_COUNT]) -> FeatureVector {
+    let mut all = [0.0; FEATURE_COUNT];
+    all.split_at_mut(BUILT_IN_FEATURE_COUNT).0.copy_from_slice(&built_in);
     all
 }
 
 /// Declares each feature's place, its name, and its fixed weights.
 macro_rules! features {
     ($($place:ident $name:literal $base:literal $early:literal)*) => {
-        /// A place in [`Features`].
+        /// A place in [`FeatureVector`].
         #[derive(Clone, Copy)]
         pub(super) enum Feature { $($place),* }
-        pub(super) const NAMES: [&str; BUILT_IN] = [$($name),*];
+        pub(super) const NAMES: [&str; BUILT_IN_FEATURE_COUNT] = [$($name),*];
         /// The weights where nothing better is proven: the plain blend, and a little of everything else.
-        pub(super) const FIXED: Linear = Linear { base: widened([$($base),*]), early: widened([$($early),*]) };
+        pub(super) const FIXED: LinearRanker = LinearRanker { base: widened([$($base),*]), early: widened([$($early),*]) };
     };
 }
 
@@ -59,14 +59,14 @@ pub(super) fn nats(score: f32, unit: f32) -> f32 {
 }
 
 /// The values of some features; the others are 0.
-pub(super) fn of<const N: usize>(values: [(Feature, f32); N]) -> Features {
-    let mut features = [0.0; WIDTH];
+pub(super) fn feature_vector<const N: usize>(values: [(Feature, f32); N]) -> FeatureVector {
+    let mut features = [0.0; FEATURE_COUNT];
     values.into_iter().for_each(|(feature, value)| features[feature as usize] = value);
     features
 }
 
 /// The rankings that a learned one has to beat: the fixed weights, the plain blend, and each channel nearly alone.
-pub(super) fn rivals() -> impl Iterator<Item = Linear> {
+pub(super) fn baseline_rankers() -> impl Iterator<Item = LinearRanker> {
     let mostly = |channel: Feature| {
         let mut base = FIXED.base;
         // The others still order what this channel does not reach.
@@ -75,14 +75,14 @@ pub(super) fn rivals() -> impl Iterator<Item = Linear> {
         base
     };
     let bases = [Feature::Graph, Feature::FactorsLog, Feature::NextLast].map(mostly).into_iter().chain([FIXED.base]);
-    bases.map(|base| Linear { base, ..Linear::default() }).chain([FIXED])
+    bases.map(|base| LinearRanker { base, ..LinearRanker::default() }).chain([FIXED])
 }
 
 /// Histories of up to 3, 4 to 15, 16 to 63 and more items.
-const CLASSES: usize = 4;
+const HISTORY_BUCKETS: usize = 4;
 
-fn class(history: u32) -> usize {
-    history.checked_ilog(4).map_or(0, |log| log as usize).min(CLASSES - 1)
+fn history_bucket(history: u32) -> usize {
+    history.checked_ilog(4).map_or(0, |log| log as usize).min(HISTORY_BUCKETS - 1)
 }
 
 /// Scores of all items.
@@ -91,78 +91,87 @@ fn class(history: u32) -> usize {
 /// content plus 0.3 times the cosine of their projected row. A line takes that to the score that trained candidates of
 /// the same affinity have.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Scoring {
+pub struct HybridScorer {
     pub(super) ranker: Ranker,
     /// Offset and slope by the class of the history.
-    lines: [[f32; 2]; CLASSES],
+    cold_start_lines: [[f32; 2]; HISTORY_BUCKETS],
 }
 
-impl Default for Scoring {
-    fn default() -> Scoring {
-        Scoring { ranker: FIXED.into(), lines: [[0.0, 6.0]; CLASSES] }
+impl Default for HybridScorer {
+    fn default() -> HybridScorer {
+        HybridScorer { ranker: FIXED.into(), cold_start_lines: [[0.0, 6.0]; HISTORY_BUCKETS] }
     }
 }
 
-fn affinity(slope: f32) -> Features {
-    of([(Feature::Content, slope), (Feature::FactorsCosine, 0.3 * slope)])
+fn affinity(slope: f32) -> FeatureVector {
+    feature_vector([(Feature::Content, slope), (Feature::FactorsCosine, 0.3 * slope)])
 }
 
-impl Scoring {
+impl HybridScorer {
     /// The fixed weights without popularity.
-    pub(super) fn similarity() -> Scoring {
-        Scoring { ranker: Linear { base: FIXED.base, ..Linear::default() }.into(), ..Scoring::default() }
+    pub(super) fn similarity() -> HybridScorer {
+        HybridScorer {
+            ranker: LinearRanker { base: FIXED.base, ..LinearRanker::default() }.into(),
+            ..HybridScorer::default()
+        }
     }
 
     /// Fits the lines to the ranker's scores of the examples.
-    pub(super) fn new(ranker: Ranker, examples: &[&Example]) -> Scoring {
-        let mut sums = [[0.0f64; 5]; CLASSES];
-        for Example { history, candidates, .. } in examples {
-            let (near, sums) = (nearness(&ranker, *history), &mut sums[class(*history)]);
+    pub(super) fn new(ranker: Ranker, examples: &[&RankingExample]) -> HybridScorer {
+        let mut sums = [[0.0f64; 5]; HISTORY_BUCKETS];
+        for RankingExample { history_len: history, candidates, .. } in examples {
+            let (near, sums) = (proximity_weights(&ranker, *history), &mut sums[history_bucket(*history)]);
             for (features, score) in candidates.iter().zip(ranker.scores(*history, candidates)) {
                 let (x, y) = (f64::from(dot(&affinity(1.0), features)), f64::from(score - dot(&near, features)));
                 sums.iter_mut().zip([1.0, x, y, x * x, x * y]).for_each(|(sum, term)| *sum += term);
             }
         }
         let line = |own: usize| {
-            let Some(nearest) = (0..CLASSES).filter(|at| sums[*at][0] > 0.0).min_by_key(|at| at.abs_diff(own)) else {
-                return Scoring::default().lines[own];
+            let Some(nearest) = (0..HISTORY_BUCKETS).filter(|at| sums[*at][0] > 0.0).min_by_key(|at| at.abs_diff(own))
+            else {
+                return HybridScorer::default().cold_start_lines[own];
             };
             let [_, x, y, xx, xy] = sums[nearest].map(|sum| sum / sums[nearest][0]);
             // Even where content predicts little, more of it must not rank lower.
             let slope = ((xy - x * y) / (xx - x * x).max(1e-6)).clamp(1.0, 30.0);
             [(y - slope * x) as f32, slope as f32]
         };
-        Scoring { lines: std::array::from_fn(line), ranker }
+        HybridScorer { cold_start_lines: std::array::from_fn(line), ranker }
     }
 
-    pub(super) fn scores(&self, history: u32, candidates: &[Features]) -> Vec<f32> {
+    pub(super) fn scores(&self, history: u32, candidates: &[FeatureVector]) -> Vec<f32> {
         let scored = self.ranker.scores(history, candidates).into_iter().zip(candidates);
         scored
-            .map(|(score, features)| self.of_new(history, features).map_or(score, |parts| parts.iter().sum()))
+            .map(|(score, features)| {
+                self.cold_start_contributions(history, features).map_or(score, |parts| parts.iter().sum())
+            })
             .collect()
     }
 
     /// Each feature's part of a score.
-    pub(super) fn contributions(&self, history: u32, features: &Features) -> Features {
-        self.of_new(history, features).unwrap_or_else(|| self.ranker.contributions(history, features))
+    pub(super) fn contributions(&self, history: u32, features: &FeatureVector) -> FeatureVector {
+        self.cold_start_contributions(history, features).unwrap_or_else(|| self.ranker.contributions(history, features))
     }
 
-    fn of_new(&self, history: u32, features: &Features) -> Option<Features> {
+    fn cold_start_contributions(&self, history: u32, features: &FeatureVector) -> Option<FeatureVector> {
         (features[Feature::Popularity as usize] == 0.0).then(|| {
-            let [offset, slope] = self.lines[class(history)];
-            let (offset, alike, near) =
-                (of([(Feature::Popularity, offset)]), affinity(slope), nearness(&self.ranker, history));
+            let [offset, slope] = self.cold_start_lines[history_bucket(history)];
+            let (offset, alike, near) = (
+                feature_vector([(Feature::Popularity, offset)]),
+                affinity(slope),
+                proximity_weights(&self.ranker, history),
+            );
             std::array::from_fn(|at| offset[at] + (alike[at] + near[at]) * features[at])
         })
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.ranker.is_valid() && self.lines.as_flattened().iter().all(|value| value.is_finite())
+        self.ranker.is_valid() && self.cold_start_lines.as_flattened().iter().all(|value| value.is_finite())
     }
 }
 
 /// The ranker's weights of distances, which hold for new items as for others.
-fn nearness(ranker: &Ranker, history: u32) -> Features {
-    let weights = ranker.linear.at(history);
-    of([Feature::NearPlace, Feature::NearHistory].map(|feature| (feature, weights[feature as usize])))
+fn proximity_weights(ranker: &Ranker, history: u32) -> FeatureVector {
+    let weights = ranker.linear.weights_for_history(history);
+    feature_vector([Feature::NearPlace, Feature::NearHistory].map(|feature| (feature, weights[feature as usize])))
 }

@@ -1,21 +1,25 @@
 //! A shard's items under a hybrid: each channel proposes candidates, and every candidate gets all features.
 
-use super::catalogue::{Catalogue, Entry, squared_km_from};
-use super::features::{self, BUILT_IN, FACTORS_UNIT, Feature, GRAPH_UNIT, NAMES, NEXT_UNITS, nats};
-use super::query::{Asked, Content, LAST, LATELY};
-use super::version::Version;
-use crate::graph::serve::{History, joined};
-use crate::part::{Activity, Description, Pieces};
-use crate::vectors::rows::Rows;
-use docent_index::{EngineChoice, Exclude, Excluded, NeighbourIndex, Scored, ScoredItem, Settings};
+use super::content_index::{ContentEntry, ContentIndex, squared_km_from};
+use super::features::{self, BUILT_IN_FEATURE_COUNT, FACTORS_UNIT, Feature, GRAPH_UNIT, NAMES, NEXT_UNITS, nats};
+use super::model::HybridParameters;
+use super::query::{ContentPayload, HybridQuery, LAST, RECENT};
+use crate::graph::serving::{GraphQuery, build_retriever};
+use crate::part::{HybridPart, ItemActivity, ItemContent};
+use crate::vectors::retriever::VectorRetriever;
+use docent_index::{
+    ExclusionSet, Exclusions, IndexSettings, NeighbourIndex, NeighbourScores, ScoredItem, SearchEngineKind,
+};
 use docent_model::arithmetic::{dot, inverse_norm, ln};
-use docent_model::priors::Prior;
-use docent_model::ranker::Features;
-use docent_proto::internal::query::Query;
-use docent_serving::family::{Kept, Retriever, Said, Search, ShardItems, excluded, ids_of};
-use docent_shard::Opinion;
+use docent_model::priors::ContextPrior;
+use docent_model::ranker::FeatureVector;
+use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::{
+    ItemPayloadKind, RetrievalRequest, Retriever, ShardItems, UserFeedback, excluded_item_ids, to_index_exclusions,
+};
+use docent_shard::Interaction;
 use docent_train::{SLOTS, wire};
-use docent_types::context::Cue;
+use docent_types::context::ContextFeature;
 use docent_types::item::{Item, ItemState};
 use docent_types::{ItemId, Result, SlotRange, query};
 use parking_lot::RwLock;
@@ -25,37 +29,42 @@ use std::sync::Arc;
 
 /// Candidates of a channel over all shards; graph and factors give twice as many. A shard gives its share, so that the
 /// ranker meets the same kind of candidates as in training, where all items are in one index.
-const DEPTH: usize = 32;
+const CANDIDATES_PER_CHANNEL: usize = 32;
 /// Popular items that are looked at; a narrow filter leaves the rest to other channels and to back-fill.
-const POPULAR_MAX: usize = 1_024;
+const MAX_POPULAR_ITEMS: usize = 1_024;
 
 #[derive(Debug)]
 pub(super) struct HybridIndex {
-    pub(super) version: Arc<Version>,
+    pub(super) version: Arc<HybridParameters>,
     graph: NeighbourIndex,
     transitions: NeighbourIndex,
-    rows: Rows,
-    catalogue: RwLock<Catalogue>,
+    rows: VectorRetriever,
+    content_index: RwLock<ContentIndex>,
     /// The place of each trained item in the order of the parts, by number.
     pub(super) trained: Vec<u32>,
     /// Numbers of the most liked items, best first: under each cue, and under `None` of all.
-    popular: BTreeMap<Option<Cue>, Vec<u32>>,
+    popular: BTreeMap<Option<ContextFeature>, Vec<u32>>,
     depth: usize,
 }
 
 /// The candidates of a query, ascending by number.
-pub(super) struct Candidates {
+pub(super) struct HybridCandidates {
     pub(super) numbers: Vec<u32>,
-    pub(super) features: Vec<Features>,
+    pub(super) features: Vec<FeatureVector>,
 }
 
 impl HybridIndex {
     /// An index whose items have no content yet.
-    pub(super) fn build(version: Arc<Version>, mut parts: Vec<Pieces>, items: &ShardItems<'_>) -> Result<HybridIndex> {
-        let activity: Vec<Activity> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.activity)).collect();
+    pub(super) fn build(
+        version: Arc<HybridParameters>,
+        mut parts: Vec<HybridPart>,
+        items: &ShardItems<'_>,
+    ) -> Result<HybridIndex> {
+        let activity: Vec<ItemActivity> =
+            parts.iter_mut().flat_map(|part| std::mem::take(&mut part.activity)).collect();
         let (graph, transitions, rows): (Vec<_>, Vec<_>, Vec<_>) =
             parts.into_iter().map(|part| (part.graph, part.transitions, part.rows)).collect();
-        let (slots, mut catalogue) = (items.slots.first..items.slots.end, Catalogue::default());
+        let (slots, mut catalogue) = (items.slots.first..items.slots.end, ContentIndex::default());
         let own = rows.iter().flat_map(|part| &part.items).zip(activity).filter(|(row, _)| slots.contains(&row.slot));
         let mut trained: Vec<_> = own.zip(0..).collect();
         // By id, so that numbers are also positions in the two indexes of neighbours.
@@ -64,23 +73,26 @@ impl HybridIndex {
             catalogue.push(row.id.clone(), row.positives, std::mem::take(activity));
         }
         // A standard deviation more, because the best are not spread evenly.
-        let share = (DEPTH * slots.len()).div_ceil(usize::from(SLOTS));
+        let share = (CANDIDATES_PER_CHANNEL * slots.len()).div_ceil(usize::from(SLOTS));
         Ok(HybridIndex {
-            graph: joined::<History>(&graph, items.slots)?.index,
-            transitions: joined::<History>(&transitions, items.slots)?.index,
-            rows: Rows::with_first(&version.vectors, version.clone(), &rows, items)?,
+            graph: build_retriever::<GraphQuery>(&graph, items.slots)?.index,
+            transitions: build_retriever::<GraphQuery>(&transitions, items.slots)?.index,
+            rows: VectorRetriever::with_cold_start(&version.vectors, version.clone(), &rows, items)?,
             trained: trained.iter().map(|(_, place)| *place).collect(),
-            popular: popular(&version.lexicon.priors, &catalogue.entries),
-            catalogue: RwLock::new(catalogue),
-            depth: (share + share.isqrt()).min(DEPTH),
+            popular: popular_items_by_context(&version.vocabulary.priors, &catalogue.entries),
+            content_index: RwLock::new(catalogue),
+            depth: (share + share.isqrt()).min(CANDIDATES_PER_CHANNEL),
             version,
         })
     }
 
     /// One index of all trained items as they were at the cut.
-    pub(super) fn at_cut(version: Arc<Version>, mut parts: Vec<Pieces>) -> Result<HybridIndex> {
-        let descriptions: Vec<Description> =
-            parts.iter_mut().flat_map(|part| std::mem::take(&mut part.descriptions)).collect();
+    pub(super) fn from_training_snapshot(
+        version: Arc<HybridParameters>,
+        mut parts: Vec<HybridPart>,
+    ) -> Result<HybridIndex> {
+        let descriptions: Vec<ItemContent> =
+            parts.iter_mut().flat_map(|part| std::mem::take(&mut part.contents)).collect();
         let ids = parts.iter().flat_map(|part| &part.rows.items).map(|row| ItemId::new(&row.id));
         let ids: Vec<ItemId> = ids.collect::<Result<_>>()?;
         let items = &|visit: &mut dyn FnMut(&ItemState)| {
@@ -88,46 +100,55 @@ impl HybridIndex {
                 .for_each(|id| visit(&ItemState { item: Item::stub(id.clone()), is_taken_down: false, events: 0 }));
             Ok(())
         };
-        let (slots, settings) = (SlotRange { first: 0, end: SLOTS }, &Settings::default());
-        let index =
-            HybridIndex::build(version, parts, &ShardItems { slots, engine: EngineChoice::Exact, settings, items })?;
+        let (slots, settings) = (SlotRange { first: 0, end: SLOTS }, &IndexSettings::default());
+        let index = HybridIndex::build(
+            version,
+            parts,
+            &ShardItems { slots, engine: SearchEngineKind::Exact, settings, for_each_item: items },
+        )?;
         for (id, description) in ids.iter().zip(descriptions) {
-            index.set(id.as_str(), description, 0);
+            index.set_content(id.as_str(), description, 0);
         }
         Ok(index)
     }
 
-    fn set(&self, id: &str, description: Description, digest: u64) {
-        let terms = self.version.lexicon.vector(&description);
-        self.catalogue.write().set(id, terms, description, digest);
+    fn set_content(&self, id: &str, description: ItemContent, digest: u64) {
+        let terms = self.version.vocabulary.tf_idf_vector(&description);
+        self.content_index.write().set_content(id, terms, description, digest);
     }
 
     pub(super) fn number(&self, id: &str) -> Option<u32> {
-        self.catalogue.read().number(id)
+        self.content_index.read().number(id)
     }
 
     /// The query for a history whose items are all here.
-    pub(super) fn ask(&self, said: &Said) -> Result<Asked> {
-        let rows = said.liked.iter().filter_map(|one| Some((one.item_id.clone(), self.content(one.item_id.as_str())?)));
-        Asked::new(&self.version, said, &rows.collect())
+    pub(super) fn build_query(&self, said: &UserFeedback) -> Result<HybridQuery> {
+        let rows =
+            said.liked.iter().filter_map(|one| Some((one.item_id.clone(), self.packed_content(one.item_id.as_str())?)));
+        HybridQuery::new(&self.version, said, &rows.collect())
     }
 
-    fn content(&self, id: &str) -> Option<Vec<f32>> {
-        let catalogue = self.catalogue.read();
+    fn packed_content(&self, id: &str) -> Option<Vec<f32>> {
+        let catalogue = self.content_index.read();
         let at = catalogue.number(id)? as usize;
-        Some(Content::pack(self.rows.row(id)?, catalogue.places[at], &catalogue.entries[at]))
+        Some(ContentPayload::pack(self.rows.row(id)?, catalogue.locations[at], &catalogue.entries[at]))
     }
 
     /// Candidates of a channel in this shard; the same for all lists of up to 64 items.
     fn depth_for(&self, n: usize) -> usize {
-        self.depth.max(n * self.depth / (2 * DEPTH))
+        self.depth.max(n * self.depth / (2 * CANDIDATES_PER_CHANNEL))
     }
 
     /// Candidates for a list of `n`.
-    pub(super) fn candidates(&self, asked: &Asked, exclude: Exclude<'_>, n: usize) -> Result<Candidates> {
-        let catalogue = self.catalogue.read();
-        let channels = Channels::new(self, &catalogue, asked);
-        let mut numbers = channels.propose(exclude, n);
+    pub(super) fn candidates(
+        &self,
+        asked: &HybridQuery,
+        exclude: Exclusions<'_>,
+        n: usize,
+    ) -> Result<HybridCandidates> {
+        let catalogue = self.content_index.read();
+        let channels = ChannelScores::new(self, &catalogue, asked);
+        let mut numbers = channels.retrieve_candidates(exclude, n);
         // Only the factors reach every item, so they make up for what the other channels lack.
         for k in [2 * self.depth_for(n), n] {
             let near = self.rows.nearest(&[&asked.vector], &[exclude], k).swap_remove(0)?;
@@ -138,29 +159,33 @@ impl HybridIndex {
                 break;
             }
         }
-        Ok(Candidates { features: channels.features(&numbers), numbers })
+        Ok(HybridCandidates { features: channels.features(&numbers), numbers })
     }
 
     /// The features of the items with these numbers.
-    pub(super) fn features_of(&self, asked: &Asked, numbers: &[u32]) -> Vec<Features> {
-        Channels::new(self, &self.catalogue.read(), asked).features(numbers)
+    pub(super) fn compute_features(&self, asked: &HybridQuery, numbers: &[u32]) -> Vec<FeatureVector> {
+        ChannelScores::new(self, &self.content_index.read(), asked).features(numbers)
     }
 
-    fn best(&self, query: &Query, exclude: Exclude<'_>, n: usize) -> Result<Vec<ScoredItem>> {
-        let asked: Asked = query.read()?;
-        let Candidates { numbers, features } = self.candidates(&asked, exclude, n)?;
-        let (scores, catalogue) = (self.version.scoring(&asked).scores(asked.len, &features), self.catalogue.read());
+    fn top_items(&self, query: &EncodedQuery, exclude: Exclusions<'_>, n: usize) -> Result<Vec<ScoredItem>> {
+        let asked: HybridQuery = query.decode()?;
+        let HybridCandidates { numbers, features } = self.candidates(&asked, exclude, n)?;
+        let (scores, catalogue) =
+            (self.version.scoring(&asked).scores(asked.history_len, &features), self.content_index.read());
         let mut scored: Vec<_> = numbers.iter().map(|at| &catalogue.entries[*at as usize].id).zip(scores).collect();
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
         Ok(scored.into_iter().take(n).map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
     }
 }
 
-fn popular(priors: &BTreeMap<Cue, Prior>, entries: &[Entry]) -> BTreeMap<Option<Cue>, Vec<u32>> {
-    let best = |scored| docent_model::blend::merge(scored, POPULAR_MAX).into_iter().map(|(at, _)| at).collect();
+fn popular_items_by_context(
+    priors: &BTreeMap<ContextFeature, ContextPrior>,
+    entries: &[ContentEntry],
+) -> BTreeMap<Option<ContextFeature>, Vec<u32>> {
+    let best = |scored| docent_model::blend::top_n(scored, MAX_POPULAR_ITEMS).into_iter().map(|(at, _)| at).collect();
     let by_print: BTreeMap<u64, (u32, u32)> =
-        (0..).zip(entries).map(|(at, one)| (one.print, (at, one.positives))).collect();
-    let under = |prior: &Prior| {
+        (0..).zip(entries).map(|(at, one)| (one.fingerprint, (at, one.positives))).collect();
+    let under = |prior: &ContextPrior| {
         let here = prior.likes.iter().filter_map(|(print, _)| by_print.get_key_value(print));
         best(here.map(|(print, (at, positives))| (*at, *positives as f32 * prior.lift(*print, *positives))).collect())
     };
@@ -169,51 +194,55 @@ fn popular(priors: &BTreeMap<Cue, Prior>, entries: &[Entry]) -> BTreeMap<Option<
 }
 
 /// One query's scores of all items, channel by channel.
-struct Channels<'a> {
+struct ChannelScores<'a> {
     index: &'a HybridIndex,
-    catalogue: &'a Catalogue,
-    asked: &'a Asked,
-    graph: Scored<'a>,
-    next: [Scored<'a>; 2],
+    content_index: &'a ContentIndex,
+    query: &'a HybridQuery,
+    graph: NeighbourScores<'a>,
+    next: [NeighbourScores<'a>; 2],
     content: [Vec<f32>; 2],
 }
 
-impl<'a> Channels<'a> {
-    fn new(index: &'a HybridIndex, catalogue: &'a Catalogue, asked: &'a Asked) -> Channels<'a> {
-        Channels {
+impl<'a> ChannelScores<'a> {
+    fn new(index: &'a HybridIndex, catalogue: &'a ContentIndex, asked: &'a HybridQuery) -> ChannelScores<'a> {
+        ChannelScores {
             index,
-            catalogue,
-            asked,
-            graph: index.graph.scored(asked.history.sources()),
-            next: asked.recent.each_ref().map(|recent| index.transitions.weighted(recent)),
+            content_index: catalogue,
+            query: asked,
+            graph: index.graph.score_history(asked.history.sources()),
+            next: asked.recent.each_ref().map(|recent| index.transitions.score_weighted_sources(recent)),
             content: asked.profiles.each_ref().map(|profile| catalogue.similarities(profile)),
         }
     }
 
     /// The best of each channel but the factors, with repeats.
-    fn propose(&self, exclude: Exclude<'_>, n: usize) -> Vec<u32> {
-        let (Channels { index, catalogue, asked, .. }, excluded) = (self, Excluded::new(exclude));
-        let (allowed, trained) = (index.graph.allowed(&excluded), index.trained.len());
+    fn retrieve_candidates(&self, exclude: Exclusions<'_>, n: usize) -> Vec<u32> {
+        let (ChannelScores { index, content_index: catalogue, query: asked, .. }, excluded) =
+            (self, ExclusionSet::new(exclude));
+        let (allowed, trained) = (index.graph.allowed_rows(&excluded), index.trained.len());
         let is_allowed = &|at: u32| {
-            let is_open = |new: &Entry| new.is_shown && !excluded.has(&new.id, new.print);
+            let is_open = |new: &ContentEntry| new.is_visible && !excluded.contains(&new.id, new.fingerprint);
             allowed.contains(at) || at as usize >= trained && is_open(&catalogue.entries[at as usize])
         };
         let depth = index.depth_for(n);
-        let next = self.next.iter().flat_map(|next| next.best(depth, &allowed));
-        let mut numbers: Vec<u32> = next.chain(self.graph.best(2 * depth, &allowed)).map(|hit| hit.position).collect();
+        let next = self.next.iter().flat_map(|next| next.top_rows(depth, &allowed));
+        let mut numbers: Vec<u32> =
+            next.chain(self.graph.top_rows(2 * depth, &allowed)).map(|hit| hit.row_index).collect();
         let [all, last] = &self.content;
         let both = (0..).zip(all.iter().zip(last).map(|(all, last)| all + last));
-        numbers.extend(catalogue.best(depth, both.take(trained), is_allowed));
+        numbers.extend(catalogue.top_items(depth, both.take(trained), is_allowed));
         let new = (trained as u32..).zip(all.iter().skip(trained).copied());
-        numbers.extend(catalogue.best(n.max(depth), new, is_allowed));
-        if let Some(squared_km) = asked.place.map(squared_km_from) {
+        numbers.extend(catalogue.top_items(n.max(depth), new, is_allowed));
+        if let Some(squared_km) = asked.location.map(squared_km_from) {
             let near =
-                (0..).zip(&catalogue.places).filter_map(|(at, to)| Some((at, 1.0 / (0.01 + squared_km((*to)?)))));
-            numbers.extend(catalogue.best(depth, near, is_allowed));
+                (0..).zip(&catalogue.locations).filter_map(|(at, to)| Some((at, 1.0 / (0.01 + squared_km((*to)?)))));
+            numbers.extend(catalogue.top_items(depth, near, is_allowed));
         }
         let cues = asked.attributes.iter().chain(&asked.context).chain(&asked.trend);
-        let (each, of_all) =
-            (depth.div_ceil(cues.clone().count().isqrt().max(1)), if asked.len == 0 { n.max(depth) } else { depth });
+        let (each, of_all) = (
+            depth.div_ceil(cues.clone().count().isqrt().max(1)),
+            if asked.history_len == 0 { n.max(depth) } else { depth },
+        );
         for (cue, k) in cues.map(|cue| (Some(*cue), each)).chain((!asked.is_similar).then_some((None, of_all))) {
             let liked = index.popular.get(&cue).into_iter().flatten();
             numbers.extend(liked.filter(|at| is_allowed(**at)).take(k));
@@ -221,41 +250,48 @@ impl<'a> Channels<'a> {
         numbers
     }
 
-    fn features(&self, numbers: &[u32]) -> Vec<Features> {
-        let Channels { index, catalogue, asked, .. } = self;
-        let priors = |cues: &[Cue]| -> Vec<&Prior> {
-            cues.iter().filter_map(|cue| index.version.lexicon.priors.get(cue)).collect()
+    fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
+        let ChannelScores { index, content_index: catalogue, query: asked, .. } = self;
+        let priors = |cues: &[ContextFeature]| -> Vec<&ContextPrior> {
+            cues.iter().filter_map(|cue| index.version.vocabulary.priors.get(cue)).collect()
         };
         let [attributes, context, trend] = [&asked.attributes, &asked.context, asked.trend.as_slice()].map(priors);
-        let places = [asked.place.as_slice(), &asked.places]
+        let places = [asked.location.as_slice(), &asked.history_locations]
             .map(|of| of.iter().copied().map(squared_km_from).collect::<Vec<_>>());
         let per_user = inverse_norm(&asked.vector);
-        let [history, session, gap] = [asked.len as f32, asked.session as f32, asked.gap].map(|count| nats(count, 1.0));
+        let [history, session, gap] =
+            [asked.history_len as f32, asked.session_len as f32, asked.gap_minutes].map(|count| nats(count, 1.0));
         let of = |&at: &u32| {
             let (number, entry) = (at as usize, &catalogue.entries[at as usize]);
             let row = index.rows.row(&entry.id).unwrap_or_default();
             let (factors, per_row) = (dot(&asked.vector, &row), inverse_norm(&row));
             let content = self.content.each_ref().map(|all| all.get(number).copied().unwrap_or(0.0));
-            let lift = |priors: &[&Prior]| {
-                priors.iter().fold(0.0, |sum, prior| sum + ln(prior.lift(entry.print, entry.positives).into()) as f32)
+            let lift = |priors: &[&ContextPrior]| {
+                priors
+                    .iter()
+                    .fold(0.0, |sum, prior| sum + ln(prior.lift(entry.fingerprint, entry.positives).into()) as f32)
             };
             let near = places.each_ref().map(|from| {
-                let nearest = catalogue.places[number].and_then(|to| from.iter().map(|from| from(to)).reduce(f32::min));
+                let nearest =
+                    catalogue.locations[number].and_then(|to| from.iter().map(|from| from(to)).reduce(f32::min));
                 // Falls with the logarithm of the distance between 100 metres and 100 kilometres.
                 nearest.map_or(0.0, |squared_km| nats(100.0, 0.1 + squared_km.sqrt()))
             });
-            let mut all = features::of([
-                (Feature::Graph, nats(self.graph.at(at) / asked.len.max(1) as f32, GRAPH_UNIT)),
-                (Feature::NextLast, nats(self.next[LAST].at(at), NEXT_UNITS[LAST])),
-                (Feature::NextLately, nats(self.next[LATELY].at(at), NEXT_UNITS[LATELY])),
+            let mut all = features::feature_vector([
+                (Feature::Graph, nats(self.graph.row_score(at) / asked.history_len.max(1) as f32, GRAPH_UNIT)),
+                (Feature::NextLast, nats(self.next[LAST].row_score(at), NEXT_UNITS[LAST])),
+                (Feature::NextLately, nats(self.next[RECENT].row_score(at), NEXT_UNITS[RECENT])),
                 (Feature::Factors, factors),
                 (Feature::FactorsLog, nats(factors, FACTORS_UNIT)),
                 (Feature::FactorsCosine, factors * per_user * per_row),
-                (Feature::TasteLast, dot(&asked.tastes[LAST], &row) * per_row),
-                (Feature::TasteLately, dot(&asked.tastes[LATELY], &row) * per_row),
+                (Feature::TasteLast, dot(&asked.recent_directions[LAST], &row) * per_row),
+                (Feature::TasteLately, dot(&asked.recent_directions[RECENT], &row) * per_row),
                 (Feature::Content, content[0]),
                 (Feature::ContentLast, content[1]),
-                (Feature::Popularity, nats(asked.moment.positives(entry.positives, &entry.activity) as f32, 1.0)),
+                (
+                    Feature::Popularity,
+                    nats(asked.window_values.positives(entry.positives, &entry.activity) as f32, 1.0),
+                ),
                 (Feature::Attributes, lift(&attributes)),
                 (Feature::Context, lift(&context)),
                 (Feature::NearPlace, near[0]),
@@ -265,8 +301,9 @@ impl<'a> Channels<'a> {
                 (Feature::Gap, gap),
                 (Feature::Trend, lift(&trend)),
             ]);
-            let declared = index.version.lexicon.windows.values(&asked.moment, &entry.groups, &entry.activity);
-            all[BUILT_IN..].iter_mut().zip(declared).for_each(|(place, value)| *place = value);
+            let declared =
+                index.version.vocabulary.windows.candidate_values(&asked.window_values, &entry.groups, &entry.activity);
+            all[BUILT_IN_FEATURE_COUNT..].iter_mut().zip(declared).for_each(|(place, value)| *place = value);
             all
         };
         numbers.iter().map(of).collect()
@@ -274,92 +311,99 @@ impl<'a> Channels<'a> {
 }
 
 impl Retriever for HybridIndex {
-    fn search(&self, searches: &[Search<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
-        let ids = ids_of(searches);
+    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+        let ids = excluded_item_ids(searches);
         searches
             .iter()
-            .zip(excluded(searches, &ids))
-            .map(|(search, exclude)| self.best(search.query, exclude, n))
+            .zip(to_index_exclusions(searches, &ids))
+            .map(|(search, exclude)| self.top_items(search.query, exclude, n))
             .collect()
     }
 
     /// As for somebody who has this item alone.
-    fn alike(&self, id: &str) -> Option<Query> {
-        let liked = vec![Opinion { item_id: ItemId::new(id).ok()?, confidence: 1.0, last_ms: 0 }];
-        Asked { is_similar: true, ..self.ask(&Said { liked, ..Said::default() }).ok()? }.encode()
+    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
+        let liked = vec![Interaction { item_id: ItemId::new(id).ok()?, confidence: 1.0, last_ms: 0 }];
+        HybridQuery { is_similar: true, ..self.build_query(&UserFeedback { liked, ..UserFeedback::default() }).ok()? }
+            .encode()
     }
 
     /// Weights are the graph's, followed by those of transitions.
-    fn kept(&self, ids: &[&str], kept: &Kept) -> Result<Vec<Option<Vec<f32>>>> {
+    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
         match kept {
-            Kept::Row => self.rows.kept(ids, kept),
-            Kept::Content => Ok(ids.iter().map(|id| self.content(id)).collect()),
-            Kept::Weights(sources) => {
+            ItemPayloadKind::Row => self.rows.item_payloads(ids, kept),
+            ItemPayloadKind::Content => Ok(ids.iter().map(|id| self.packed_content(id)).collect()),
+            ItemPayloadKind::Weights(sources) => {
                 let both = self.graph.weights(ids, sources).into_iter().zip(self.transitions.weights(ids, sources));
                 Ok(both.map(|(graph, next)| Some([graph?, next?].concat())).collect())
             }
         }
     }
 
-    fn features(&self, query: &Query, id: &str) -> Result<Vec<query::Feature>> {
-        let asked: Asked = query.read()?;
+    fn feature_contributions(&self, query: &EncodedQuery, id: &str) -> Result<Vec<query::FeatureContribution>> {
+        let asked: HybridQuery = query.decode()?;
         let Some(number) = self.rows.row(id).and(self.number(id)) else { return Ok(Vec::new()) };
-        let values = self.features_of(&asked, &[number])[0];
-        let declared = self.version.lexicon.windows.features.keys().map(|name| format!("window.{name}"));
+        let values = self.compute_features(&asked, &[number])[0];
+        let declared = self.version.vocabulary.windows.features.keys().map(|name| format!("window.{name}"));
         let named = NAMES
             .map(str::to_owned)
             .into_iter()
             .chain(declared)
             .zip(values)
-            .zip(self.version.scoring(&asked).contributions(asked.len, &values));
-        Ok(named.map(|((name, value), contribution)| query::Feature { name, value, contribution }).collect())
+            .zip(self.version.scoring(&asked).contributions(asked.history_len, &values));
+        Ok(named
+            .map(|((name, value), contribution)| query::FeatureContribution { name, value, contribution })
+            .collect())
     }
 
     fn len(&self) -> usize {
         self.rows.len()
     }
 
-    fn is_worn(&self) -> bool {
-        self.rows.is_worn() || self.catalogue.read().is_worn()
+    fn needs_rebuild(&self) -> bool {
+        self.rows.needs_rebuild() || self.content_index.read().needs_rebuild()
     }
 
-    fn probe(&self) -> Query {
-        Query::new(&Asked { len: 1, vector: self.version.vectors.means.all.clone(), ..Asked::default() })
+    fn probe_query(&self) -> EncodedQuery {
+        EncodedQuery::new(&HybridQuery {
+            history_len: 1,
+            vector: self.version.vectors.means.all.clone(),
+            ..HybridQuery::default()
+        })
     }
 
-    fn ids(&self) -> Vec<String> {
-        self.catalogue.read().entries.iter().map(|entry| entry.id.to_string()).collect()
+    fn item_ids(&self) -> Vec<String> {
+        self.content_index.read().entries.iter().map(|entry| entry.id.to_string()).collect()
     }
 
-    fn enter(&self, item: &Item) {
+    fn upsert_item(&self, item: &Item) {
         // Staging enters every item again while the log is held back, and reading its text takes much longer than this.
         let (id, digest) =
             (item.item_id.as_str(), BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item)));
-        if self.catalogue.read().get(id).is_none_or(|entry| entry.digest != digest) {
-            self.set(id, self.version.lexicon.describe(item), digest);
-            self.rows.enter(item);
+        if self.content_index.read().get(id).is_none_or(|entry| entry.digest != digest) {
+            self.set_content(id, self.version.vocabulary.extract_terms(item), digest);
+            self.rows.upsert_item(item);
         }
     }
 
-    fn show(&self, id: &str) {
-        self.rows.show(id);
-        self.graph.restore(id);
-        self.transitions.restore(id);
-        if self.catalogue.read().get(id).is_some_and(|entry| !entry.is_shown) {
-            self.catalogue.write().set_shown(id, true);
+    fn unhide_item(&self, id: &str) {
+        self.rows.unhide_item(id);
+        self.graph.unhide(id);
+        self.transitions.unhide(id);
+        if self.content_index.read().get(id).is_some_and(|entry| !entry.is_visible) {
+            self.content_index.write().set_visible(id, true);
         }
     }
 
-    fn hide(&self, id: &str) {
-        self.rows.hide(id);
-        self.graph.remove(id);
-        self.transitions.remove(id);
-        self.catalogue.write().set_shown(id, false);
+    fn hide_item(&self, id: &str) {
+        self.rows.hide_item(id);
+        self.graph.hide(id);
+        self.transitions.hide(id);
+        self.content_index.write().set_visible(id, false);
     }
 
-    fn delete(&self, id: &str) {
-        self.hide(id);
-        self.rows.delete(id);
-        self.catalogue.write().delete(id);
+    fn delete_item(&self, id: &str) {
+        self.hide_item(id);
+        self.rows.delete_item(id);
+        self.content_index.write().delete(id);
     }
 }

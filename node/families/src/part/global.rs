@@ -1,49 +1,49 @@
 //! The global part: everything that is one for the whole model.
-use super::{Error, KIND_GLOBAL, header, open, open_as};
+use super::{KIND_GLOBAL, PartFormatError, expect_header, header, parse_header};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// A family's global part.
-pub trait Global: Serialize + DeserializeOwned {
+pub trait GlobalPart: Serialize + DeserializeOwned {
     /// Its byte in the header; no two families have the same.
     const CODE: u8;
 
-    /// Fails with [`Error::Damaged`] if fields contradict one another.
-    fn check(&self) -> Result<(), Error>;
+    /// Fails with [`Error::Corrupt`] if fields contradict one another.
+    fn validate(&self) -> Result<(), PartFormatError>;
 
     /// The bytes behind the header.
-    fn write(&self) -> Result<Vec<u8>, postcard::Error> {
+    fn encode_body(&self) -> Result<Vec<u8>, postcard::Error> {
         postcard::to_stdvec(self)
     }
 
     /// Reads the bytes behind the header.
-    fn read(body: &[u8]) -> Result<Self, Error> {
-        whole(body)
+    fn decode_body(body: &[u8]) -> Result<Self, PartFormatError> {
+        decode_exact(body)
     }
 
     /// The checked part's bytes.
-    fn encode(&self) -> Result<Vec<u8>, Error> {
-        self.check()?;
-        let body = self.write().map_err(|_| Error::Damaged("it cannot be encoded"))?;
+    fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
+        self.validate()?;
+        let body = self.encode_body().map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
         Ok([&header(KIND_GLOBAL, Self::CODE)[..], &body].concat())
     }
 
     /// Reads and checks a part; never panics.
-    fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        let part = Self::read(open_as(bytes, KIND_GLOBAL, Self::CODE)?)?;
-        part.check().map(|()| part)
+    fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
+        let part = Self::decode_body(expect_header(bytes, KIND_GLOBAL, Self::CODE)?)?;
+        part.validate().map(|()| part)
     }
 }
 
-/// The [`Global::CODE`] of a part.
-pub(crate) fn code_of(bytes: &[u8]) -> Result<u8, Error> {
-    Ok(open(bytes, KIND_GLOBAL)?.0)
+/// The [`GlobalPart::CODE`] of a part.
+pub(crate) fn algorithm_code(bytes: &[u8]) -> Result<u8, PartFormatError> {
+    Ok(parse_header(bytes, KIND_GLOBAL)?.0)
 }
 
 /// A value that takes all of `body`.
-pub(crate) fn whole<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+pub(crate) fn decode_exact<T: DeserializeOwned>(body: &[u8]) -> Result<T, PartFormatError> {
     match postcard::take_from_bytes(body) {
         Ok((part, [])) => Ok(part),
-        Ok(_) => Err(Error::Damaged("bytes that belong to nothing")),
-        Err(_) => Err(Error::Damaged("its fields cannot be read")),
+        Ok(_) => Err(PartFormatError::Corrupt("bytes that belong to nothing")),
+        Err(_) => Err(PartFormatError::Corrupt("its fields cannot be read")),
     }
 }

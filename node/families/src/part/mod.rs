@@ -9,25 +9,25 @@
 //!          2 (graph)   sources u32 | sources x (fingerprint u64, length u32) | each source's (item u32, weight f32)
 //!          5 (blend)   length u32 of the graph's part | that part, whole | the part with vectors, whole; both have the same items
 //!          7 (hybrid)  three times (length u64 | a part, whole): graph, transitions, vectors | descriptions, postcard
-//! global   "DOCM" version=1 kind=1 code 0 | the family's [`Global`]
+//! global   "DOCM" version=1 kind=1 code 0 | the family's [`GlobalPart`]
 //! ```
-mod blended;
+mod blend;
 mod global;
-mod items;
+mod hybrid;
+mod item_table;
 mod neighbours;
-mod pieces;
-mod table;
+mod vectors;
 
-pub use blended::Blended;
-pub use global::Global;
-pub(crate) use global::{code_of, whole};
-pub use items::Items;
-pub use neighbours::{Neighbour, Neighbours};
-pub use pieces::{Activity, Description, Pieces};
-pub use table::Row;
+pub use blend::BlendPart;
+pub use global::GlobalPart;
+pub(crate) use global::{algorithm_code, decode_exact};
+pub use hybrid::{HybridPart, ItemActivity, ItemContent};
+pub use item_table::PartItem;
+pub use neighbours::{NeighbourPart, NeighbourWeight};
+pub use vectors::VectorPart;
 
-use docent_serving::family::Part;
-use docent_types::Kind;
+use docent_serving::algorithm::PartBytes;
+use docent_types::ErrorKind;
 
 const MAGIC: &[u8; 4] = b"DOCM";
 const VERSION: u8 = 1;
@@ -36,14 +36,14 @@ const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_NEIGHBOURS: u8 = 2;
 const LAYOUT_BLENDED: u8 = 5;
-const LAYOUT_PIECES: u8 = 7;
+const LAYOUT_HYBRID: u8 = 7;
 /// Length of what every part begins with.
-const HEADER: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// An error in decoding a part.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Error {
+pub enum PartFormatError {
     /// Not a model part at all.
     #[error("not a docent model part")]
     Magic,
@@ -55,72 +55,75 @@ pub enum Error {
     Kind {
         /// 0 items, 1 global.
         kind: u8,
-        /// The layout of items, or [`Global::CODE`].
+        /// The layout of items, or [`GlobalPart::CODE`].
         algorithm: u8,
     },
     /// Cut off, or a field contradicts another.
     #[error("model part is damaged: {0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
-fn header(kind: u8, algorithm: u8) -> [u8; HEADER] {
+fn header(kind: u8, algorithm: u8) -> [u8; HEADER_BYTES] {
     [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], VERSION, kind, algorithm, 0]
 }
 
 /// Checks the first eight bytes and gives the algorithm and the rest.
-fn open(bytes: &[u8], kind: u8) -> Result<(u8, &[u8]), Error> {
-    let (head, rest) = bytes.split_first_chunk::<HEADER>().ok_or(Error::Magic)?;
+fn parse_header(bytes: &[u8], kind: u8) -> Result<(u8, &[u8]), PartFormatError> {
+    let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(PartFormatError::Magic)?;
     if !head.starts_with(MAGIC) {
-        return Err(Error::Magic);
+        return Err(PartFormatError::Magic);
     }
     if head[4] != VERSION {
-        return Err(Error::Version { found: head[4] });
+        return Err(PartFormatError::Version { found: head[4] });
     }
     if head[5] != kind || head[7] != 0 {
-        return Err(Error::Kind { kind: head[5], algorithm: head[6] });
+        return Err(PartFormatError::Kind { kind: head[5], algorithm: head[6] });
     }
     Ok((head[6], rest))
 }
 
 /// The rest of a part of this algorithm.
-fn open_as(bytes: &[u8], kind: u8, algorithm: u8) -> Result<&[u8], Error> {
-    match open(bytes, kind)? {
+fn expect_header(bytes: &[u8], kind: u8, algorithm: u8) -> Result<&[u8], PartFormatError> {
+    match parse_header(bytes, kind)? {
         (found, rest) if found == algorithm => Ok(rest),
-        (found, _) => Err(Error::Kind { kind, algorithm: found }),
+        (found, _) => Err(PartFormatError::Kind { kind, algorithm: found }),
     }
 }
 
 /// Reads parts one after the other.
-pub(crate) fn decoded<T>(parts: Vec<Part>, decode: fn(&[u8]) -> Result<T, Error>) -> docent_types::Result<Vec<T>> {
-    let one = |Part { name, bytes }: Part| {
+pub(crate) fn decode_all<T>(
+    parts: Vec<PartBytes>,
+    decode: fn(&[u8]) -> Result<T, PartFormatError>,
+) -> docent_types::Result<Vec<T>> {
+    let one = |PartBytes { name, bytes }: PartBytes| {
         decode(&bytes).map_err(|error| {
-            docent_types::Error::new(Kind::Corrupt, format!("part {name} of a model is damaged: {error}"))
+            docent_types::Error::new(ErrorKind::Corrupt, format!("part {name} of a model is damaged: {error}"))
         })
     };
     parts.into_iter().map(one).collect()
 }
 
-impl Error {
+impl PartFormatError {
     /// For a model that was just trained and cannot be encoded.
-    pub(crate) fn diverged(self) -> docent_train::Error {
-        docent_train::Error::Diverged(self.to_string())
+    pub(crate) fn into_diverged(self) -> docent_train::TrainError {
+        docent_train::TrainError::Diverged(self.to_string())
     }
 }
 
-impl From<Error> for docent_train::Error {
-    fn from(error: Error) -> Self {
+impl From<PartFormatError> for docent_train::TrainError {
+    fn from(error: PartFormatError) -> Self {
         Self::Input(format!("a stored version cannot be read: {error}"))
     }
 }
 
-impl From<Error> for docent_types::Error {
-    fn from(error: Error) -> Self {
-        Self::new(Kind::Corrupt, error.to_string())
+impl From<PartFormatError> for docent_types::Error {
+    fn from(error: PartFormatError) -> Self {
+        Self::new(ErrorKind::Corrupt, error.to_string())
     }
 }
 
-impl From<docent_model::Error> for Error {
-    fn from(_: docent_model::Error) -> Self {
-        Self::Damaged("a setting or a constant is out of range")
+impl From<docent_model::ModelError> for PartFormatError {
+    fn from(_: docent_model::ModelError) -> Self {
+        Self::Corrupt("a setting or a constant is out of range")
     }
 }

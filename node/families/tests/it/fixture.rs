@@ -5,28 +5,29 @@ pub(crate) use plans::*;
 
 use bytes::Bytes;
 use docent_families::{
-    Family, blend::Blend, gradient::Gradient, graph::Graph, hybrid::Hybrid, ials::Ials, transitions::Transitions,
+    Algorithm, blend::BlendAlgorithm, gradient::GradientAlgorithm, graph::GraphAlgorithm, hybrid::HybridAlgorithm,
+    ials::IalsAlgorithm, transitions::TransitionsAlgorithm,
 };
 use docent_placement::hash::fingerprint;
-use docent_shard::cues;
+use docent_shard::context_features;
 use docent_train::{
-    CheckpointStore, Earlier, Error, Hosts, ItemInfo, ItemInput, ItemNumbers, JobPlan, Outcome, PartInfo, PartSink,
-    PartSource, Peers, Positive, Progress, ReadRequest, Reading, TrainRequest, TrainResponse, UserHistory, UserInput,
-    Worker,
-    driver::Driver,
-    family::Trainables,
-    input::Inputs,
-    message::{Blob, Key, Message, Source},
-    plan::Counts,
-    worker::{Options, Parts},
+    BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, PartRef, PartSink, PartSource,
+    Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse, TrainingProgress,
+    TrainingWorker, UserHistory, UserInput, WorkerAssignment, WorkerTransport,
+    algorithm::TrainableAlgorithms,
+    driver::TrainingDriver,
+    input::TrainingInputs,
+    message::{AlgorithmMessage, BlobId, ReadSource, SessionKey},
+    plan::DatasetCounts,
+    worker::{WorkerDependencies, WorkerOptions},
 };
-use docent_types::training::{Families, GivenSettings, Value};
+use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue};
 use docent_types::{
     ItemId,
-    context::{Circumstances, Cue, Situation},
+    context::{ContextFeature, EncodedContext, UserSideFeatures},
     item::Item,
-    schema::{Schema, attribute::AttributeType, feature::FeatureForm},
-    served::{Clicked, Impression, Served},
+    recommendation_store::{ClickedRecommendation, Impression, StoredRecommendation},
+    schema::{Schema, attribute::AttributeType, feature::FeatureSpec},
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use std::{
@@ -45,22 +46,25 @@ pub(crate) fn slot(id: &str) -> u16 {
 
 /// Users like the items of their own cluster; an item's category is its cluster.
 #[derive(Clone)]
-pub(crate) struct Data {
-    pub(crate) users: Vec<User>,
+pub(crate) struct TestDataset {
+    pub(crate) users: Vec<TestUser>,
     items: Vec<ItemInfo>,
 }
 
 /// A user's slot and id, and (item, confidence, time) of the positives.
 #[derive(Clone, PartialEq)]
-pub(crate) struct User {
+pub(crate) struct TestUser {
     slot: u16,
     id: Arc<str>,
     pub(crate) positives: Vec<(Arc<str>, f32, i64)>,
 }
 
-impl User {
-    pub(crate) fn attributes(&self) -> Vec<Cue> {
-        vec![cues::cue("cluster", &(self.id["user-".len()..].parse::<u32>().unwrap() % CLUSTERS).to_string())]
+impl TestUser {
+    pub(crate) fn attributes(&self) -> Vec<ContextFeature> {
+        vec![context_features::context_feature(
+            "cluster",
+            &(self.id["user-".len()..].parse::<u32>().unwrap() % CLUSTERS).to_string(),
+        )]
     }
 }
 
@@ -83,7 +87,7 @@ fn metadata(info: &ItemInfo) -> Item {
 
 pub(crate) const CLUSTERS: u32 = 6;
 
-impl Data {
+impl TestDataset {
     pub(crate) fn metadata(&self) -> impl Iterator<Item = Item> {
         self.items.iter().map(metadata)
     }
@@ -120,13 +124,13 @@ impl Data {
             let time = |item: u32| i64::from((item * 7919 + user * 104_729) % 100);
             let positive = |item: u32| (item_id(item), 1.0 + (item % 3) as f32, time(item));
             let id: Arc<str> = format!("user-{user}").into();
-            User { slot: slot(&id), id, positives: chosen.into_iter().map(positive).collect() }
+            TestUser { slot: slot(&id), id, positives: chosen.into_iter().map(positive).collect() }
         };
         let info = |item: u32| ItemInfo {
             slot: slot(&item_id(item)),
             id: item_id(item),
             categories: vec![format!("cluster-{}", item % CLUSTERS).into()],
-            live: item != 3,
+            is_visible: item != 3,
         };
         Arc::new(Self { users: (0..users).map(history).collect(), items: (0..items).map(info).collect() })
     }
@@ -136,7 +140,7 @@ impl Data {
         let mut positives: BTreeMap<Arc<str>, u32> = BTreeMap::new();
         let all = self.users.iter().flat_map(|user| &user.positives);
         all.for_each(|(id, ..)| *positives.entry(id.clone()).or_default() += 1);
-        let of_user = |user: &User| {
+        let of_user = |user: &TestUser| {
             let mut user = user.clone();
             user.positives.retain(|(id, ..)| positives[id] >= least);
             (!user.positives.is_empty()).then_some(user)
@@ -147,7 +151,7 @@ impl Data {
     /// The first users without the positives of later items, and without their newest one.
     pub(crate) fn before(&self, users: usize, items: usize) -> Arc<Self> {
         let known = &self.items[..items.min(self.items.len())];
-        let of_user = |user: &User| {
+        let of_user = |user: &TestUser| {
             let mut user = user.clone();
             user.positives.retain(|(id, ..)| known.iter().any(|item| item.id == *id));
             user.positives.sort_by_key(|(_, _, time)| *time);
@@ -160,56 +164,64 @@ impl Data {
 
 /// Successive states of a cluster's stores, with a count of full reads of a virtual worker's users.
 #[derive(Default)]
-pub(crate) struct States {
-    states: Mutex<Vec<Arc<Data>>>,
+pub(crate) struct DatasetHistory {
+    states: Mutex<Vec<Arc<TestDataset>>>,
     pub(crate) whole: AtomicUsize,
     /// The schema revision.
     pub(crate) schema: AtomicU64,
 }
 
-impl States {
-    pub(crate) fn push(&self, data: &Arc<Data>) {
+impl DatasetHistory {
+    pub(crate) fn push(&self, data: &Arc<TestDataset>) {
         self.states.lock().unwrap().push(data.clone());
     }
 }
 
 /// The whole data, as the node `reversed` would read it from its store: in another order.
-struct View {
-    states: Arc<States>,
+struct DatasetView {
+    states: Arc<DatasetHistory>,
     /// The last of these is read.
-    until: Vec<Arc<Data>>,
+    until: Vec<Arc<TestDataset>>,
     reversed: bool,
 }
 
-impl View {
-    fn history(&self, mut user: User, items: &mut ItemNumbers) -> Result<UserHistory, Error> {
+impl DatasetView {
+    fn history(&self, mut user: TestUser, items: &mut ItemInterner) -> Result<UserHistory, TrainError> {
         if self.reversed {
             user.positives.reverse();
         }
-        let of_user = |state: &Arc<Data>| state.users.iter().find(|earlier| earlier.id == user.id).cloned();
-        let earlier: Vec<Option<User>> = self.until.iter().map(of_user).collect();
+        let of_user = |state: &Arc<TestDataset>| state.users.iter().find(|earlier| earlier.id == user.id).cloned();
+        let earlier: Vec<Option<TestUser>> = self.until.iter().map(of_user).collect();
         let positive = |(id, confidence, last_ts_ms): &(Arc<str>, f32, i64)| {
-            let has = |user: &User| user.positives.iter().any(|(other, ..)| other == id);
+            let has = |user: &TestUser| user.positives.iter().any(|(other, ..)| other == id);
             let since = 1 + earlier.iter().position(|user| user.as_ref().is_some_and(has)).unwrap() as u64;
-            let item = items.number(id, || slot(id))?;
-            Ok(Positive { item, confidence: *confidence, last_ts_ms: *last_ts_ms, since })
+            let item = items.intern(id, || slot(id))?;
+            Ok(Positive { item, confidence: *confidence, last_ts_ms: *last_ts_ms, first_log_index: since })
         };
-        let positives = user.positives.iter().map(positive).collect::<Result<_, Error>>()?;
+        let positives = user.positives.iter().map(positive).collect::<Result<_, TrainError>>()?;
         let situation = |(id, ..): &(Arc<str>, f32, i64)| {
-            (fingerprint(id), Situation { position: Some(3), ..cues::situation([("device", device(id))].into_iter()) })
+            (
+                fingerprint(id),
+                EncodedContext {
+                    position: Some(3),
+                    ..context_features::encode_context([("device", device(id))].into_iter())
+                },
+            )
         };
-        let circumstances =
-            Circumstances { attributes: user.attributes(), situations: user.positives.iter().map(situation).collect() };
-        Ok(UserHistory { slot: user.slot, id: user.id, positives, circumstances: Some(Arc::new(circumstances)) })
+        let circumstances = UserSideFeatures {
+            attribute_features: user.attributes(),
+            contexts: user.positives.iter().map(situation).collect(),
+        };
+        Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(circumstances)) })
     }
 
-    fn data(&self) -> &Data {
+    fn data(&self) -> &TestDataset {
         self.until.last().unwrap()
     }
 }
 
-impl UserInput for View {
-    fn users(&self, vworker: u16, items: &mut ItemNumbers) -> Result<Vec<UserHistory>, Error> {
+impl UserInput for DatasetView {
+    fn users(&self, vworker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
         self.states.whole.fetch_add(1, Ordering::Relaxed);
         let mut users: Vec<_> = self.data().users.iter().filter(|user| user.slot / 64 == vworker).cloned().collect();
         if self.reversed {
@@ -218,13 +230,13 @@ impl UserInput for View {
         users.into_iter().map(|user| self.history(user, items)).collect()
     }
 
-    fn user(&self, _: u16, id: &str, items: &mut ItemNumbers) -> Result<Option<UserHistory>, Error> {
+    fn user(&self, _: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError> {
         let user = self.data().users.iter().find(|user| *user.id == *id).cloned();
         user.map(|user| self.history(user, items)).transpose()
     }
 
     /// Each like was a click in an answer of five items, made at the same moment.
-    fn clicked(&self, _: u16, id: &str) -> Result<Vec<Clicked>, Error> {
+    fn clicked_recommendations(&self, _: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
         let user = self.data().users.iter().find(|user| *user.id == *id).unwrap();
         let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
             let others = self.data().items.iter().map(|item| &item.id).filter(|other| *other != liked);
@@ -232,23 +244,29 @@ impl UserInput for View {
             ids.insert(at, liked);
             let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
             let (items, timestamp_ms) = ((1..).zip(ids).map(shown).collect(), *timestamp_ms);
-            let answer = Served { recommendation_id: String::new(), timestamp_ms, version: 1, scenario: None, items };
-            Clicked { answer, items: [at].into() }
+            let answer = StoredRecommendation {
+                recommendation_id: String::new(),
+                timestamp_ms,
+                version: 1,
+                scenario: None,
+                items,
+            };
+            ClickedRecommendation { recommendation: answer, items: [at].into() }
         };
         Ok(user.positives.iter().rev().map(clicked).collect())
     }
 
-    fn schema(&self) -> u64 {
+    fn schema_revision(&self) -> u64 {
         self.states.schema.load(Ordering::Relaxed)
     }
 
-    fn cut(&self, _: u16) -> Result<u64, Error> {
+    fn snapshot_position(&self, _: u16) -> Result<u64, TrainError> {
         Ok(self.until.len() as u64)
     }
 
-    fn changed(&self, vworker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, Error> {
+    fn changed_users(&self, vworker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
         let (before, now) = (&self.until[since as usize - 1].users, &self.data().users);
-        let ids = |users: &[User], others: &[User]| -> BTreeSet<Arc<str>> {
+        let ids = |users: &[TestUser], others: &[TestUser]| -> BTreeSet<Arc<str>> {
             let others: BTreeMap<_, _> = others.iter().map(|user| (&user.id, user)).collect();
             let own = users.iter().filter(|user| user.slot / 64 == vworker);
             own.filter(|user| others.get(&user.id) != Some(user)).map(|user| user.id.clone()).collect()
@@ -257,61 +275,61 @@ impl UserInput for View {
     }
 }
 
-impl ItemInput for View {
-    fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, Error> {
+impl ItemInput for DatasetView {
+    fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, TrainError> {
         Ok(self.data().items.iter().filter(|item| item.slot / 64 == vworker).cloned().collect())
     }
 
-    fn visit(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), Error> {
+    fn visit_items(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
         self.items(vworker)?.iter().for_each(|info| visit(&metadata(info)));
         Ok(())
     }
 
-    fn declared(&self) -> Arc<Schema> {
+    fn schema(&self) -> Arc<Schema> {
         let mut schema = Schema::default();
         schema.attributes.items.insert("at".to_owned(), AttributeType::Place);
         schema.attributes.items.insert("look".to_owned(), AttributeType::Vector(3));
         let measures = ["count", "rate", "recency"].into_iter().cycle();
         let scopes = ["item", "item", "item", "user", "user", "user x category", "user x at", "user x category"];
         for (of, measure) in scopes.into_iter().zip(measures) {
-            let feature = FeatureForm { of: of.into(), measure: measure.into(), days: 3 };
+            let feature = FeatureSpec { scope: of.into(), measure: measure.into(), days: 3 };
             schema.features.insert(format!("{measure} of {of}"), feature.try_into().unwrap());
         }
         Arc::new(schema)
     }
 }
 
-struct Store {
-    states: Arc<States>,
+struct FakeNodeStore {
+    states: Arc<DatasetHistory>,
     reversed: bool,
     parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
 }
 
-impl Store {
-    fn view(&self) -> Arc<View> {
+impl FakeNodeStore {
+    fn view(&self) -> Arc<DatasetView> {
         let until = self.states.states.lock().unwrap().clone();
-        Arc::new(View { states: self.states.clone(), until, reversed: self.reversed })
+        Arc::new(DatasetView { states: self.states.clone(), until, reversed: self.reversed })
     }
 }
 
-impl Inputs for Store {
-    fn users(&self, _: u64, _: u64) -> Result<Arc<dyn UserInput>, Error> {
+impl TrainingInputs for FakeNodeStore {
+    fn users(&self, _: u64, _: u64) -> Result<Arc<dyn UserInput>, TrainError> {
         Ok(self.view())
     }
-    fn items(&self, _: u64, _: u64) -> Result<Arc<dyn ItemInput>, Error> {
+    fn items(&self, _: u64, _: u64) -> Result<Arc<dyn ItemInput>, TrainError> {
         Ok(self.view())
     }
 }
 
-impl PartSource for Store {
-    fn get<'a>(&'a self, part: &'a Earlier) -> BoxFuture<'a, Result<Vec<u8>, Error>> {
+impl PartSource for FakeNodeStore {
+    fn get<'a>(&'a self, part: &'a PartRef) -> BoxFuture<'a, Result<Vec<u8>, TrainError>> {
         let found = self.parts.lock().unwrap().get(&part.blake3).cloned();
-        Box::pin(async move { found.ok_or_else(|| Error::Input("nobody has the part".into())) })
+        Box::pin(async move { found.ok_or_else(|| TrainError::Input("nobody has the part".into())) })
     }
 }
 
-impl PartSink for Store {
-    fn put(&self, parts: &mut dyn Iterator<Item = (PartInfo, Vec<u8>)>) -> Result<(), Error> {
+impl PartSink for FakeNodeStore {
+    fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
         self.parts.lock().unwrap().extend(parts.map(|(part, bytes)| (part.blake3, bytes)));
         Ok(())
     }
@@ -319,9 +337,9 @@ impl PartSink for Store {
 
 /// A node's checkpoints, in memory.
 #[derive(Default)]
-pub(crate) struct Memory(Mutex<BTreeMap<[u8; 32], Vec<u8>>>);
+pub(crate) struct InMemoryCheckpointStore(Mutex<BTreeMap<[u8; 32], Vec<u8>>>);
 
-impl Memory {
+impl InMemoryCheckpointStore {
     pub(crate) fn len(&self) -> usize {
         self.0.lock().unwrap().len()
     }
@@ -331,16 +349,16 @@ impl Memory {
     }
 }
 
-impl CheckpointStore for Memory {
-    fn put(&self, bytes: &[u8]) -> Result<[u8; 32], Error> {
+impl CheckpointStore for InMemoryCheckpointStore {
+    fn put(&self, bytes: &[u8]) -> Result<[u8; 32], TrainError> {
         let hash = *blake3::hash(bytes).as_bytes();
         self.0.lock().unwrap().insert(hash, bytes.to_vec());
         Ok(hash)
     }
-    fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, Error> {
-        self.0.lock().unwrap().get(hash).cloned().ok_or_else(|| Error::Sink("nothing is kept".into()))
+    fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, TrainError> {
+        self.0.lock().unwrap().get(hash).cloned().ok_or_else(|| TrainError::Sink("nothing is kept".into()))
     }
-    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), Error> {
+    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
         self.0.lock().unwrap().retain(|hash, _| is_kept(hash));
         Ok(())
     }
@@ -355,8 +373,8 @@ pub(crate) type Breaks = Box<dyn Fn() -> bool + Send + Sync>;
 /// Awaited before a message is delivered.
 pub(crate) type Gate = Box<dyn Fn(u64, &TrainRequest) -> BoxFuture<'static, ()> + Send + Sync>;
 
-pub(crate) struct Network {
-    workers: OnceLock<BTreeMap<u64, Arc<Worker>>>,
+pub(crate) struct FakeTransport {
+    workers: OnceLock<BTreeMap<u64, Arc<TrainingWorker>>>,
     loses_answer: LosesAnswer,
     gate: OnceLock<Gate>,
     breaks: OnceLock<Breaks>,
@@ -364,8 +382,8 @@ pub(crate) struct Network {
     doubles: AtomicBool,
 }
 
-impl Peers for Network {
-    fn call(&self, node: u64, request: TrainRequest, _: Duration) -> BoxFuture<'_, Result<TrainResponse, Error>> {
+impl WorkerTransport for FakeTransport {
+    fn call(&self, node: u64, request: TrainRequest, _: Duration) -> BoxFuture<'_, Result<TrainResponse, TrainError>> {
         Box::pin(async move {
             let lost = (self.loses_answer)(node, &request);
             if let Some(gate) = self.gate.get() {
@@ -379,18 +397,18 @@ impl Peers for Network {
                 assert_eq!(deliver().await.as_ref(), Ok(&answer), "{request:?}");
             }
             if lost {
-                return Err(Error::Peer { node, reason: "the answer was lost".into() });
+                return Err(TrainError::Peer { node, reason: "the answer was lost".into() });
             }
             Ok(postcard::from_bytes(&postcard::to_stdvec(&answer).unwrap()).unwrap())
         })
     }
 
-    fn read(&self, node: u64, request: ReadRequest, _: Duration) -> BoxFuture<'_, Result<Reading, Error>> {
+    fn read(&self, node: u64, request: ReadBlobRequest, _: Duration) -> BoxFuture<'_, Result<BlobStream, TrainError>> {
         Box::pin(async move {
             let bytes = postcard::to_stdvec(&request).unwrap();
             let worker = &self.workers.get().unwrap()[&node];
             let open = async || worker.read(postcard::from_bytes(&bytes).unwrap()).await;
-            let Reading { bytes, pages } = open().await?;
+            let BlobStream { size_bytes: bytes, pages } = open().await?;
             let all: Vec<Bytes> = pages.try_collect().await?;
             let mut all = all.concat();
             if self.doubles.load(Ordering::Relaxed) {
@@ -398,56 +416,66 @@ impl Peers for Network {
                 assert_eq!(all, again.concat(), "{request:?}");
             }
             let breaks = self.breaks.get().is_some_and(|breaks| breaks());
-            let broken = breaks.then(|| Err(Error::Peer { node, reason: "the stream broke".into() }));
+            let broken = breaks.then(|| Err(TrainError::Peer { node, reason: "the stream broke".into() }));
             if breaks {
                 all.truncate(all.len() * 2 / 3);
             }
             // Cut where no row ends.
             let pieces: Vec<_> = all.chunks(1_001).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-            Ok(Reading { bytes, pages: stream::iter(pieces.into_iter().chain(broken)).boxed() })
+            Ok(BlobStream { size_bytes: bytes, pages: stream::iter(pieces.into_iter().chain(broken)).boxed() })
         })
     }
 }
 
-pub(crate) struct Cluster {
-    pub(crate) states: Arc<States>,
-    pub(crate) network: Arc<Network>,
+pub(crate) struct TrainingFixture {
+    pub(crate) states: Arc<DatasetHistory>,
+    pub(crate) network: Arc<FakeTransport>,
     pub(crate) parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
-    pub(crate) kept: BTreeMap<u64, Arc<Memory>>,
+    pub(crate) kept: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
 }
 
-impl Cluster {
-    pub(crate) fn new(nodes: u64, data: &Arc<Data>, loses_answer: LosesAnswer) -> Self {
+impl TrainingFixture {
+    pub(crate) fn new(nodes: u64, data: &Arc<TestDataset>, loses_answer: LosesAnswer) -> Self {
         let (workers, gate, breaks) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
-        let network = Arc::new(Network { workers, loses_answer, gate, breaks, doubles: AtomicBool::new(false) });
+        let network = Arc::new(FakeTransport { workers, loses_answer, gate, breaks, doubles: AtomicBool::new(false) });
         let parts: Arc<Mutex<BTreeMap<_, _>>> = Arc::default();
-        let kept: BTreeMap<u64, Arc<Memory>> = (1..=nodes).map(|node| (node, Arc::default())).collect();
-        let states: Arc<States> = Arc::default();
+        let kept: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =
+            (1..=nodes).map(|node| (node, Arc::default())).collect();
+        let states: Arc<DatasetHistory> = Arc::default();
         states.push(data);
         let worker = |node: u64| {
-            let store =
-                Arc::new(Store { states: states.clone(), reversed: node.is_multiple_of(2), parts: parts.clone() });
-            let compute = docent_runtime::Threads::Os;
+            let store = Arc::new(FakeNodeStore {
+                states: states.clone(),
+                reversed: node.is_multiple_of(2),
+                parts: parts.clone(),
+            });
+            let compute = docent_runtime::BlockingExecutor::Os;
             let threads = 1 + node as usize % 2;
-            let options =
-                Options { node, threads, compute, niceness: 0, sessions_max: 2, histories_bytes_max: 1 << 23 };
+            let options = WorkerOptions {
+                node,
+                threads,
+                compute,
+                niceness: 0,
+                sessions_max: 2,
+                history_cache_bytes_max: 1 << 23,
+            };
             let checkpoints = kept[&node].clone();
-            let parts = Parts {
-                families: trainables(),
+            let parts = WorkerDependencies {
+                algorithms: trainables(),
                 inputs: store.clone(),
                 sink: store.clone(),
                 source: store,
                 checkpoints,
-                peers: network.clone(),
+                transport: network.clone(),
                 clock: Arc::new(docent_runtime::SystemClock::default()),
             };
-            (node, Arc::new(Worker::new(options, parts).unwrap()))
+            (node, Arc::new(TrainingWorker::new(options, parts).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
         Self { states, network, parts, kept }
     }
 
-    pub(crate) fn healthy(nodes: u64, data: &Arc<Data>) -> Self {
+    pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {
         Self::new(nodes, data, Box::new(|_, _| false))
     }
 
@@ -466,62 +494,71 @@ impl Cluster {
         self
     }
 
-    pub(crate) fn worker(&self, node: u64) -> &Worker {
+    pub(crate) fn worker(&self, node: u64) -> &TrainingWorker {
         &self.network.workers.get().unwrap()[&node]
     }
 
-    pub(crate) async fn size(&self, plan: &JobPlan) -> Result<Counts, Error> {
-        let driver = Driver::new(trainables(), Arc::new(|| Duration::ZERO));
-        driver.size(plan, self.network.clone(), |_| (), &CancellationToken::new()).await
+    pub(crate) async fn size(&self, plan: &JobPlan) -> Result<DatasetCounts, TrainError> {
+        let driver = TrainingDriver::new(trainables(), Arc::new(|| Duration::ZERO));
+        driver.count_dataset(plan, self.network.clone(), |_| (), &CancellationToken::new()).await
     }
 
-    pub(crate) async fn run(&self, plan: JobPlan) -> Result<Outcome, Error> {
+    pub(crate) async fn run(&self, plan: JobPlan) -> Result<JobResult, TrainError> {
         self.run_until(plan, |_| (), CancellationToken::new()).await
     }
 
     pub(crate) async fn run_until(
         &self,
         plan: JobPlan,
-        progress: impl Fn(Progress) + Send + Sync,
+        progress: impl Fn(TrainingProgress) + Send + Sync,
         cancel: CancellationToken,
-    ) -> Result<Outcome, Error> {
-        Driver::new(trainables(), Arc::new(|| Duration::ZERO)).run(plan, self.network.clone(), progress, cancel).await
+    ) -> Result<JobResult, TrainError> {
+        TrainingDriver::new(trainables(), Arc::new(|| Duration::ZERO))
+            .run(plan, self.network.clone(), progress, cancel)
+            .await
     }
 }
 
 /// A request to read a blob.
-pub(crate) fn blob(key: Key, blob: impl Into<Blob>, offset: u64) -> ReadRequest {
-    ReadRequest { source: Source::Blob { key, blob: blob.into() }, offset }
+pub(crate) fn blob(key: SessionKey, blob: impl Into<BlobId>, offset: u64) -> ReadBlobRequest {
+    ReadBlobRequest { source: ReadSource::Blob { key, blob: blob.into() }, offset }
 }
 
 /// Virtual workers dealt out to `nodes` in some order that depends on `deal`.
-pub(crate) fn hosts(nodes: u64, deal: u64) -> Hosts {
+pub(crate) fn hosts(nodes: u64, deal: u64) -> WorkerAssignment {
     let node = |vworker: u64, salt: u64| {
         let hash = blake3::hash(&[vworker, deal, salt].map(u64::to_le_bytes).concat());
         1 + u64::from(hash.as_bytes()[0]) % nodes
     };
-    Hosts { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }
+    WorkerAssignment { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }
 }
 
-pub(crate) const FAMILIES: &[&dyn Family] =
-    &[&Hybrid, &Blend, &Ials, &Graph, &Gradient::Softmax, &Gradient::Tower, &Transitions];
+pub(crate) const ALGORITHMS: &[&dyn Algorithm] = &[
+    &HybridAlgorithm,
+    &BlendAlgorithm,
+    &IalsAlgorithm,
+    &GraphAlgorithm,
+    &GradientAlgorithm::Softmax,
+    &GradientAlgorithm::Tower,
+    &TransitionsAlgorithm,
+];
 
-pub(crate) fn families() -> Families {
-    FAMILIES.iter().map(|family| *family as _).collect()
+pub(crate) fn families() -> AlgorithmRegistry {
+    ALGORITHMS.iter().map(|family| *family as _).collect()
 }
 
-fn trainables() -> Trainables {
-    FAMILIES.iter().map(|family| *family as _).collect()
+fn trainables() -> TrainableAlgorithms {
+    ALGORITHMS.iter().map(|family| *family as _).collect()
 }
 
 /// Settings from `key=value key=value`; of two equal keys the later counts.
-pub(crate) fn given(text: &str) -> GivenSettings {
+pub(crate) fn given(text: &str) -> RawSettings {
     let value = |text: &str| {
-        let number = text.parse().map(Value::Whole).or(text.parse().map(Value::Number));
-        number.or(text.parse().map(Value::Flag)).unwrap_or(Value::Text(text.into()))
+        let number = text.parse().map(SettingValue::Integer).or(text.parse().map(SettingValue::Number));
+        number.or(text.parse().map(SettingValue::Flag)).unwrap_or(SettingValue::Text(text.into()))
     };
     let pairs = text.split_whitespace().map(|pair| pair.split_once('=').unwrap());
-    GivenSettings(pairs.map(|(key, text)| (key.to_owned(), value(text))).collect())
+    RawSettings(pairs.map(|(key, text)| (key.to_owned(), value(text))).collect())
 }
 
 /// A plan with other settings of its family, unchecked.
@@ -531,7 +568,7 @@ pub(crate) fn changed(mut plan: JobPlan, settings: &str) -> JobPlan {
 }
 
 /// A request as a family's phase.
-pub(crate) fn phase<M: Message>(request: &TrainRequest) -> Option<M> {
-    let TrainRequest::Family { phase, .. } = request else { return None };
-    phase.read().ok()
+pub(crate) fn phase<M: AlgorithmMessage>(request: &TrainRequest) -> Option<M> {
+    let TrainRequest::Algorithm { phase, .. } = request else { return None };
+    phase.decode().ok()
 }

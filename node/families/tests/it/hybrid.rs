@@ -1,12 +1,12 @@
 //! The hybrid: the same bytes on any hosts, a ranker only where it is proven, and one path for features.
-use crate::fixture::{Cluster, Data, User, blob, changed, device, hosts, hybrid_plan, phase};
+use crate::fixture::{TestDataset, TestUser, TrainingFixture, blob, changed, device, hosts, hybrid_plan, phase};
 use crate::hashes;
-use docent_families::hybrid::{Blob, Hybrid, Replayed, Request};
-use docent_index::{EngineChoice, Settings};
-use docent_serving::family::{Model, Part, Retriever, Said, Servable, ShardItems};
-use docent_shard::Opinion;
-use docent_train::{Hosts, Outcome, Peers, message::Key, plan::Admission};
-use docent_types::{ItemId, SlotRange, context::Context, item::ItemState};
+use docent_families::hybrid::{HybridAlgorithm, HybridBlob, HybridRequest, ReplayedUser};
+use docent_index::{IndexSettings, SearchEngineKind};
+use docent_serving::algorithm::{PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
+use docent_shard::Interaction;
+use docent_train::{JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection};
+use docent_types::{ItemId, SlotRange, context::RequestContext, item::ItemState};
 use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -14,30 +14,30 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_hosts() {
-    let data = Data::planted(1_500, 240).cyclic();
-    let one = Cluster::healthy(1, &data).run(hybrid_plan(Hosts::single(1))).await.unwrap();
-    assert_eq!([one.figures["ranker.on"], one.figures["ranker.trees"]], [1.0, 40.0], "{:?}", one.figures);
-    assert!(one.figures["ranker.answers"] > 1_000.0 && one.figures["ranker.position_bias"] < 0.2, "{:?}", one.figures);
+    let data = TestDataset::planted(1_500, 240).cyclic();
+    let one = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
+    assert_eq!([one.metrics["ranker.on"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
+    assert!(one.metrics["ranker.answers"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2, "{:?}", one.metrics);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
-    let many = Cluster::healthy(3, &data).doubling().run(hybrid_plan(hosts(3, 1))).await.unwrap();
-    assert_eq!((hashes(&one), &one.figures, &one.reports), (hashes(&many), &many.figures, &many.reports));
+    let many = TrainingFixture::healthy(3, &data).doubling().run(hybrid_plan(hosts(3, 1))).await.unwrap();
+    assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 }
 
 #[tokio::test]
 async fn the_ranker_stays_off_where_too_few_users_could_prove_it() {
     let mut plan = hybrid_plan(hosts(2, 0));
-    plan.settings.admission = Admission { min_positives: 2, ..Admission::default() };
-    let outcome = Cluster::healthy(2, &Data::planted(25, 60).cyclic()).run(plan).await.unwrap();
-    assert_eq!([outcome.figures["ranker.on"], outcome.figures["ranker.trees"]], [0.0, 0.0]);
+    plan.settings.item_selection = ItemSelection { min_positives: 2, ..ItemSelection::default() };
+    let outcome = TrainingFixture::healthy(2, &TestDataset::planted(25, 60).cyclic()).run(plan).await.unwrap();
+    assert_eq!([outcome.metrics["ranker.on"], outcome.metrics["ranker.trees"]], [0.0, 0.0]);
 }
 
 /// Serving is told only the past of each moment, on four shards, so a feature that leaked the future would differ.
 #[tokio::test]
 async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
-    let data = Data::planted(400, 120).cyclic();
+    let data = TestDataset::planted(400, 120).cyclic();
     let (cluster, outcome, replayed) = train_and_listen(&data).await;
-    let model = Hybrid.load(&outcome.global).unwrap();
+    let model = HybridAlgorithm.load(&outcome.global).unwrap();
     let shards = [0, 1, 2, 3].map(|shard| index(&*model, &cluster, &outcome, &data, shard));
     let mut served = BTreeSet::new();
     for (user, moment) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
@@ -46,7 +46,7 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
     assert!(examples.all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
     assert!(replayed.iter().flat_map(|user| &user.logged).count() > 500);
-    let examples = replayed.iter().flat_map(Replayed::all_examples);
+    let examples = replayed.iter().flat_map(ReplayedUser::all_examples);
     let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
     assert!(seen.len() > 1_000, "{} examples", seen.len());
     let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();
@@ -57,64 +57,86 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
 }
 
 /// Publishes the measured model, and reads the examples when the lead is about to.
-async fn train_and_listen(data: &Arc<Data>) -> (Cluster, Outcome, Vec<Replayed>) {
-    let (cluster, heard) = (Cluster::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
+async fn train_and_listen(data: &Arc<TestDataset>) -> (TrainingFixture, JobResult, Vec<ReplayedUser>) {
+    let (cluster, heard) = (TrainingFixture::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
     let (network, replayed) = (cluster.network.clone(), heard.clone());
     let cluster = cluster.gated(Box::new(move |node, request| {
         let (network, heard) = (network.clone(), heard.clone());
-        let vworkers = if matches!(phase(request), Some(Request::Learn)) { 64 } else { 0 };
+        let vworkers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
             for vworker in 0..vworkers {
-                let request = blob(Key { job: 5, epoch: 1, run: 2 }, Blob::Examples(vworker), 0);
+                let request = blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, HybridBlob::Examples(vworker), 0);
                 let pages: Vec<_> =
                     network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
-                heard.lock().unwrap().extend(postcard::from_bytes::<Vec<Replayed>>(&pages.concat()).unwrap());
+                heard.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());
             }
         })
     }));
-    let mut plan = changed(hybrid_plan(Hosts::single(1)), "trees=0");
-    plan.settings.evaluate.as_mut().unwrap().retrain = false;
+    let mut plan = changed(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0");
+    plan.settings.evaluation.as_mut().unwrap().retrain = false;
     let outcome = cluster.run(plan).await.unwrap();
     (cluster, outcome, std::mem::take(&mut *replayed.lock().unwrap()))
 }
 
-fn index(model: &dyn Model, cluster: &Cluster, outcome: &Outcome, data: &Data, shard: u16) -> Box<dyn Retriever> {
+fn index(
+    model: &dyn ServingModel,
+    cluster: &TrainingFixture,
+    outcome: &JobResult,
+    data: &TestDataset,
+    shard: u16,
+) -> Box<dyn Retriever> {
     let (slots, stored) = (SlotRange { first: shard * 1_024, end: (shard + 1) * 1_024 }, cluster.parts.lock().unwrap());
     let parts =
-        outcome.parts[..64].iter().map(|part| Part { name: String::new(), bytes: stored[&part.blake3].clone() });
+        outcome.parts[..64].iter().map(|part| PartBytes { name: String::new(), bytes: stored[&part.blake3].clone() });
     let items = &|visit: &mut dyn FnMut(&ItemState)| {
         let own = data.metadata().filter(|item| crate::slot(item.item_id.as_str()) / 1_024 == shard);
         own.for_each(|item| visit(&ItemState { item, is_taken_down: false, events: 0 }));
         Ok(())
     };
     model
-        .index(
+        .build_retriever(
             parts.collect(),
-            &ShardItems { slots, engine: EngineChoice::Exact, settings: &Settings::default(), items },
+            &ShardItems {
+                slots,
+                engine: SearchEngineKind::Exact,
+                settings: &IndexSettings::default(),
+                for_each_item: items,
+            },
         )
         .unwrap()
 }
 
 /// The bits of the features of a user's next like.
 fn features(
-    model: &dyn Model,
+    model: &dyn ServingModel,
     shards: &[Box<dyn Retriever>],
-    user: &User,
+    user: &TestUser,
     moment: usize,
     has_context: bool,
 ) -> Vec<u32> {
     let shard = |id: &str| &shards[usize::from(crate::slot(id) / 1_024)];
-    let opinion = |(id, confidence, last_ms)| Opinion { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
-    let mut liked: Vec<Opinion> = user.positives[..moment].iter().cloned().map(opinion).collect();
+    let opinion = |(id, confidence, last_ms)| Interaction { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
+    let mut liked: Vec<Interaction> = user.positives[..moment].iter().cloned().map(opinion).collect();
     liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-    let said = Said { liked, disliked: Vec::new(), cues: user.attributes() };
-    let row =
-        |id: ItemId| shard(id.as_str()).kept(&[id.as_str()], &model.row()).unwrap().remove(0).map(|row| (id, row));
-    let mut query = model.query(&said, &model.reads(&said).into_iter().filter_map(row).collect()).unwrap();
+    let said = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };
+    let row = |id: ItemId| {
+        shard(id.as_str())
+            .item_payloads(&[id.as_str()], &model.row_payload_kind())
+            .unwrap()
+            .remove(0)
+            .map(|row| (id, row))
+    };
+    let mut query =
+        model.build_query(&said, &model.required_rows(&said).into_iter().filter_map(row).collect()).unwrap();
     let (next, _, now_ms) = &user.positives[moment];
     // An empty value switches the clock's off.
     let context = if has_context { vec![("device", device(next))] } else { vec![("hour", ""), ("weekday", "")] };
-    let context: Context = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-    model.situate(&mut query, &context, *now_ms).unwrap();
-    shard(next).features(&query.unwrap(), next).unwrap().iter().map(|feature| feature.value.to_bits()).collect()
+    let context: RequestContext = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+    model.apply_context(&mut query, &context, *now_ms).unwrap();
+    shard(next)
+        .feature_contributions(&query.unwrap(), next)
+        .unwrap()
+        .iter()
+        .map(|feature| feature.value.to_bits())
+        .collect()
 }

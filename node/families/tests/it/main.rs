@@ -13,19 +13,20 @@ mod tower;
 mod warm;
 
 use docent_families::{
-    gradient::{self, At, Weighed},
+    gradient::{self, SamplingMassesResponse, StepPosition},
     graph as counting, ials,
-    part::{self, Global},
+    part::{self, GlobalPart},
 };
-use docent_model::{Adjacency, FoldIn, Kernel, gramian, graph, mean, tree};
+use docent_model::{AdjacencyMatrix, FoldInSolver, TrainingKernel, category_means, gramian, graph, reduction_tree};
 use docent_train::{
-    Error, Evaluate, HoldOut, Hosts, JobPlan, JobSettings, Outcome, TrainRequest, TrainResponse,
-    message::{Blob, Key, Message, Side},
-    plan::Phase,
+    EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, TrainError, TrainRequest, TrainResponse,
+    WorkerAssignment,
+    message::{AlgorithmMessage, BlobId, MatrixSide, SessionKey},
+    plan::TrainingPhase,
 };
 use fixture::{
-    CLUSTERS, Cluster, Data, PLANS, blob, changed, graph_plan, hosts, open, phase, plan, rounded_plan, slot,
-    softmax_plan, stale_plan,
+    CLUSTERS, PLANS, TestDataset, TrainingFixture, blob, changed, graph_plan, hosts, open, phase, plan, rounded_plan,
+    slot, softmax_plan, stale_plan,
 };
 use futures::future::BoxFuture;
 use std::{
@@ -38,25 +39,26 @@ use std::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-fn hashes(outcome: &Outcome) -> Vec<[u8; 32]> {
+fn hashes(outcome: &JobResult) -> Vec<[u8; 32]> {
     outcome.parts.iter().map(|part| part.blake3).collect()
 }
 
 fn measured(plan: JobPlan, retrain: bool) -> JobPlan {
-    let evaluate = Evaluate { hold_out: HoldOut::Newest(0.25), cutoffs: vec![5, 10], users_max: 0, retrain };
-    JobPlan { settings: JobSettings { evaluate: Some(evaluate), ..plan.settings }, ..plan }
+    let evaluate =
+        EvaluationSettings { hold_out: HoldoutStrategy::Newest(0.25), cutoffs: vec![5, 10], users_max: 0, retrain };
+    JobPlan { settings: JobSettings { evaluation: Some(evaluate), ..plan.settings }, ..plan }
 }
 
 #[tokio::test]
 async fn the_same_parts_come_out_whatever_the_hosts() {
-    let data = Data::planted(400, 120);
+    let data = TestDataset::planted(400, 120);
     for plan in PLANS {
-        let one = Cluster::healthy(1, &data).run(plan(Hosts::single(1))).await.unwrap();
+        let one = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
         assert_eq!(one.parts.len(), 65);
         assert_eq!(one.bytes_pulled, 0, "a single host needs no network");
         assert_eq!(one.counts.users, 400);
         for (nodes, deal) in [(2, 0), (3, 1), (5, 1)] {
-            let many = Cluster::healthy(nodes, &data).run(plan(hosts(nodes, deal))).await.unwrap();
+            let many = TrainingFixture::healthy(nodes, &data).run(plan(hosts(nodes, deal))).await.unwrap();
             assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {deal}");
             assert_eq!(one.losses, many.losses);
             assert_eq!(one.global, many.global);
@@ -67,12 +69,12 @@ async fn the_same_parts_come_out_whatever_the_hosts() {
 
 #[tokio::test]
 async fn rounded_rows_take_half_the_bytes_for_almost_the_same_objective() {
-    let data = Data::planted(400, 120);
+    let data = TestDataset::planted(400, 120);
     let of = async |rows| {
         let plan = changed(plan(hosts(3, 0)), &format!("dim=16 row_precision={rows}"));
-        Cluster::healthy(3, &data).run(plan).await.unwrap()
+        TrainingFixture::healthy(3, &data).run(plan).await.unwrap()
     };
-    let (whole, rounded): (Outcome, Outcome) = (of("f32").await, of("bf16").await);
+    let (whole, rounded): (JobResult, JobResult) = (of("f32").await, of("bf16").await);
     assert!(rounded.bytes_pulled * 10 < whole.bytes_pulled * 7, "{} {}", rounded.bytes_pulled, whole.bytes_pulled);
     assert_ne!(hashes(&whole), hashes(&rounded));
     assert!((rounded.losses[4] / whole.losses[4] - 1.0).abs() < 0.01, "{:?} {:?}", rounded.losses, whole.losses);
@@ -80,12 +82,14 @@ async fn rounded_rows_take_half_the_bytes_for_almost_the_same_objective() {
 
 #[tokio::test]
 async fn hosts_get_as_many_steps_apart_as_they_may_and_the_model_is_the_same() {
-    let data = Data::planted(400, 120);
-    let expected = Cluster::healthy(1, &data).run(stale_plan(Hosts::single(1))).await.unwrap();
+    let data = TestDataset::planted(400, 120);
+    let expected = TrainingFixture::healthy(1, &data).run(stale_plan(WorkerAssignment::single_node(1))).await.unwrap();
     // The second host begins a step when the first one has begun the last that it may be ahead with: else it waits for ever.
     let begun = Arc::new(watch::Sender::new(0));
     let gate = move |node: u64, request: &TrainRequest| -> BoxFuture<'static, ()> {
-        let Some(gradient::Request::Gradients { at }) = phase(request) else { return Box::pin(async {}) };
+        let Some(gradient::GradientRequest::ComputeGradients { at }) = phase(request) else {
+            return Box::pin(async {});
+        };
         let ahead = at.version() + (at.steps - 1 - at.step).min(2);
         let begun = begun.clone();
         Box::pin(async move {
@@ -96,9 +100,9 @@ async fn hosts_get_as_many_steps_apart_as_they_may_and_the_model_is_the_same() {
             }
         })
     };
-    let apart = Cluster::healthy(2, &data).gated(Box::new(gate)).run(stale_plan(hosts(2, 0))).await.unwrap();
+    let apart = TrainingFixture::healthy(2, &data).gated(Box::new(gate)).run(stale_plan(hosts(2, 0))).await.unwrap();
     assert_eq!(hashes(&apart), hashes(&expected));
-    let together = Cluster::healthy(2, &data).run(softmax_plan(hosts(2, 0))).await.unwrap();
+    let together = TrainingFixture::healthy(2, &data).run(softmax_plan(hosts(2, 0))).await.unwrap();
     assert_ne!(hashes(&together), hashes(&expected), "older rows make another model");
     // Of planted clusters, one that is as good.
     let (stale, fresh) = (expected.losses[5], together.losses[5]);
@@ -107,19 +111,19 @@ async fn hosts_get_as_many_steps_apart_as_they_may_and_the_model_is_the_same() {
 
 #[tokio::test]
 async fn another_seed_gives_other_parts() {
-    let data = Data::planted(100, 60);
-    let cluster = Cluster::healthy(1, &data);
-    let first = cluster.run(plan(Hosts::single(1))).await.unwrap();
-    let mut other = plan(Hosts::single(1));
-    other.epoch = 2;
+    let data = TestDataset::planted(100, 60);
+    let cluster = TrainingFixture::healthy(1, &data);
+    let first = cluster.run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let mut other = plan(WorkerAssignment::single_node(1));
+    other.job_epoch = 2;
     other.settings.seed = 8;
     assert_ne!(hashes(&first)[64], hashes(&cluster.run(other).await.unwrap())[64]);
 }
 
 #[tokio::test]
 async fn the_loss_falls_with_every_pass() {
-    let data = Data::planted(300, 90);
-    let outcome = Cluster::healthy(2, &data).run(plan(hosts(2, 3))).await.unwrap();
+    let data = TestDataset::planted(300, 90);
+    let outcome = TrainingFixture::healthy(2, &data).run(plan(hosts(2, 3))).await.unwrap();
     assert_eq!(outcome.losses.len(), 5);
     assert!(outcome.losses.windows(2).all(|pair| pair[1] < pair[0]), "{:?}", outcome.losses);
 }
@@ -131,11 +135,12 @@ async fn measuring_gives_equal_metrics_on_any_hosts_and_leaves_the_model_alone()
     }
 }
 
-async fn measuring(plan: fn(Hosts) -> JobPlan) {
-    let data = Data::planted(400, 120);
-    let plain = Cluster::healthy(1, &data).run(plan(Hosts::single(1))).await.unwrap();
-    let one = Cluster::healthy(1, &data).run(measured(plan(Hosts::single(1)), true)).await.unwrap();
-    let three = Cluster::healthy(3, &data).run(measured(plan(hosts(3, 2)), true)).await.unwrap();
+async fn measuring(plan: fn(WorkerAssignment) -> JobPlan) {
+    let data = TestDataset::planted(400, 120);
+    let plain = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let one =
+        TrainingFixture::healthy(1, &data).run(measured(plan(WorkerAssignment::single_node(1)), true)).await.unwrap();
+    let three = TrainingFixture::healthy(3, &data).run(measured(plan(hosts(3, 2)), true)).await.unwrap();
     assert_eq!(one.reports, three.reports);
     assert_eq!(hashes(&plain), hashes(&one), "measuring first must not change what is published");
     assert_eq!(hashes(&plain), hashes(&three));
@@ -151,7 +156,7 @@ async fn measuring(plan: fn(Hosts) -> JobPlan) {
     assert!(report.coverage > 0.9 && report.gini < 0.5, "{report:?}");
     assert!((3.0..9.0).contains(&report.novelty), "{report:?}");
 
-    let measured_only = Cluster::healthy(2, &data).run(measured(plan(hosts(2, 1)), false)).await.unwrap();
+    let measured_only = TrainingFixture::healthy(2, &data).run(measured(plan(hosts(2, 1)), false)).await.unwrap();
     assert_eq!(measured_only.reports, one.reports);
     assert!(measured_only.counts.held_out > 0);
     assert_ne!(hashes(&plain), hashes(&measured_only));
@@ -159,9 +164,9 @@ async fn measuring(plan: fn(Hosts) -> JobPlan) {
 
 #[tokio::test]
 async fn answers_lost_and_streams_broken_on_the_way_change_nothing() {
-    let data = Data::planted(150, 60);
+    let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let quiet = Cluster::healthy(3, &data).run(plan(hosts(3, 0))).await.unwrap();
+        let quiet = TrainingFixture::healthy(3, &data).run(plan(hosts(3, 0))).await.unwrap();
         let calls = Arc::new(AtomicU64::new(0));
         let (counter, lost) = (calls.clone(), Mutex::new(BTreeMap::<_, u32>::new()));
         // Every sixth answer is lost after the worker did what it was asked, but of no message more than two: whoever
@@ -177,7 +182,7 @@ async fn answers_lost_and_streams_broken_on_the_way_change_nothing() {
         let streams = Arc::new(AtomicU64::new(0));
         let counter = streams.clone();
         let breaks = move || counter.fetch_add(1, Ordering::Relaxed) % 3 == 2;
-        let cluster = Cluster::new(3, &data, Box::new(is_lost)).breaking(Box::new(breaks));
+        let cluster = TrainingFixture::new(3, &data, Box::new(is_lost)).breaking(Box::new(breaks));
         let outcome = cluster.run(plan(hosts(3, 0))).await.unwrap();
         assert_eq!(hashes(&quiet), hashes(&outcome));
         assert!(calls.load(Ordering::Relaxed) > 30 && streams.load(Ordering::Relaxed) > 30);
@@ -186,138 +191,147 @@ async fn answers_lost_and_streams_broken_on_the_way_change_nothing() {
 
 #[tokio::test]
 async fn a_peer_that_never_answers_fails_the_job_and_a_new_epoch_on_other_hosts_gives_the_same_bytes() {
-    let data = Data::planted(150, 60);
+    let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let expected = Cluster::healthy(1, &data).run(plan(Hosts::single(1))).await.unwrap();
+        let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
         let is_late = |request: &TrainRequest| {
-            matches!(phase(request), Some(ials::Request::Step { step: 2, .. }))
-                || matches!(phase(request), Some(counting::Request::Count { round: 4, .. }))
-                || matches!(phase(request), Some(gradient::Request::Apply { at }) if at.version() >= 7)
+            matches!(phase(request), Some(ials::IalsRequest::Step { step: 2, .. }))
+                || matches!(phase(request), Some(counting::GraphRequest::Count { round: 4, .. }))
+                || matches!(phase(request), Some(gradient::GradientRequest::ApplyGradients { at }) if at.version() >= 7)
         };
         let is_dead = move |node: u64, request: &TrainRequest| {
             node == 3 && is_late(request) || matches!(request, TrainRequest::Close(_))
         };
-        let cluster = Cluster::new(3, &data, Box::new(is_dead));
+        let cluster = TrainingFixture::new(3, &data, Box::new(is_dead));
         let failed = cluster.run(plan(hosts(3, 0))).await;
-        assert!(matches!(failed, Err(Error::Peer { node: 3, .. })), "{failed:?}");
-        let again = cluster.run(JobPlan { epoch: 2, ..plan(hosts(2, 0)) }).await.unwrap();
+        assert!(matches!(failed, Err(TrainError::Peer { node: 3, .. })), "{failed:?}");
+        let again = cluster.run(JobPlan { job_epoch: 2, ..plan(hosts(2, 0)) }).await.unwrap();
         assert_eq!(hashes(&expected), hashes(&again));
     }
 }
 
 #[tokio::test]
 async fn a_zombie_of_an_older_epoch_is_refused() {
-    let data = Data::planted(50, 30);
-    let cluster = Cluster::healthy(1, &data);
-    cluster.run(JobPlan { epoch: 3, ..plan(Hosts::single(1)) }).await.unwrap();
-    let failed = cluster.run(JobPlan { epoch: 2, ..plan(Hosts::single(1)) }).await;
-    assert_eq!(failed.unwrap_err(), Error::Stale { job: 5, epoch: 3, run: 1 });
-    let old = Key { job: 5, epoch: 2, run: 1 };
-    let table = blob(old, ials::Blob::Table { version: 0 }, 0);
-    assert!(matches!(cluster.worker(1).read(table).await, Err(Error::Stale { .. })));
-    let closed = TrainRequest::Load(Key { epoch: 3, ..old });
-    assert!(matches!(cluster.worker(1).handle(closed).await, Err(Error::NotOpen { job: 5 })));
+    let data = TestDataset::planted(50, 30);
+    let cluster = TrainingFixture::healthy(1, &data);
+    cluster.run(JobPlan { job_epoch: 3, ..plan(WorkerAssignment::single_node(1)) }).await.unwrap();
+    let failed = cluster.run(JobPlan { job_epoch: 2, ..plan(WorkerAssignment::single_node(1)) }).await;
+    assert_eq!(failed.unwrap_err(), TrainError::Stale { job: 5, epoch: 3, run: 1 });
+    let old = SessionKey { job: 5, job_epoch: 2, run: 1 };
+    let table = blob(old, ials::IalsBlob::Table { version: 0 }, 0);
+    assert!(matches!(cluster.worker(1).read(table).await, Err(TrainError::Stale { .. })));
+    let closed = TrainRequest::Load(SessionKey { job_epoch: 3, ..old });
+    assert!(matches!(cluster.worker(1).handle(closed).await, Err(TrainError::NotOpen { job: 5 })));
 }
 
 #[tokio::test]
 async fn requests_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
-    let data = Data::planted(50, 30);
-    let cluster = Cluster::healthy(1, &data);
+    let data = TestDataset::planted(50, 30);
+    let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = Key { job: 1, epoch: 1, run: 1 };
-    let plan = plan(Hosts::single(1));
+    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let plan = plan(WorkerAssignment::single_node(1));
     let open = open(key, &plan);
     let mut short = open.clone();
-    short.hosts.users.pop();
-    assert!(matches!(worker.handle(TrainRequest::Open(short)).await, Err(Error::Invalid(_))));
+    short.assignment.users.pop();
+    assert!(matches!(worker.handle(TrainRequest::Open(short)).await, Err(TrainError::Invalid(_))));
     assert_eq!(worker.handle(TrainRequest::Open(open)).await, Ok(TrainResponse::Done));
 
     let gramian = bytes::Bytes::from(vec![0; 78 * 8]);
-    let step = ials::Request::Step { side: Side::Users, step: 0, gramian, others: 30.0 }.request(key);
-    assert!(matches!(worker.handle(step).await, Err(Error::OutOfTurn { .. })));
-    assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(Error::OutOfTurn { .. })));
+    let step = ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian, others: 30.0 }.to_request(key);
+    assert!(matches!(worker.handle(step).await, Err(TrainError::OutOfOrder { .. })));
+    assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(TrainError::OutOfOrder { .. })));
     worker.handle(TrainRequest::Load(key)).await.unwrap();
-    worker.handle(TrainRequest::Link(key)).await.unwrap();
+    worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
     let step = |bytes: usize| {
-        ials::Request::Step { side: Side::Users, step: 0, gramian: vec![0; bytes].into(), others: 30.0 }.request(key)
+        ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian: vec![0; bytes].into(), others: 30.0 }
+            .to_request(key)
     };
     assert!(worker.handle(step(8)).await.is_err(), "a Gramian of another dimension");
     worker.handle(step(78 * 8)).await.unwrap();
     for (blob, offset) in [
-        (ials::Blob::Table { version: 9 }.into(), 0),
-        (ials::Blob::Table { version: 0 }.into(), u64::MAX),
-        (Blob::Touched { vworker: 64 }, 0),
-        (Blob::Places { reader: 77 }, 0),
-        (ials::Blob::Rows { side: Side::Items, version: 0, reader: 77 }.into(), 0),
-        (Blob::Summary, 0),
-        (Blob::Positives, u64::MAX),
-        (Blob::Shown, 0),
-        (counting::Blob::Fingerprints.into(), u64::MAX),
+        (ials::IalsBlob::Table { version: 9 }.into(), 0),
+        (ials::IalsBlob::Table { version: 0 }.into(), u64::MAX),
+        (BlobId::ReferencedItems { virtual_worker: 64 }, 0),
+        (BlobId::RowIndexes { reader: 77 }, 0),
+        (ials::IalsBlob::Rows { side: MatrixSide::Items, version: 0, reader: 77 }.into(), 0),
+        (BlobId::Summary, 0),
+        (BlobId::PositiveCounts, u64::MAX),
+        (BlobId::ExposureCounts, 0),
+        (counting::GraphBlob::Fingerprints.into(), u64::MAX),
         // An iALS job has no neighbours.
-        (counting::Blob::Pairs { vworker: 0 }.into(), 0),
-        (counting::Blob::Neighbours.into(), 0),
-        (counting::Blob::Weights { reader: 1 }.into(), 0),
+        (counting::GraphBlob::Pairs { vworker: 0 }.into(), 0),
+        (counting::GraphBlob::Neighbours.into(), 0),
+        (counting::GraphBlob::Weights { reader: 1 }.into(), 0),
     ] {
         assert!(worker.read(self::blob(key, blob.clone(), offset)).await.is_err(), "{blob:?} {offset}");
     }
-    let count = counting::Request::Count { items: vec![0; 64], round: 0 }.request(key);
-    assert!(matches!(worker.handle(count).await, Err(Error::Invalid(_))));
+    let count = counting::GraphRequest::Count { items: vec![0; 64], round: 0 }.to_request(key);
+    assert!(matches!(worker.handle(count).await, Err(TrainError::Invalid(_))));
 }
 
 #[tokio::test]
 async fn counting_out_of_turn_is_refused_with_a_reason() {
-    let data = Data::planted(50, 30);
-    let cluster = Cluster::healthy(1, &data);
+    let data = TestDataset::planted(50, 30);
+    let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = Key { job: 1, epoch: 1, run: 1 };
-    let plan = graph_plan(Hosts::single(1));
+    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let plan = graph_plan(WorkerAssignment::single_node(1));
     let open = open(key, &plan);
     worker.handle(TrainRequest::Open(open)).await.unwrap();
     worker.handle(TrainRequest::Load(key)).await.unwrap();
-    let TrainResponse::Linked { items, .. } = worker.handle(TrainRequest::Link(key)).await.unwrap() else { panic!() };
+    let TrainResponse::Shuffled { items, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap() else {
+        panic!()
+    };
     let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
-    let count = |items: &[u32]| counting::Request::Count { items: items.to_vec(), round: 0 }.request(key);
-    assert!(matches!(worker.handle(count(&items)).await, Err(Error::OutOfTurn { .. })), "locate comes first");
-    assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(Error::OutOfTurn { .. })));
+    let count = |items: &[u32]| counting::GraphRequest::Count { items: items.to_vec(), round: 0 }.to_request(key);
+    assert!(matches!(worker.handle(count(&items)).await, Err(TrainError::OutOfOrder { .. })), "locate comes first");
+    assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(TrainError::OutOfOrder { .. })));
     for wrong in [vec![1; 63], vec![u32::MAX; 64], vec![0; 64]] {
-        let locate = TrainRequest::Locate { key, items: wrong.clone() };
+        let locate = TrainRequest::LocateItems { key, items: wrong.clone() };
         assert!(worker.handle(locate).await.is_err(), "{wrong:?}");
     }
-    worker.handle(TrainRequest::Locate { key, items: items.clone() }).await.unwrap();
+    worker.handle(TrainRequest::LocateItems { key, items: items.clone() }).await.unwrap();
     worker.handle(count(&items)).await.unwrap();
-    let weights = blob(key, counting::Blob::Weights { reader: 77 }, 0);
-    assert!(matches!(worker.read(weights).await, Err(Error::Invalid(_))));
+    let weights = blob(key, counting::GraphBlob::Weights { reader: 77 }, 0);
+    assert!(matches!(worker.read(weights).await, Err(TrainError::Invalid(_))));
 }
 
 #[tokio::test]
 async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
-    let data = Data::planted(50, 30);
-    let cluster = Cluster::healthy(1, &data);
+    let data = TestDataset::planted(50, 30);
+    let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
-    let key = Key { job: 1, epoch: 1, run: 1 };
-    let plan = softmax_plan(Hosts::single(1));
+    let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
+    let plan = softmax_plan(WorkerAssignment::single_node(1));
     let open = open(key, &plan);
     worker.handle(TrainRequest::Open(open)).await.unwrap();
     worker.handle(TrainRequest::Load(key)).await.unwrap();
-    let TrainResponse::Linked { items, .. } = worker.handle(TrainRequest::Link(key)).await.unwrap() else { panic!() };
-    let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
-    let at = |step| At { epoch: 0, step, steps: 2 };
-    let gradients = |at| gradient::Request::Gradients { at }.request(key);
-    assert!(matches!(worker.handle(gradients(at(0))).await, Err(Error::OutOfTurn { .. })), "locate comes first");
-    worker.handle(TrainRequest::Locate { key, items }).await.unwrap();
-    assert!(matches!(worker.handle(gradients(at(0))).await, Err(Error::OutOfTurn { .. })), "prepare comes first");
-    let TrainResponse::Family(answer) = worker.handle(gradient::Request::Weigh.request(key)).await.unwrap() else {
+    let TrainResponse::Shuffled { items, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap() else {
         panic!()
     };
-    let Weighed(masses) = answer.read().unwrap();
+    let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
+    let at = |step| StepPosition { epoch: 0, step, steps: 2 };
+    let gradients = |at| gradient::GradientRequest::ComputeGradients { at }.to_request(key);
+    assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "locate comes first");
+    worker.handle(TrainRequest::LocateItems { key, items }).await.unwrap();
+    assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "prepare comes first");
+    let TrainResponse::Algorithm(answer) =
+        worker.handle(gradient::GradientRequest::ComputeSamplingMasses.to_request(key)).await.unwrap()
+    else {
+        panic!()
+    };
+    let SamplingMassesResponse(masses) = answer.decode().unwrap();
     let masses: Vec<[f64; 2]> = masses.into_iter().map(|(_, mass)| mass).collect();
     for wrong in [vec![[1.0; 2]; 3], vec![[f64::NAN; 2]; 64], vec![[0.0; 2]; 64]] {
-        assert!(worker.handle(gradient::Request::Prepare { masses: wrong }.request(key)).await.is_err());
+        assert!(
+            worker.handle(gradient::GradientRequest::PrepareSampler { masses: wrong }.to_request(key)).await.is_err()
+        );
     }
-    worker.handle(gradient::Request::Prepare { masses }.request(key)).await.unwrap();
-    let apply = |at| gradient::Request::Apply { at }.request(key);
+    worker.handle(gradient::GradientRequest::PrepareSampler { masses }.to_request(key)).await.unwrap();
+    let apply = |at| gradient::GradientRequest::ApplyGradients { at }.to_request(key);
     assert!(worker.handle(apply(at(0))).await.is_err(), "its gradients come first");
-    for wrong in [at(2), At { steps: u32::MAX, ..at(0) }, at(1)] {
+    for wrong in [at(2), StepPosition { steps: u32::MAX, ..at(0) }, at(1)] {
         assert!(worker.handle(gradients(wrong)).await.is_err(), "{wrong:?}");
     }
     let computed = worker.handle(gradients(at(0))).await.unwrap();
@@ -327,14 +341,14 @@ async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
     assert_eq!(worker.handle(gradients(at(0))).await, Ok(computed), "nor computed again");
     worker.handle(gradients(at(1))).await.unwrap();
     assert!(worker.handle(gradients(at(0))).await.is_err(), "a step back");
-    let rows = |places| blob(key, gradient::Blob::Rows { at: at(1), places }, 0);
+    let rows = |places| blob(key, gradient::GradientBlob::Rows { at: at(1), row_indexes: places }, 0);
     assert!(worker.read(rows(vec![u32::MAX])).await.is_err());
-    assert_eq!(worker.read(rows(vec![0, 1])).await.unwrap().bytes, 2 * 12 * 4);
-    let later = At { epoch: 1, ..at(0) };
+    assert_eq!(worker.read(rows(vec![0, 1])).await.unwrap().size_bytes, 2 * 12 * 4);
+    let later = StepPosition { epoch: 1, ..at(0) };
     for blob in [
-        gradient::Blob::Push { at: at(0), reader: 1 },
-        gradient::Blob::Push { at: at(1), reader: 7 },
-        gradient::Blob::Negatives { at: later },
+        gradient::GradientBlob::Push { at: at(0), reader: 1 },
+        gradient::GradientBlob::Push { at: at(1), reader: 7 },
+        gradient::GradientBlob::Negatives { at: later },
     ] {
         assert!(worker.read(self::blob(key, blob.clone(), 0)).await.is_err(), "{blob:?}");
     }
@@ -342,39 +356,42 @@ async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
 
 #[tokio::test]
 async fn a_cancelled_job_stops_and_frees_its_sessions() {
-    let data = Data::planted(100, 60);
-    let cluster = Cluster::healthy(2, &data);
+    let data = TestDataset::planted(100, 60);
+    let cluster = TrainingFixture::healthy(2, &data);
     let cancel = CancellationToken::new();
     let seen = Mutex::new(Vec::new());
-    let progress = |progress: docent_train::Progress| {
+    let progress = |progress: docent_train::TrainingProgress| {
         seen.lock().unwrap().push((progress.phase, progress.epoch));
         if progress.epoch == 2 {
             cancel.cancel();
         }
     };
     let failed = cluster.run_until(plan(hosts(2, 0)), progress, cancel.clone()).await;
-    assert_eq!(failed.unwrap_err(), Error::Cancelled);
-    assert_eq!(*seen.lock().unwrap(), [(Phase::Load, 0), (Phase::Link, 0), (Phase::Epoch, 1), (Phase::Epoch, 2)]);
-    let key = Key { job: 5, epoch: 1, run: 1 };
+    assert_eq!(failed.unwrap_err(), TrainError::Cancelled);
+    assert_eq!(
+        *seen.lock().unwrap(),
+        [(TrainingPhase::Load, 0), (TrainingPhase::Link, 0), (TrainingPhase::Epoch, 1), (TrainingPhase::Epoch, 2)]
+    );
+    let key = SessionKey { job: 5, job_epoch: 1, run: 1 };
     for node in [1, 2] {
-        assert_eq!(cluster.worker(node).handle(TrainRequest::Load(key)).await, Err(Error::NotOpen { job: 5 }));
+        assert_eq!(cluster.worker(node).handle(TrainRequest::Load(key)).await, Err(TrainError::NotOpen { job: 5 }));
     }
     assert!(cluster.parts.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn published_parts_hold_the_model() {
-    let data = Data::planted(300, 90);
-    let cluster = Cluster::healthy(3, &data);
+    let data = TestDataset::planted(300, 90);
+    let cluster = TrainingFixture::healthy(3, &data);
     let outcome = cluster.run(plan(hosts(3, 0))).await.unwrap();
     let global = ials::IalsGlobal::decode(&outcome.global).unwrap();
     let stored = cluster.parts.lock().unwrap();
     let (mut rows, mut gramians) = (Vec::new(), Vec::new());
-    let mut sums = mean::CategorySums::default();
+    let mut sums = category_means::CategorySums::default();
     for (at, info) in outcome.parts[..64].iter().enumerate() {
         let bytes = &stored[&info.blake3];
         assert_eq!(info.bytes, bytes.len() as u64);
-        let part = part::Items::decode(bytes).unwrap();
+        let part = part::VectorPart::decode(bytes).unwrap();
         assert_eq!(Some(part.slots), info.slots);
         assert_eq!(part.slots.0, at as u16 * 64);
         for (n, item) in part.items.iter().enumerate() {
@@ -384,25 +401,29 @@ async fn published_parts_hold_the_model() {
                 sums.push([&Arc::from(format!("cluster-{}", number % CLUSTERS))], part.vector(n).unwrap());
             }
         }
-        gramians.push(gramian::packed(Kernel::detect(), 12, &part.vectors));
+        gramians.push(gramian::compute_packed(TrainingKernel::detect(), 12, &part.vectors));
         rows.extend(part.vectors);
     }
     assert_eq!(global.items, rows.len() as u64 / 12);
-    assert_eq!(global.item_gramian, tree::finish(64, tree::leaves(0, gramians)).unwrap());
+    assert_eq!(
+        global.item_gramian,
+        reduction_tree::reduce_to_root(64, reduction_tree::leaf_nodes(0, gramians)).unwrap()
+    );
     assert_eq!(global.means.categories.len(), CLUSTERS as usize);
     for (category, (name, items, mean)) in global.means.categories.iter().zip(sums.means(99)) {
         assert_eq!((&category.name, category.items), (&name, items));
         assert!(category.mean.iter().zip(&mean).all(|(a, b)| (a - b).abs() < 1e-6));
     }
     // A reader can fold a user in with nothing but the parts.
-    let fold = FoldIn::new(global.settings, Kernel::detect(), &global.item_gramian, global.items).unwrap();
+    let fold =
+        FoldInSolver::new(global.settings, TrainingKernel::detect(), &global.item_gramian, global.items).unwrap();
     assert!(fold.solve(&[(&rows[..12], 1.0)], &[]).unwrap().vector().iter().any(|value| *value != 0.0));
 }
 
 #[tokio::test]
 async fn a_published_gramian_weighs_popular_items_more() {
-    let data = Data::planted(300, 90);
-    let cluster = Cluster::healthy(3, &data);
+    let data = TestDataset::planted(300, 90);
+    let cluster = TrainingFixture::healthy(3, &data);
     let plan = rounded_plan(hosts(3, 0));
     let exponent = plan.settings.algorithm.get("popularity_exponent").unwrap();
     let outcome = cluster.run(plan).await.unwrap();
@@ -410,11 +431,11 @@ async fn a_published_gramian_weighs_popular_items_more() {
     let mean = global.positives as f64 / global.items as f64;
     let (stored, mut expected) = (cluster.parts.lock().unwrap(), vec![0.0; global.item_gramian.len()]);
     for info in &outcome.parts[..64] {
-        let part = part::Items::decode(&stored[&info.blake3]).unwrap();
+        let part = part::VectorPart::decode(&stored[&info.blake3]).unwrap();
         for (item, row) in part.items.iter().zip(part.vectors.chunks(12)) {
             let liked = data.users.iter().flat_map(|user| &user.positives).filter(|(id, ..)| *id == item.id).count();
             let weight = (liked as f64 / mean).powf(exponent);
-            let of_item = gramian::packed(Kernel::detect(), 12, row);
+            let of_item = gramian::compute_packed(TrainingKernel::detect(), 12, row);
             expected.iter_mut().zip(of_item).for_each(|(sum, value)| *sum += weight * value);
         }
     }
@@ -424,18 +445,22 @@ async fn a_published_gramian_weighs_popular_items_more() {
 
 #[tokio::test]
 async fn published_neighbours_are_those_of_the_formula() {
-    let data = Data::planted(300, 90);
-    let cluster = Cluster::healthy(3, &data);
+    let data = TestDataset::planted(300, 90);
+    let cluster = TrainingFixture::healthy(3, &data);
     let plan = graph_plan(hosts(3, 0));
-    let settings =
-        graph::Settings { neighbours: 15, source_mass_exponent: 0.5, target_mass_exponent: 0.25, ..Default::default() };
+    let settings = graph::GraphFilterSettings {
+        neighbours: 15,
+        source_mass_exponent: 0.5,
+        target_mass_exponent: 0.25,
+        ..Default::default()
+    };
     let outcome = cluster.run(plan).await.unwrap();
 
     let mut keys: Vec<_> =
         data.users.iter().flat_map(|user| &user.positives).map(|(item, ..)| (slot(item), item.clone())).collect();
     keys.sort();
     keys.dedup();
-    let mut users = Adjacency::new();
+    let mut users = AdjacencyMatrix::new();
     for user in &data.users {
         let mut items: Vec<u32> = user
             .positives
@@ -447,14 +472,16 @@ async fn published_neighbours_are_those_of_the_formula() {
     }
     let by_item = users.transposed(keys.len());
     let positives: Vec<u32> = (0..keys.len()).map(|item| by_item.row(item).0.len() as u32).collect();
-    let units: Vec<u64> = (0..users.rows()).map(|user| settings.unit(users.row(user).0.len(), keys.len())).collect();
-    let (mut counter, weights) = (graph::Counter::new(keys.len()), graph::Weights::new(&settings, &positives, &[]));
-    let mut by_source = Adjacency::new();
+    let units: Vec<u64> =
+        (0..users.row_count()).map(|user| settings.user_pair_weight(users.row(user).0.len(), keys.len())).collect();
+    let (mut counter, weights) =
+        (graph::CooccurrenceCounter::new(keys.len()), graph::EdgeWeighting::new(&settings, &positives, &[]));
+    let mut by_source = AdjacencyMatrix::new();
     for source in 0..keys.len() {
         let sums = counter.count(source as u32, by_item.row(source).0, &users, &units);
         by_source.push_row(weights.neighbours(source as u32, &sums));
     }
-    let balanced = graph::balance(&settings, &by_source, keys.len());
+    let balanced = graph::normalize_targets(&settings, &by_source, keys.len());
     assert_ne!(balanced, by_source);
     let mut expected = BTreeMap::new();
     for (source, (_, id)) in keys.iter().enumerate() {
@@ -466,13 +493,13 @@ async fn published_neighbours_are_those_of_the_formula() {
     let stored = cluster.parts.lock().unwrap();
     let mut found = BTreeMap::new();
     for info in &outcome.parts[..64] {
-        let part = part::Neighbours::decode(&stored[&info.blake3]).unwrap();
+        let part = part::NeighbourPart::decode(&stored[&info.blake3]).unwrap();
         for item in &part.items {
             let at = keys.binary_search(&(item.slot, item.id.clone())).unwrap();
             assert_eq!(item.positives, positives[at]);
         }
         found.extend(part.neighbours.iter().map(|n| {
-            let target = &part.items[n.at as usize];
+            let target = &part.items[n.target_index as usize];
             ((n.source, (target.slot, target.id.clone())), n.weight)
         }));
     }
@@ -480,12 +507,13 @@ async fn published_neighbours_are_those_of_the_formula() {
     assert_eq!(found, expected);
     let global = counting::GraphGlobal::decode(&outcome.global).unwrap();
     let sizes =
-        counting::GraphGlobal { settings, users: 300, items: keys.len() as u64, positives: users.entries() as u64 };
+        counting::GraphGlobal { settings, users: 300, items: keys.len() as u64, positives: users.entry_count() as u64 };
     assert_eq!(global, sizes);
 }
 
 #[tokio::test]
 async fn no_positives_is_an_error_not_an_empty_model() {
-    let failed = Cluster::healthy(1, &Data::planted(0, 30)).run(plan(Hosts::single(1))).await;
-    assert!(matches!(failed, Err(Error::Diverged(_))));
+    let failed =
+        TrainingFixture::healthy(1, &TestDataset::planted(0, 30)).run(plan(WorkerAssignment::single_node(1))).await;
+    assert!(matches!(failed, Err(TrainError::Diverged(_))));
 }

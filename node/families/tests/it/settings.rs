@@ -1,12 +1,12 @@
 //! The families' tables of settings, and their global parts.
-use crate::fixture::{Cluster, Data, FAMILIES, PLANS, blend_plan, families, given, hybrid_plan};
-use docent_train::Hosts;
+use crate::fixture::{ALGORITHMS, PLANS, TestDataset, TrainingFixture, blend_plan, families, given, hybrid_plan};
+use docent_train::WorkerAssignment;
 use docent_types::codec;
-use docent_types::training::{GivenSettings, Size, TrainSettings};
+use docent_types::training::{DatasetSize, RawSettings, TrainSettings};
 use proptest::prelude::*;
 
 fn settings(text: &str) -> TrainSettings {
-    families().settings(given(text)).unwrap()
+    families().parse_settings(given(text)).unwrap()
 }
 
 const REFUSED: &[(&str, &str)] = &[
@@ -28,7 +28,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("user_hidden", "algorithm=tower user_hidden=8"),
     ("item_hidden", "algorithm=tower item_hidden=4294967295"),
     ("item_hidden", "algorithm=tower item_hidden=512 dim=512"),
-    ("dense_rate", "algorithm=tower dense_rate=0.0"),
+    ("dense_learning_rate", "algorithm=tower dense_learning_rate=0.0"),
     ("folds", "algorithm=tower folds=1"),
     ("neighbours", "algorithm=ials neighbours=64"),
     ("blend_with", "algorithm=ials blend_with=ials"),
@@ -77,7 +77,7 @@ const REFUSED: &[(&str, &str)] = &[
 #[test]
 fn settings_outside_their_ranges_are_refused_by_name() {
     for (field, text) in REFUSED {
-        assert_eq!(families().settings(given(text)).unwrap_err().field.as_deref(), Some(*field), "{text}");
+        assert_eq!(families().parse_settings(given(text)).unwrap_err().field.as_deref(), Some(*field), "{text}");
     }
 }
 
@@ -91,7 +91,7 @@ fn the_first_family_that_suits_is_the_default() {
 #[test]
 fn a_key_has_one_type_in_all_families() {
     let keys = families().keys();
-    for row in FAMILIES.iter().flat_map(|family| family.tables()).copied().flatten() {
+    for row in ALGORITHMS.iter().flat_map(|family| family.tables()).copied().flatten() {
         let (first, ..) = keys.iter().find(|(first, ..)| first.key == row.key).unwrap();
         assert_eq!(first.range.parse("1"), row.range.parse("1"), "{}", row.key);
     }
@@ -99,7 +99,7 @@ fn a_key_has_one_type_in_all_families() {
 
 #[test]
 fn what_is_given_comes_back_flat_and_from_its_bytes() {
-    let plain = FAMILIES.iter().map(|family| settings(&format!("algorithm={}", family.name())));
+    let plain = ALGORITHMS.iter().map(|family| settings(&format!("algorithm={}", family.name())));
     let others = [
         "algorithm=graph split=random seed=7 idf_power=2 item_norm=length",
         "warm_epochs=2 warm_from=7 min_positives=5 items_max=1000 row_precision=f32",
@@ -108,18 +108,18 @@ fn what_is_given_comes_back_flat_and_from_its_bytes() {
         "blend_with=tower user_hidden=32",
     ];
     for settings in plain.chain(others.map(settings)) {
-        assert_eq!(families().settings(GivenSettings::from(&settings)).unwrap(), settings);
+        assert_eq!(families().parse_settings(RawSettings::from(&settings)).unwrap(), settings);
         assert_eq!(codec::decode::<TrainSettings>("settings", &codec::encode(&settings)).unwrap(), settings);
     }
 }
 
 /// The unobserved weight and the regularisation, which a job must take.
 fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
-    let mut settings = families().choose(settings(text), false).unwrap();
-    assert!(settings.algorithm.is_open());
-    families().fit(&mut settings.algorithm, Size { users, items, positives }).unwrap();
-    assert!(!settings.algorithm.is_open());
-    families().settings((&settings).into()).unwrap();
+    let mut settings = families().resolve_algorithm(settings(text), false).unwrap();
+    assert!(settings.algorithm.is_unresolved());
+    families().resolve_data_dependent(&mut settings.algorithm, DatasetSize { users, items, positives }).unwrap();
+    assert!(!settings.algorithm.is_unresolved());
+    families().parse_settings((&settings).into()).unwrap();
     ["unobserved_weight", "regularization"].map(|key| settings.algorithm.get(key).unwrap())
 }
 
@@ -143,19 +143,21 @@ fn ids_alone_get_the_blend_unless_the_hybrid_was_asked_for() {
         ("dim=8 algorithm=hybrid", true, "hybrid"),
         ("dim=8 trees=40", true, "hybrid"),
     ] {
-        let chosen = families().choose(settings(given), is_ids_alone).unwrap();
+        let chosen = families().resolve_algorithm(settings(given), is_ids_alone).unwrap();
         let named = settings(&format!("{given} algorithm={family}"));
-        assert_eq!(GivenSettings::from(&chosen), GivenSettings::from(&named), "{given}");
+        assert_eq!(RawSettings::from(&chosen), RawSettings::from(&named), "{given}");
         assert!(!chosen.algorithm.is_provisional);
     }
 }
 
 #[tokio::test]
 async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
-    for plan in PLANS.into_iter().chain([blend_plan as _, hybrid_plan as _]).map(|plan| plan(Hosts::single(1))) {
+    for plan in
+        PLANS.into_iter().chain([blend_plan as _, hybrid_plan as _]).map(|plan| plan(WorkerAssignment::single_node(1)))
+    {
         let name = plan.settings.algorithm.name.clone();
-        let global = Cluster::healthy(1, &Data::planted(60, 30)).run(plan).await.unwrap().global;
-        for family in FAMILIES {
+        let global = TrainingFixture::healthy(1, &TestDataset::planted(60, 30)).run(plan).await.unwrap().global;
+        for family in ALGORITHMS {
             assert_eq!(family.load(&global).is_ok(), family.name() == name, "{name} as {}", family.name());
             // A graph filter's later settings are optional; the hash of the part tells whether they were cut off.
             let read = (0..global.len()).filter(|end| family.load(&global[..*end]).is_ok()).count();
@@ -167,7 +169,7 @@ async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
 proptest! {
     #[test]
     fn no_bytes_make_a_reader_panic(code in 0u8..8, noise in prop::collection::vec(any::<u8>(), 0..300)) {
-        for family in FAMILIES {
+        for family in ALGORITHMS {
             let _ = family.load(&noise);
             let _ = family.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());
         }

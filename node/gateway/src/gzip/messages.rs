@@ -1,16 +1,18 @@
 //! gzip in gRPC, message by message. tonic's own would decompress outside the memory budget, and compress answers of any size for every client that
 //! accepts gzip, as most do.
 
-use super::{ANSWER_BYTES_MIN, Coding, GZIP, Inflater, deflate, too_large};
-use crate::http::problem::Problem;
+use super::{
+    GZIP, MIN_COMPRESSED_RESPONSE_BYTES, RequestDecompressor, ResponseCompression, body_too_large_error, gzip_compress,
+};
+use crate::http::error::HttpError;
 use axum::BoxError;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::HeaderName;
 use axum::response::Response;
 use bytes::BytesMut;
-use docent_proto::convert::error::status;
-use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_proto::convert::error::to_status;
+use docent_types::limits::MAX_REQUEST_BYTES;
 use futures::TryStreamExt;
 use hyper::body::Frame;
 use std::pin::Pin;
@@ -21,21 +23,21 @@ static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encodi
 
 /// A message begins with a flag and its length, big-endian.
 pub(crate) const PREFIX_BYTES: usize = 5;
-const PLAIN: u8 = 0;
+const UNCOMPRESSED: u8 = 0;
 const COMPRESSED: u8 = 1;
 
 /// A call is answered in the encoding that it came in.
-pub(super) fn negotiate(request: &mut Request, inflater: impl FnOnce() -> Inflater) -> Coding {
+pub(super) fn negotiate(request: &mut Request, inflater: impl FnOnce() -> RequestDecompressor) -> ResponseCompression {
     match request.headers().get(&ENCODING).map(|name| name.as_bytes()) {
-        None | Some(b"identity") => Coding::Identity,
+        None | Some(b"identity") => ResponseCompression::Identity,
         Some(b"gzip") => {
             request.headers_mut().remove(&ENCODING);
             let chunks = std::mem::take(request.body_mut()).into_data_stream();
-            let reader = Reader { chunks, buffer: BytesMut::new(), inflater: inflater() };
-            *request.body_mut() = Body::from_stream(futures::stream::try_unfold(reader, Reader::next));
-            Coding::Messages
+            let reader = GrpcMessageReader { chunks, buffer: BytesMut::new(), decompressor: inflater() };
+            *request.body_mut() = Body::from_stream(futures::stream::try_unfold(reader, GrpcMessageReader::next));
+            ResponseCompression::GrpcMessages
         }
-        Some(_) => Coding::Unsupported,
+        Some(_) => ResponseCompression::Unsupported,
     }
 }
 
@@ -46,7 +48,7 @@ pub(super) fn offer_gzip(mut response: Response) -> Response {
 
 pub(super) fn compress(mut response: Response) -> Response {
     response.headers_mut().insert(&ENCODING, GZIP);
-    offer_gzip(response).map(|body| Body::new(Compressed(body)))
+    offer_gzip(response).map(|body| Body::new(CompressedGrpcBody(body)))
 }
 
 /// The length of the first message with its prefix, once the prefix is complete.
@@ -55,25 +57,27 @@ pub(crate) fn message_bytes(bytes: &[u8]) -> Option<usize> {
     Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
 }
 
-fn prefixed(flag: u8, mut payload: Vec<u8>) -> Vec<u8> {
+fn with_prefix(flag: u8, mut payload: Vec<u8>) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     payload.splice(..0, [flag].into_iter().chain(length));
     payload
 }
 
 /// Turns the body of a call into uncompressed messages.
-struct Reader {
+struct GrpcMessageReader {
     chunks: BodyDataStream,
     buffer: BytesMut,
-    inflater: Inflater,
+    decompressor: RequestDecompressor,
 }
 
-impl Reader {
-    async fn next(mut self) -> Result<Option<(Bytes, Reader)>, BoxError> {
-        let refused = |problem: Problem| status(problem.into());
+impl GrpcMessageReader {
+    async fn next(mut self) -> Result<Option<(Bytes, GrpcMessageReader)>, BoxError> {
+        let refused = |problem: HttpError| to_status(problem.into());
         let message = loop {
             match message_bytes(&self.buffer) {
-                Some(bytes) if bytes > PREFIX_BYTES + REQUEST_BYTES_MAX => return Err(refused(too_large()).into()),
+                Some(bytes) if bytes > PREFIX_BYTES + MAX_REQUEST_BYTES => {
+                    return Err(refused(body_too_large_error()).into());
+                }
                 Some(bytes) if bytes <= self.buffer.len() => break self.buffer.split_to(bytes),
                 _ => {}
             }
@@ -84,7 +88,10 @@ impl Reader {
             }
         };
         let plain = match message[0] {
-            COMPRESSED => prefixed(PLAIN, self.inflater.inflate(&message[PREFIX_BYTES..]).map_err(refused)?).into(),
+            COMPRESSED => {
+                with_prefix(UNCOMPRESSED, self.decompressor.decompress(&message[PREFIX_BYTES..]).map_err(refused)?)
+                    .into()
+            }
             _ => message.freeze(),
         };
         Ok(Some((plain, self)))
@@ -92,9 +99,9 @@ impl Reader {
 }
 
 /// An answer whose large messages are compressed.
-struct Compressed(Body);
+struct CompressedGrpcBody(Body);
 
-impl HttpBody for Compressed {
+impl HttpBody for CompressedGrpcBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -102,7 +109,7 @@ impl HttpBody for Compressed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.0).poll_frame(context).map_ok(|frame| frame.map_data(compress_large))
+        Pin::new(&mut self.0).poll_frame(context).map_ok(|frame| frame.map_data(compress_large_messages))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -110,8 +117,8 @@ impl HttpBody for Compressed {
     }
 }
 
-fn compress_large(frame: Bytes) -> Bytes {
-    if frame.len() < ANSWER_BYTES_MIN {
+fn compress_large_messages(frame: Bytes) -> Bytes {
+    if frame.len() < MIN_COMPRESSED_RESPONSE_BYTES {
         return frame;
     }
     let (mut rest, mut sent) = (&frame[..], Vec::new());
@@ -119,7 +126,8 @@ fn compress_large(frame: Bytes) -> Bytes {
         let message = message_bytes(rest).and_then(|bytes| rest.split_off(..bytes));
         let message = message.expect("tonic's frames hold whole messages");
         let payload = &message[PREFIX_BYTES..];
-        let packed = (payload.len() >= ANSWER_BYTES_MIN).then(|| prefixed(COMPRESSED, deflate(payload)));
+        let packed =
+            (payload.len() >= MIN_COMPRESSED_RESPONSE_BYTES).then(|| with_prefix(COMPRESSED, gzip_compress(payload)));
         // Vectors grow rather than shrink.
         sent.extend_from_slice(packed.as_deref().filter(|packed| packed.len() < message.len()).unwrap_or(message));
     }

@@ -1,15 +1,15 @@
 //! Request bodies: at most 8 MiB, strict JSON (no unknown field), and errors that name field, line and column.
 
-use super::problem::Problem;
+use super::error::HttpError;
+use crate::connection_handler::{RequestResources, extract_rejection};
 use crate::decoded_size;
-use crate::exchange::{Turn, refusal};
-use crate::gzip::Inflater;
+use crate::gzip::RequestDecompressor;
 use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
-use docent_api::Nothing;
-use docent_runtime::threads::aside;
-use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_api::Empty;
+use docent_runtime::threads::block_in_place_if;
+use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
@@ -17,81 +17,82 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 /// A request's body, decoded.
-pub(crate) struct Json<T>(pub(crate) T);
+pub(crate) struct StrictJson<T>(pub(crate) T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
-    type Rejection = Problem;
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for StrictJson<T> {
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, _state: &S) -> Result<Json<T>, Problem> {
-        let inflater = Inflater::of(&request);
-        let turn = request.extensions().get::<Arc<Turn>>().cloned();
+    async fn from_request(request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
+        let inflater = RequestDecompressor::for_request(&request);
+        let turn = request.extensions().get::<Arc<RequestResources>>().cloned();
         // Read even if it is refused, so that a client that is still sending gets the answer.
-        let mut body = read(request.into_body()).await?;
+        let mut body = read_body(request.into_body()).await?;
         if let Some(mut inflater) = inflater? {
-            body = inflater.inflate(&body)?;
+            body = inflater.decompress(&body)?;
         }
-        let is_long = body.len() > LONG_BYTES;
+        let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
         if let Some(turn) = turn {
-            let decoded_bytes = aside(is_long, || decoded_size::of_json(&body));
+            let decoded_bytes = block_in_place_if(is_long, || decoded_size::estimate_json(&body));
             turn.reserve_for_decoding(decoded_bytes).await?;
         }
-        Ok(Json(aside(is_long, || parse(&body))?))
+        Ok(StrictJson(block_in_place_if(is_long, || parse(&body))?))
     }
 }
 
 /// The body of a request that takes none: nothing, or `{}`. A field there was meant to change something.
-pub(crate) struct Empty;
+pub(crate) struct EmptyBody;
 
-impl<S: Send + Sync> FromRequest<S> for Empty {
-    type Rejection = Problem;
+impl<S: Send + Sync> FromRequest<S> for EmptyBody {
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Empty, Problem> {
+    async fn from_request(request: Request, state: &S) -> Result<EmptyBody, HttpError> {
         if request.body().is_end_stream() {
-            return Ok(Empty);
+            return Ok(EmptyBody);
         }
-        let Json(Nothing {}) = Json::from_request(request, state).await?;
-        Ok(Empty)
+        let StrictJson(Empty {}) = StrictJson::from_request(request, state).await?;
+        Ok(EmptyBody)
     }
 }
 
 /// Decoding more than this takes long enough for others to notice.
-const LONG_BYTES: usize = 256 << 10;
+const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 /// From here on a body is believed to become as long as it says.
-const BELIEVED_BYTES: usize = 1 << 20;
+const PREALLOCATE_AFTER_BYTES: usize = 1 << 20;
 /// Bytes that are read and dropped after a refusal, so that a client that is still sending comes to read the answer.
-const DROPPED_BYTES_MAX: usize = 4 * REQUEST_BYTES_MAX;
+const MAX_DISCARDED_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
 /// The whole body.
-async fn read(body: Body) -> Result<Vec<u8>, Problem> {
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(REQUEST_BYTES_MAX);
+async fn read_body(body: Body) -> Result<Vec<u8>, HttpError> {
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(MAX_REQUEST_BYTES);
     let (mut bytes, mut length, mut refused) = (Vec::new(), 0usize, None);
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk = match chunk {
             Ok(chunk) => chunk,
             Err(error) => {
-                let refusal = refusal(error).ok_or_else(|| Error::invalid("body", "the body was cut short"))?;
-                refused = Some(Problem::from(refusal));
+                let refusal =
+                    extract_rejection(error).ok_or_else(|| Error::invalid("body", "the body was cut short"))?;
+                refused = Some(HttpError::from(refusal));
                 continue;
             }
         };
         length = length.saturating_add(chunk.len());
-        if length > REQUEST_BYTES_MAX {
-            let message = format!("the body has more than {REQUEST_BYTES_MAX} bytes; send smaller batches");
-            let too_large = || Problem::with_status(Error::invalid("body", message), StatusCode::PAYLOAD_TOO_LARGE);
+        if length > MAX_REQUEST_BYTES {
+            let message = format!("the body has more than {MAX_REQUEST_BYTES} bytes; send smaller batches");
+            let too_large = || HttpError::with_status(Error::invalid("body", message), StatusCode::PAYLOAD_TOO_LARGE);
             refused = refused.or_else(|| Some(too_large()));
         }
         match refused {
             None => {
                 // A buffer that grows is there twice while it is copied. Who has sent a little only may never send more.
-                if bytes.len() >= BELIEVED_BYTES && bytes.capacity() < announced {
+                if bytes.len() >= PREALLOCATE_AFTER_BYTES && bytes.capacity() < announced {
                     bytes.reserve_exact(announced - bytes.len());
                 }
                 bytes.extend_from_slice(&chunk);
             }
             Some(_) => bytes = Vec::new(),
         }
-        if length > DROPPED_BYTES_MAX {
+        if length > MAX_DISCARDED_BYTES {
             break;
         }
     }
@@ -113,11 +114,11 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     axum::Json::from_bytes(bytes).map(|axum::Json(value)| value).map_err(|rejection| {
         // The source says `path.to[3].field: what is wrong at line 1 column 2`, or no path where the JSON itself is broken.
         let text = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
-        let text = shortened(text);
+        let text = truncate_middle(text);
         let named = text.split_once(": ").filter(|(path, _)| !path.contains(' '));
         match (named, unknown_field(&text)) {
             (Some((path, message)), unknown) => {
-                Error::invalid(unknown.map_or(path.to_owned(), |field| deeper(path, field)), message)
+                Error::invalid(unknown.map_or(path.to_owned(), |field| join_field_path(path, field)), message)
             }
             (None, Some(field)) => Error::invalid(field.to_owned(), text),
             (None, None) => Error::invalid(missing_field(&text).unwrap_or("body").to_owned(), text),
@@ -126,7 +127,7 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 /// Cuts the middle out of an error that quotes a long key or value. Its start has the path, and its end the position.
-fn shortened(text: String) -> String {
+fn truncate_middle(text: String) -> String {
     const END_BYTES: usize = 1_024;
     if text.len() <= 2 * END_BYTES {
         return text;
@@ -137,7 +138,7 @@ fn shortened(text: String) -> String {
 }
 
 /// serde's path of an unknown field ends with it, or with its parent: the field's own path either way.
-fn deeper(path: &str, field: &str) -> String {
+fn join_field_path(path: &str, field: &str) -> String {
     if path == field || path.ends_with(&format!(".{field}")) { path.to_owned() } else { format!("{path}.{field}") }
 }
 
@@ -152,17 +153,17 @@ fn missing_field(text: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_api::events::Events;
-    use docent_types::limits::BATCH_MAX;
+    use docent_api::events::IngestEventsRequest;
+    use docent_types::limits::MAX_BATCH_SIZE;
 
     fn field_of(json: &str) -> String {
-        parse::<Events>(json.as_bytes()).map(|_| ()).unwrap_err().field.unwrap()
+        parse::<IngestEventsRequest>(json.as_bytes()).map(|_| ()).unwrap_err().field.unwrap()
     }
 
     #[test]
     fn an_error_does_not_send_a_long_value_back() {
         let body = format!(r#"{{"events":"{}"}}"#, "\u{7f}".repeat(100_000));
-        let error = parse::<Events>(body.as_bytes()).map(|_| ()).unwrap_err();
+        let error = parse::<IngestEventsRequest>(body.as_bytes()).map(|_| ()).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("events"));
         assert!(error.message.len() < 3_000 && error.message.contains("line 1"), "{error}");
     }
@@ -177,15 +178,15 @@ mod tests {
         assert_eq!(field_of(r#"{"events":[{"user_id":"u"}]}"#), "events[0]");
         assert_eq!(field_of(r#"{"colour":1}"#), "colour");
         assert_eq!(field_of(r#"{}"#), "events");
-        let many = vec![r#"{"user_id":"","item_id":""}"#; BATCH_MAX + 1].join(",");
+        let many = vec![r#"{"user_id":"","item_id":""}"#; MAX_BATCH_SIZE + 1].join(",");
         assert_eq!(field_of(&format!(r#"{{"events":[{many}]}}"#)), "events");
         assert_eq!(
             field_of(r#"{"events":[{"user_id":"u","item_id":"i","timestamp":"yesterday"}]}"#),
             "events[0].timestamp"
         );
-        let error = parse::<Events>(b"{\"events\":\n[}").map(|_| ()).unwrap_err();
+        let error = parse::<IngestEventsRequest>(b"{\"events\":\n[}").map(|_| ()).unwrap_err();
         assert!(error.message.contains("line 2"), "{error}");
-        let error = parse::<Events>(b"{\"events\":\n\"\xff\"}").map(|_| ()).unwrap_err();
+        let error = parse::<IngestEventsRequest>(b"{\"events\":\n\"\xff\"}").map(|_| ()).unwrap_err();
         assert!(error.message.contains("not UTF-8: line 2"), "{error}");
     }
 }

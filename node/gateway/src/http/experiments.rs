@@ -1,41 +1,45 @@
 //! Handlers of splits, stored recommendations and outcomes.
 
-use super::body::{Empty, Json};
-use super::{Answer, App, Segment, segment};
+use super::body::{EmptyBody, StrictJson};
+use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use docent_api::Nothing;
-use docent_api::experiments::{Outcomes, RecommendationHistory, Split};
+use docent_api::Empty;
+use docent_api::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
 use docent_types::{Error, UserId};
 use serde::Deserialize;
 
-pub(super) async fn set_split(State(app): State<App>, Json(split): Json<Split>) -> Answer<Nothing> {
+pub(super) async fn set_split(
+    State(app): State<HttpState>,
+    StrictJson(split): StrictJson<SetSplitRequest>,
+) -> JsonResult<Empty> {
     app.gateway.set_split(split.version, split.percent).await?;
-    Ok(axum::Json(Nothing {}))
+    Ok(axum::Json(Empty {}))
 }
 
-pub(super) async fn end_split(State(app): State<App>, _: Empty) -> Answer<Nothing> {
+pub(super) async fn end_split(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<Empty> {
     app.gateway.end_split().await?;
-    Ok(axum::Json(Nothing {}))
+    Ok(axum::Json(Empty {}))
 }
 
 /// The query string of a history.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Length {
+pub(super) struct HistoryParams {
     n: Option<u32>,
 }
 
 pub(super) async fn history(
-    State(app): State<App>,
-    path: Segment,
-    query: Result<Query<Length>, QueryRejection>,
-) -> Answer<RecommendationHistory> {
-    let Query(Length { n }) = query.map_err(|_| Error::invalid("query", "the only parameter is n, a whole number"))?;
-    let answers = app.gateway.recommendation_history(UserId::new(segment(path)?)?, n).await?;
+    State(app): State<HttpState>,
+    path: PathSegment,
+    query: Result<Query<HistoryParams>, QueryRejection>,
+) -> JsonResult<RecommendationHistory> {
+    let Query(HistoryParams { n }) =
+        query.map_err(|_| Error::invalid("query", "the only parameter is n, a whole number"))?;
+    let answers = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
     Ok(axum::Json(RecommendationHistory { recommendations: answers.into_iter().map(Into::into).collect() }))
 }
 
-pub(super) async fn outcomes(State(app): State<App>) -> Answer<Outcomes> {
+pub(super) async fn outcomes(State(app): State<HttpState>) -> JsonResult<Outcomes> {
     Ok(axum::Json(app.gateway.outcomes().await?.into()))
 }

@@ -1,70 +1,73 @@
 //! Answers of the gateway as JSON.
 
-use crate::admin::{ClusterStatus, Listed};
-use crate::events::{self, Ingested};
+use crate::admin::{ClusterStatus, ModelListing};
+use crate::events::{self, IngestResponse};
 use crate::schema;
 use crate::training::JobStatus;
 use docent_api::cluster::{Cluster, Shard};
-use docent_api::events::{EventResult, EventResults, Outcome, Warning};
+use docent_api::events::{EventResult, EventWarning, IngestEventsResponse, IngestOutcome};
 use docent_api::jobs::Job;
 use docent_api::models::Model;
 use docent_api::schema::{SchemaChange, SchemaEffect};
-use docent_proto::convert::position_text;
+use docent_proto::convert::format_log_position;
 use docent_types::codec;
 
-impl From<&events::Outcome> for Outcome {
-    fn from(outcome: &events::Outcome) -> Outcome {
+impl From<&events::IngestOutcome> for IngestOutcome {
+    fn from(outcome: &events::IngestOutcome) -> IngestOutcome {
         match outcome {
-            events::Outcome::Accepted => Outcome::Accepted,
-            events::Outcome::Duplicate => Outcome::Duplicate,
-            events::Outcome::NotCollected => Outcome::NotCollected,
-            events::Outcome::Erased => Outcome::Erased,
-            events::Outcome::Rejected(_) => Outcome::Rejected,
-            events::Outcome::Unknown(_) => Outcome::Unknown,
+            events::IngestOutcome::Accepted => IngestOutcome::Accepted,
+            events::IngestOutcome::Duplicate => IngestOutcome::Duplicate,
+            events::IngestOutcome::NotCollected => IngestOutcome::NotCollected,
+            events::IngestOutcome::Erased => IngestOutcome::Erased,
+            events::IngestOutcome::Rejected(_) => IngestOutcome::Rejected,
+            events::IngestOutcome::Unknown(_) => IngestOutcome::Unknown,
         }
     }
 }
 
-impl From<Ingested> for EventResults {
-    fn from(Ingested { results, warnings }: Ingested) -> EventResults {
+impl From<IngestResponse> for IngestEventsResponse {
+    fn from(IngestResponse { results, warnings }: IngestResponse) -> IngestEventsResponse {
         let result = |result: events::EventResult| EventResult {
             outcome: (&result.outcome).into(),
-            position: result.position.map(position_text),
+            log_position: result.log_position.map(format_log_position),
             error: result.outcome.error().cloned().map(Into::into),
         };
-        let warning = |warning: crate::warnings::Warning| Warning {
+        let warning = |warning: crate::warnings::EventWarning| EventWarning {
             event_type: warning.event_type,
-            events: warning.events,
+            events: warning.event_count,
             message: warning.message,
         };
-        EventResults {
+        IngestEventsResponse {
             results: results.into_iter().map(result).collect(),
             warnings: warnings.into_iter().map(warning).collect(),
         }
     }
 }
 
-impl From<schema::SchemaChange> for SchemaChange {
-    fn from(schema::SchemaChange { revision, changes, effect }: schema::SchemaChange) -> SchemaChange {
+impl From<schema::SchemaChangeResult> for SchemaChange {
+    fn from(schema::SchemaChangeResult { revision, changes, effect }: schema::SchemaChangeResult) -> SchemaChange {
         let dry_run = effect.is_some();
-        let effect =
-            effect.map(|schema::Effect { events, users, is_complete }| SchemaEffect { events, users, is_complete });
+        let effect = effect.map(|schema::SchemaChangeEffect { events, users, is_complete }| SchemaEffect {
+            events,
+            users,
+            is_complete,
+        });
         SchemaChange { revision, changes, dry_run, effect }
     }
 }
 
 impl From<ClusterStatus> for Cluster {
     fn from(status: ClusterStatus) -> Cluster {
-        let catalog = &status.catalog;
+        let catalog = &status.cluster_metadata;
         let shards = catalog.shards.values();
         Cluster {
             cluster_id: catalog.cluster.as_ref().map(|cluster| cluster.id.to_string()),
-            node: status.node.0,
+            node: status.node_id.0,
             is_ready: status.is_ready,
             live_version: catalog.live.map_or(0, |live| live.version),
             replication: catalog.cluster.as_ref().map_or(0, |cluster| cluster.replication),
-            catalog_index: catalog.index,
-            format: codec::VERSION.into(),
+            metadata_index: catalog.index,
+            format: codec::FORMAT_VERSION.into(),
             coordinators: catalog.coordinators.values().map(Into::into).collect(),
             nodes: catalog.nodes.values().map(Into::into).collect(),
             shards: shards.map(|shard| Shard::new(shard, status.leaders.get(&shard.id).copied())).collect(),
@@ -73,14 +76,16 @@ impl From<ClusterStatus> for Cluster {
     }
 }
 
-impl From<Listed> for Model {
-    fn from(Listed { model, held_back, compared, split_percent }: Listed) -> Model {
-        Model { held_back, compared, split_percent, ..model.into() }
+impl From<ModelListing> for Model {
+    fn from(
+        ModelListing { model, held_back_reason: held_back, live_comparison: compared, split_percent }: ModelListing,
+    ) -> Model {
+        Model { held_back, comparison: compared, split_percent, ..model.into() }
     }
 }
 
 impl From<JobStatus> for Job {
-    fn from(JobStatus { job, course, waiting }: JobStatus) -> Job {
-        Job { course: course.into_iter().map(Into::into).collect(), waiting, ..job.into() }
+    fn from(JobStatus { job, progress_history: course, waiting_reason: waiting }: JobStatus) -> Job {
+        Job { progress_history: course.into_iter().map(Into::into).collect(), waiting_reason: waiting, ..job.into() }
     }
 }

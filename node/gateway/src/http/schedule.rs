@@ -1,22 +1,26 @@
 //! Handlers of schedules: training that begins by itself.
 
-use super::body::{Empty, Json};
-use super::{Answer, App, Segment, segment};
+use super::body::{EmptyBody, StrictJson};
+use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use axum::extract::State;
-use docent_api::Nothing;
-use docent_api::schedules::{NewSchedule, Schedule, Schedules};
+use docent_api::Empty;
+use docent_api::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 
-pub(super) async fn set(State(app): State<App>, name: Segment, Json(body): Json<NewSchedule>) -> Answer<Schedule> {
-    let schedule = body.named(segment(name)?, &app.gateway.shared.families)?;
+pub(super) async fn set(
+    State(app): State<HttpState>,
+    name: PathSegment,
+    StrictJson(body): StrictJson<SetScheduleRequest>,
+) -> JsonResult<Schedule> {
+    let schedule = body.into_schedule(decode_segment(name)?, &app.gateway.inner.algorithms)?;
     Ok(axum::Json(app.gateway.set_schedule(schedule).await?.into()))
 }
 
-pub(super) async fn list(State(app): State<App>) -> Answer<Schedules> {
-    let schedules = app.gateway.schedules().await?.into_iter().map(Into::into).collect();
-    Ok(axum::Json(Schedules { schedules }))
+pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListSchedulesResponse> {
+    let schedules = app.gateway.list_schedules().await?.into_iter().map(Into::into).collect();
+    Ok(axum::Json(ListSchedulesResponse { schedules }))
 }
 
-pub(super) async fn remove(State(app): State<App>, name: Segment, _: Empty) -> Answer<Nothing> {
-    app.gateway.remove_schedule(segment(name)?).await?;
-    Ok(axum::Json(Nothing {}))
+pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
+    app.gateway.remove_schedule(decode_segment(name)?).await?;
+    Ok(axum::Json(Empty {}))
 }

@@ -1,29 +1,35 @@
 //! Handlers of studies: searches for settings.
 
-use super::body::{Empty, Json};
-use super::{Answer, App, Segment, segment};
+use super::body::{EmptyBody, StrictJson};
+use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use axum::extract::State;
-use docent_api::Nothing;
-use docent_api::studies::{NewStudy, Studies, Study};
-use docent_proto::convert::study::{METRIC, TRIALS};
+use docent_api::Empty;
+use docent_api::studies::{ListStudiesResponse, StartStudyRequest, Study};
+use docent_proto::convert::study::{DEFAULT_METRIC, DEFAULT_TRIALS};
 use docent_types::{Result, study};
 
-pub(super) async fn start(State(app): State<App>, name: Segment, Json(body): Json<NewStudy>) -> Answer<Study> {
+pub(super) async fn start(
+    State(app): State<HttpState>,
+    name: PathSegment,
+    StrictJson(body): StrictJson<StartStudyRequest>,
+) -> JsonResult<Study> {
     let study = study::Study {
-        name: segment(name)?,
-        settings: app.gateway.shared.families.settings(body.settings)?,
-        space: body.space.into_iter().map(|(setting, space)| space.dimension(setting)).collect::<Result<_>>()?,
-        trials: body.trials.unwrap_or(TRIALS),
-        metric: body.metric.unwrap_or_else(|| METRIC.to_owned()),
+        name: decode_segment(name)?,
+        settings: app.gateway.inner.algorithms.parse_settings(body.settings)?,
+        space: body.space.into_iter().map(|(setting, space)| space.into_dimension(setting)).collect::<Result<_>>()?,
+        trials: body.trials.unwrap_or(DEFAULT_TRIALS),
+        metric: body.metric.unwrap_or_else(|| DEFAULT_METRIC.to_owned()),
     };
     Ok(axum::Json(app.gateway.start_study(study).await?.into()))
 }
 
-pub(super) async fn list(State(app): State<App>) -> Answer<Studies> {
-    Ok(axum::Json(Studies { studies: app.gateway.studies().await?.into_iter().map(Into::into).collect() }))
+pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListStudiesResponse> {
+    Ok(axum::Json(ListStudiesResponse {
+        studies: app.gateway.list_studies().await?.into_iter().map(Into::into).collect(),
+    }))
 }
 
-pub(super) async fn remove(State(app): State<App>, name: Segment, _: Empty) -> Answer<Nothing> {
-    app.gateway.remove_study(segment(name)?).await?;
-    Ok(axum::Json(Nothing {}))
+pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
+    app.gateway.remove_study(decode_segment(name)?).await?;
+    Ok(axum::Json(Empty {}))
 }

@@ -6,18 +6,18 @@
 //!
 //! A crash needs no step of its own. In every reachable state the check assumes that all unfinished operations
 //! crash there, lets the shard leaders finish what is pending, and then tests the promises. A message that is delayed
-//! past such a recovery is covered by the scenarios that contain [`Operation::Recover`].
+//! past such a recovery is covered by the scenarios that contain [`ModelOperation::Recover`].
 
 use super::protocol::{self, UserShards};
 use crate::users::EventsPage;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::SnapshotStep;
-use docent_shard::{MemView, Tx, UserShard};
-use docent_types::command::{UserCommand, UserOutcome, Which};
+use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
-use docent_types::user::{Profile, User, UserChange};
-use docent_types::{EventId, ItemId, Keyspace, Kind, Result, ShardId, TenantId, UserId, codec};
+use docent_types::user::{User, UserChange, UserProfile};
+use docent_types::{ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, TenantId, UserId, codec};
 use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,27 +26,27 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// An id of the model, which is also the index of its shard.
-type Id = usize;
-const A: Id = 0;
-const B: Id = 1;
-const C: Id = 2;
-const IDS: [Id; 3] = [A, B, C];
+type ModelUserId = usize;
+const A: ModelUserId = 0;
+const B: ModelUserId = 1;
+const C: ModelUserId = 2;
+const IDS: [ModelUserId; 3] = [A, B, C];
 
 /// The time of the initial events, of erasures, and of the event that probes an opt-out.
 const EVENT_MS: i64 = 10;
 const ERASURE_MS: i64 = 20;
 const PROBE_MS: i64 = 99;
 
-fn user_id(id: Id) -> UserId {
+fn user_id(id: ModelUserId) -> UserId {
     UserId::new(id.to_string()).unwrap()
 }
 
-fn id_of(user_id: &UserId) -> Id {
+fn id_of(user_id: &UserId) -> ModelUserId {
     user_id.as_str().parse().unwrap()
 }
 
 /// The items of an id's initial events. A page holds one event, so merging `A` takes two pages.
-fn initial_items(id: Id) -> Vec<ItemId> {
+fn initial_items(id: ModelUserId) -> Vec<ItemId> {
     let count = if id == A { 2 } else { 1 };
     (0..count).map(|number| ItemId::new(format!("item-{id}-{number}")).unwrap()).collect()
 }
@@ -55,7 +55,7 @@ fn blocked_item() -> ItemId {
     ItemId::new("blocked").unwrap()
 }
 
-fn event(id: Id, item_id: ItemId, timestamp_ms: i64) -> Event {
+fn event(id: ModelUserId, item_id: ItemId, timestamp_ms: i64) -> Event {
     Event {
         event_id: EventId::new(item_id.as_str()).unwrap(),
         user_id: user_id(id),
@@ -72,32 +72,32 @@ fn event(id: Id, item_id: ItemId, timestamp_ms: i64) -> Event {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+enum ModelOperation {
     Merge {
-        visitor: Id,
-        account: Id,
+        visitor: ModelUserId,
+        account: ModelUserId,
     },
     /// Refuses collection and blocks an item.
-    OptOut(Id),
+    OptOut(ModelUserId),
     /// Takes back the id's first initial event.
-    TakeBack(Id),
-    Erase(Id),
+    DeleteEvent(ModelUserId),
+    Erase(ModelUserId),
     Snapshot,
     /// What a shard's leader does about an id with pending work.
-    Recover(Id),
+    Recover(ModelUserId),
 }
 
-use Operation::{Erase, OptOut, Recover, Snapshot, TakeBack};
+use ModelOperation::{DeleteEvent, Erase, OptOut, Recover, Snapshot};
 
-fn merge(visitor: Id, account: Id) -> Operation {
-    Operation::Merge { visitor, account }
+fn merge(visitor: ModelUserId, account: ModelUserId) -> ModelOperation {
+    ModelOperation::Merge { visitor, account }
 }
 
-impl Operation {
+impl ModelOperation {
     async fn run(self, shards: &ScriptedShards<'_>) -> Result<()> {
         let tenant = TenantId::default;
         match self {
-            Operation::Merge { visitor, account } => {
+            ModelOperation::Merge { visitor, account } => {
                 protocol::merge(shards, &user_id(visitor), &user_id(account)).await?;
             }
             OptOut(id) => {
@@ -107,10 +107,10 @@ impl Operation {
                 };
                 assert_eq!(protocol::write_to_person(shards, &user_id(id), command).await?.outcome, UserOutcome::Done);
             }
-            TakeBack(id) => {
+            DeleteEvent(id) => {
                 let command = |target: &UserId| {
-                    let events = Which::Item(initial_items(id).remove(0));
-                    Ok(UserCommand::TakeBack { tenant: tenant(), user_id: target.clone(), events })
+                    let events = EventSelector::Item(initial_items(id).remove(0));
+                    Ok(UserCommand::DeleteEvents { tenant: tenant(), user_id: target.clone(), events })
                 };
                 protocol::write_to_person(shards, &user_id(id), command).await?;
             }
@@ -129,7 +129,7 @@ impl Operation {
 
 /// The stored state of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct ShardStates([MemView; 3]);
+struct ShardStates([InMemoryView; 3]);
 
 thread_local! {
     static MACHINE: UserShard = UserShard::new(SlotHasher::new(&[7; 16]));
@@ -140,25 +140,25 @@ fn machine() -> UserShard {
 }
 
 impl ShardStates {
-    fn apply(&mut self, id: Id, index: u64, command: UserCommand) -> UserOutcome {
-        let mut tx = Tx::new(&self.0[id]);
+    fn apply(&mut self, id: ModelUserId, index: u64, command: UserCommand) -> UserOutcome {
+        let mut tx = Transaction::new(&self.0[id]);
         let (outcome, _) = machine().apply(&mut tx, index, command).unwrap();
         let batch = tx.into_batch();
         self.0[id].commit(batch);
         outcome
     }
 
-    fn user(&self, id: Id) -> Option<User> {
+    fn user(&self, id: ModelUserId) -> Option<User> {
         machine().user(&self.0[id], &TenantId::default(), &user_id(id)).unwrap()
     }
 
     /// Returns the id that holds the data of `id`.
-    fn holder(&self, id: Id) -> Id {
+    fn holder(&self, id: ModelUserId) -> ModelUserId {
         self.user(id).and_then(|user| user.merged_into).map_or(id, |account| id_of(&account))
     }
 
     /// Returns one id for each stored event with this item.
-    fn holders_of(&self, item_id: &ItemId) -> Vec<Id> {
+    fn holders_of(&self, item_id: &ItemId) -> Vec<ModelUserId> {
         let mut holders = Vec::new();
         for id in IDS {
             let events = machine().user_events(&self.0[id], &TenantId::default(), &user_id(id)).unwrap();
@@ -171,7 +171,7 @@ impl ShardStates {
     fn is_consistent(&self) -> bool {
         let users = IDS.map(|id| self.user(id));
         IDS.into_iter().all(|id| {
-            let is_idle = docent_shard::merge::activity(&self.0[id]).unwrap().pending.is_empty();
+            let is_idle = docent_shard::merge::read_merge_activity(&self.0[id]).unwrap().pending.is_empty();
             let Some(user) = &users[id] else { return is_idle };
             let aliases_point_back = user.merged.iter().all(|alias| {
                 users[id_of(alias)].as_ref().is_some_and(|alias| alias.merged_into.as_ref() == Some(&user.user_id))
@@ -186,7 +186,7 @@ impl ShardStates {
     }
 
     /// Runs an operation to its end without interference. `number` keeps its writes apart from those of others.
-    fn run_alone(&mut self, operation: Operation, number: usize) -> Result<()> {
+    fn run_alone(&mut self, operation: ModelOperation, number: usize) -> Result<()> {
         let mut progress = OperationProgress::default();
         advance(operation, number, self, &mut ShardStates::default(), &mut progress, usize::MAX).unwrap()
     }
@@ -202,13 +202,13 @@ struct OperationProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum OperationResult {
     Acknowledged,
-    Refused,
+    Rejected,
     Failed,
 }
 
 /// Lets an operation make up to `calls` further calls. Returns its result if it has ended.
 fn advance(
-    operation: Operation,
+    operation: ModelOperation,
     number: usize,
     shards: &mut ShardStates,
     pinned: &mut ShardStates,
@@ -269,7 +269,7 @@ impl UserShards for ScriptedShards<'_> {
 
     async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome> {
         // The write's number serves as its log index, so that the order of independent writes leaves no trace.
-        let command = UserCommand::Once { write: number, command: Box::new(command) };
+        let command = UserCommand::Idempotent { idempotency_key: number, command: Box::new(command) };
         self.call(|shards| shards.apply(id_of(user_id), number, command)).await
     }
 
@@ -285,18 +285,18 @@ impl UserShards for ScriptedShards<'_> {
         .await
     }
 
-    async fn copy_answers(&self, _link: &MergeLink) -> Result<()> {
+    async fn copy_stored_recommendations(&self, _link: &MergeLink) -> Result<()> {
         Ok(())
     }
 
     /// Ignores pauses: the snapshot must be right even if every pause is lost.
     async fn snapshot_step(&self, shard: ShardId, _snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity> {
-        let id = shard.index as Id;
+        let id = shard.index as ModelUserId;
         self.call(|shards| {
             if matches!(step, SnapshotStep::Pin { .. }) {
                 self.pinned.borrow_mut().0[id] = shards.0[id].clone();
             }
-            docent_shard::merge::activity(&shards.0[id]).unwrap()
+            docent_shard::merge::read_merge_activity(&shards.0[id]).unwrap()
         })
         .await
     }
@@ -310,26 +310,26 @@ struct ModelState {
     operations: Vec<OperationProgress>,
 }
 
-struct Scenario {
+struct MergeScenario {
     initial: ShardStates,
-    operations: Vec<Operation>,
+    operations: Vec<ModelOperation>,
 }
 
-impl Scenario {
-    fn new(setup: &[Operation], operations: &[Operation]) -> Scenario {
+impl MergeScenario {
+    fn new(setup: &[ModelOperation], operations: &[ModelOperation]) -> MergeScenario {
         let mut initial = ShardStates::default();
         let tenant = TenantId::default;
         for id in IDS {
             let events = initial_items(id).into_iter().map(|item_id| event(id, item_id, EVENT_MS)).collect();
             initial.apply(id, 1, UserCommand::Append { tenant: tenant(), events, received_ms: EVENT_MS });
             let attributes = BTreeMap::from([(id.to_string(), "personal".to_owned())]);
-            let profiles = vec![Profile { user_id: user_id(id), attributes }];
+            let profiles = vec![UserProfile { user_id: user_id(id), attributes }];
             initial.apply(id, 2, UserCommand::PutProfiles { tenant: tenant(), profiles });
         }
         for (number, operation) in setup.iter().enumerate() {
             initial.run_alone(*operation, 10 + number).unwrap();
         }
-        Scenario { initial, operations: operations.to_vec() }
+        MergeScenario { initial, operations: operations.to_vec() }
     }
 
     fn has_erasure(&self) -> bool {
@@ -337,18 +337,18 @@ impl Scenario {
     }
 
     /// Returns the ids that were the same person as `id` before the scenario began.
-    fn initial_person(&self, id: Id) -> Vec<Id> {
+    fn initial_person(&self, id: ModelUserId) -> Vec<ModelUserId> {
         IDS.into_iter().filter(|other| self.initial.holder(*other) == self.initial.holder(id)).collect()
     }
 
     /// Returns true if each initial event is stored once, with its person, unless an operation may have removed it.
     fn keeps_events(&self, shards: &ShardStates) -> bool {
         // An account that refuses collection drops the events of a visitor who joins it.
-        let may_be_dropped = |id: Id| {
+        let may_be_dropped = |id: ModelUserId| {
             self.operations.iter().any(|operation| match *operation {
                 Erase(_) => true,
                 OptOut(other) => other != id && shards.holder(other) == shards.holder(id),
-                TakeBack(other) => other == id,
+                DeleteEvent(other) => other == id,
                 _ => false,
             })
         };
@@ -362,7 +362,7 @@ impl Scenario {
 
     fn keeps_result(
         &self,
-        operation: Operation,
+        operation: ModelOperation,
         result: OperationResult,
         shards: &ShardStates,
         state: &ModelState,
@@ -370,13 +370,13 @@ impl Scenario {
         match (operation, result) {
             // Shards never fail in the model, so only a merge may be refused, and nothing may give up.
             (_, OperationResult::Failed) => false,
-            (Operation::Merge { visitor, account }, OperationResult::Refused) => {
+            (ModelOperation::Merge { visitor, account }, OperationResult::Rejected) => {
                 let has_attribute = |user: User| user.attributes.contains_key(&visitor.to_string());
                 let is_same_person = shards.holder(visitor) == shards.holder(account);
                 is_same_person || !shards.user(account).is_some_and(has_attribute)
             }
-            (_, OperationResult::Refused) => false,
-            (Operation::Merge { visitor, account }, _) => shards.holder(visitor) == account || self.has_erasure(),
+            (_, OperationResult::Rejected) => false,
+            (ModelOperation::Merge { visitor, account }, _) => shards.holder(visitor) == account || self.has_erasure(),
             (OptOut(id), _) => {
                 let holder = shards.holder(id);
                 let events = vec![event(holder, blocked_item(), PROBE_MS)];
@@ -385,7 +385,7 @@ impl Scenario {
                 let is_blocked = shards.user(holder).is_some_and(|user| user.blocks.contains(&blocked_item()));
                 outcome == UserOutcome::Events(vec![EventOutcome::NotCollected]) && (is_blocked || self.has_erasure())
             }
-            (TakeBack(id), _) => shards.holders_of(&initial_items(id)[0]).is_empty(),
+            (DeleteEvent(id), _) => shards.holders_of(&initial_items(id)[0]).is_empty(),
             (Erase(id), _) => self.initial_person(id).into_iter().all(|erased| {
                 let has_attribute = |user: User| user.attributes.contains_key(&erased.to_string());
                 let attribute_is_gone = !IDS.into_iter().filter_map(|id| shards.user(id)).any(has_attribute);
@@ -397,10 +397,10 @@ impl Scenario {
     }
 
     /// Returns the first promise that is broken if all unfinished operations crash in this state.
-    fn broken_promise(&self, state: &ModelState) -> Option<String> {
+    fn violated_invariant(&self, state: &ModelState) -> Option<String> {
         let mut shards = state.shards.clone();
         for id in IDS {
-            if !docent_shard::merge::activity(&shards.0[id]).unwrap().pending.is_empty() {
+            if !docent_shard::merge::read_merge_activity(&shards.0[id]).unwrap().pending.is_empty() {
                 shards.run_alone(Recover(id), 20 + id).unwrap();
             }
         }
@@ -427,7 +427,7 @@ impl Scenario {
     }
 }
 
-impl Model for Scenario {
+impl Model for MergeScenario {
     type State = ModelState;
     /// The index of the operation that makes its next call.
     type Action = usize;
@@ -449,7 +449,7 @@ impl Model for Scenario {
             progress.replies.clear();
             progress.result = Some(match result {
                 Ok(()) => OperationResult::Acknowledged,
-                Err(error) if error.kind == Kind::Conflict => OperationResult::Refused,
+                Err(error) if error.kind == ErrorKind::Conflict => OperationResult::Rejected,
                 Err(_) => OperationResult::Failed,
             });
         }
@@ -457,15 +457,17 @@ impl Model for Scenario {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("promises", |scenario: &Scenario, state| scenario.broken_promise(state).is_none())]
+        vec![Property::always("promises", |scenario: &MergeScenario, state| {
+            scenario.violated_invariant(state).is_none()
+        })]
     }
 }
 
 /// Explores all interleavings of `operations`, which begin after `setup` has run to its end.
-fn check(setup: &[Operation], operations: &[Operation]) {
-    let checker = Scenario::new(setup, operations).checker().spawn_dfs().join();
+fn check(setup: &[ModelOperation], operations: &[ModelOperation]) {
+    let checker = MergeScenario::new(setup, operations).checker().spawn_dfs().join();
     if let Some(path) = checker.discovery("promises") {
-        let broken = checker.model().broken_promise(path.last_state()).unwrap();
+        let broken = checker.model().violated_invariant(path.last_state()).unwrap();
         panic!("{operations:?}: {broken}; the operations made their calls in the order {:?}", path.into_actions());
     }
     println!("{operations:?}: {} states", checker.unique_state_count());
@@ -507,7 +509,7 @@ fn an_opt_out_under_an_alias_survives_a_concurrent_erasure() {
 
 #[test]
 fn a_late_step_of_a_recovered_merge_brings_nothing_back() {
-    check(&[], &[merge(A, B), TakeBack(A)]);
+    check(&[], &[merge(A, B), DeleteEvent(A)]);
     check(&[], &[merge(C, B), Recover(C), Erase(B)]);
     check(&[], &[merge(C, B), Recover(C), merge(B, C)]);
 }

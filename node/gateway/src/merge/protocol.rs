@@ -12,18 +12,18 @@ use docent_types::event::Event;
 use docent_types::merge::{
     MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
 };
-use docent_types::sabotage::{Bug, is};
+use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::User;
-use docent_types::{Error, EventId, Kind, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
 /// How often a request follows an id that is merged or erased while the request is under way.
-pub(crate) const REDIRECTS_MAX: usize = 6;
+pub(crate) const MAX_REDIRECTS: usize = 6;
 /// How many independent merges or erasures one request works on at a time.
 pub(crate) const CONCURRENT_OPERATIONS: usize = 16;
 /// How often a snapshot is tried. With merges paused, a try fails only if one was already on its way into a log.
-const SNAPSHOT_TRIES_MAX: usize = 20;
+const MAX_SNAPSHOT_ATTEMPTS: usize = 20;
 /// The prefix of the ids that a visitor's events have in the account.
 const MOVED_EVENT_PREFIX: &str = "merged:";
 
@@ -45,7 +45,7 @@ pub(crate) trait UserShards {
     async fn events_page(&self, user_id: &UserId, after: Option<EventId>) -> Result<EventsPage>;
 
     /// Copies the visitor's stored recommendations to the account. Repeating it has no visible effect.
-    async fn copy_answers(&self, link: &MergeLink) -> Result<()>;
+    async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()>;
 
     async fn snapshot_step(&self, shard: ShardId, snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity>;
 }
@@ -55,7 +55,7 @@ pub(crate) trait UserShards {
 /// # Errors
 /// `Conflict` or `Overloaded` if the merge is refused, which leaves no trace. `Unknown` if it may still take effect.
 pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
-    for _ in 0..REDIRECTS_MAX {
+    for _ in 0..MAX_REDIRECTS {
         let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
         match send_step(shards, &link, MergeStep::Freeze).await? {
             UserOutcome::Done => return complete_own_merge(shards, &link).await,
@@ -65,7 +65,7 @@ pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &
         }
         match resolve_alias(shards, visitor).await? {
             Some(existing) if existing.account == *account => return Ok(MergeCounts::default()),
-            Some(_) => return Err(Error::new(Kind::Conflict, "the visitor is already an alias of another user")),
+            Some(_) => return Err(Error::new(ErrorKind::Conflict, "the visitor is already an alias of another user")),
             // The other merge was refused, so this one can begin.
             None => {}
         }
@@ -82,21 +82,22 @@ async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink) -> Resul
     };
     match complete_merge(shards, link, profile).await.map_err(merge_interrupted)? {
         MergeResult::Merged(counts) => Ok(counts),
-        MergeResult::Refused(error) => Err(error),
+        MergeResult::Rejected(error) => Err(error),
     }
 }
 
 enum MergeResult {
     Merged(MergeCounts),
-    Refused(Error),
+    Rejected(Error),
 }
 
 /// Takes a merge from the frozen visitor to its end.
 async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Option<User>) -> Result<MergeResult> {
-    let adopt = UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::Adopt { profile } };
+    let adopt =
+        UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::AcceptVisitor { profile } };
     if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, adopt).await? {
         send_step(shards, link, MergeStep::Abort).await?;
-        return Ok(MergeResult::Refused(error));
+        return Ok(MergeResult::Rejected(error));
     }
 
     let mut after = None;
@@ -114,7 +115,7 @@ async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Opt
             _ => return Err(unexpected_outcome()),
         }
     };
-    shards.copy_answers(link).await?;
+    shards.copy_stored_recommendations(link).await?;
     send_step(shards, link, MergeStep::Commit).await?;
     Ok(MergeResult::Merged(counts))
 }
@@ -129,7 +130,7 @@ pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) ->
         Some(VisitorState::Frozen { link, profile }) => {
             match complete_merge(shards, &link, Some(profile)).await.map_err(waiting_for_merge)? {
                 MergeResult::Merged(_) => Ok(Some(link)),
-                MergeResult::Refused(_) => Ok(None),
+                MergeResult::Rejected(_) => Ok(None),
             }
         }
     }
@@ -152,7 +153,7 @@ pub(crate) async fn write_to_person(
     user_id: &UserId,
     command_for: impl Fn(&UserId) -> Result<UserCommand>,
 ) -> Result<PersonWrite> {
-    for _ in 0..REDIRECTS_MAX {
+    for _ in 0..MAX_REDIRECTS {
         let outcome = shards.write(user_id, shards.unique_number(), command_for(user_id)?).await?;
         if !is_redirected(&outcome) {
             return Ok(PersonWrite { applied_to: user_id.clone(), outcome });
@@ -237,10 +238,10 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
     snapshot_id: u64,
     capture: impl Fn() -> Capture,
 ) -> Result<(T, BTreeMap<ShardId, u64>)> {
-    for _ in 0..SNAPSHOT_TRIES_MAX {
+    for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
         let before = on_all_shards(shards, snapshot_id, SnapshotStep::PauseMerges).await?;
         let pending: Vec<&UserId> = before.values().flat_map(|activity| &activity.pending).map(|(_, id)| id).collect();
-        if !pending.is_empty() && !is(Bug::SnapshotIgnoresMerges) {
+        if !pending.is_empty() && !is_active(Bug::SnapshotIgnoresMerges) {
             for user_ids in pending.chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(user_ids.iter().map(|user_id| finish_pending(shards, user_id))).await?;
             }
@@ -248,12 +249,12 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
         }
         let captured = capture().await?;
         let after = on_all_shards(shards, snapshot_id, SnapshotStep::ReadActivity).await?;
-        if after == before || is(Bug::SnapshotIgnoresMerges) {
+        if after == before || is_active(Bug::SnapshotIgnoresMerges) {
             let versions = after.into_iter().map(|(shard, activity)| (shard, activity.version)).collect();
             return Ok((captured, versions));
         }
     }
-    Err(Error::new(Kind::Unavailable, "could not read all shards at a moment between merges; try again"))
+    Err(Error::new(ErrorKind::Unavailable, "could not read all shards at a moment between merges; try again"))
 }
 
 pub(crate) async fn on_all_shards(
@@ -288,26 +289,32 @@ pub(crate) fn moved_event(event: Event, account: &UserId) -> Result<Event> {
 }
 
 pub(crate) fn too_many_redirects() -> Error {
-    Error::new(Kind::Unavailable, "the user was merged or erased repeatedly during this request; try again")
+    Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again")
 }
 
 fn unexpected_outcome() -> Error {
-    Error::new(Kind::Internal, "a shard answered a step of a merge or an erasure with the outcome of another command")
+    Error::new(
+        ErrorKind::Internal,
+        "a shard answered a step of a merge or an erasure with the outcome of another command",
+    )
 }
 
 fn merge_interrupted(cause: Error) -> Error {
     let message =
         format!("the merge was interrupted and continues in the background; repeat it to see the result: {cause}");
-    Error::new(Kind::Unknown, message)
+    Error::new(ErrorKind::Unknown, message)
 }
 
 fn erasure_interrupted(cause: Error) -> Error {
     let message =
         format!("the erasure was interrupted and continues in the background; repeat it to confirm it: {cause}");
-    Error::new(Kind::Unknown, message)
+    Error::new(ErrorKind::Unknown, message)
 }
 
 /// The error of a request that had no effect itself, because it could not get past somebody else's merge or erasure.
 pub(crate) fn waiting_for_merge(cause: Error) -> Error {
-    Error::new(Kind::Unavailable, format!("a merge or an erasure of this user is not finished yet; try again: {cause}"))
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("a merge or an erasure of this user is not finished yet; try again: {cause}"),
+    )
 }

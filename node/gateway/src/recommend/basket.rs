@@ -21,7 +21,7 @@ pub(super) fn signals<'a>(
 ) -> impl Iterator<Item = BasketSignal<'a>> {
     events.iter().rev().zip(0_i64..).map(move |(event, seconds_ago)| BasketSignal {
         event,
-        weight: event.event_type.as_ref().map_or(1.0, |name| schema.word(name, event.value)),
+        weight: event.event_type.as_ref().map_or(1.0, |name| schema.signal(name, event.value)),
         timestamp_ms: event.timestamp_ms.unwrap_or(now_ms - 1_000 * seconds_ago),
     })
 }

@@ -1,53 +1,53 @@
 //! Pure: the exact top-n of several ranked lists.
 
-use docent_types::query::{ScoredItem, rank};
+use docent_types::query::{ScoredItem, compare_by_rank};
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
 /// The head of one list.
-struct Head {
+struct ListHead {
     item: ScoredItem,
-    list: usize,
+    list_index: usize,
 }
 
-impl PartialEq for Head {
+impl PartialEq for ListHead {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
-impl Eq for Head {}
-impl PartialOrd for Head {
+impl Eq for ListHead {}
+impl PartialOrd for ListHead {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Head {
+impl Ord for ListHead {
     fn cmp(&self, other: &Self) -> Ordering {
-        rank(&self.item, &other.item).then(self.list.cmp(&other.list))
+        compare_by_rank(&self.item, &other.item).then(self.list_index.cmp(&other.list_index))
     }
 }
 
 /// The best `n` of all lists by [`rank`], which is total: the result does not depend on how items were spread over lists. Lists that
 /// are not ranked (a defect elsewhere) are ranked first. `O((k + n) log k)` for `k` ranked lists.
-pub(crate) fn top(n: usize, lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem> {
+pub(crate) fn top_n(n: usize, lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem> {
     let ranked = lists.into_iter().map(|mut list| {
-        if !list.is_sorted_by(|a, b| rank(a, b).is_le()) {
-            list.sort_by(rank);
+        if !list.is_sorted_by(|a, b| compare_by_rank(a, b).is_le()) {
+            list.sort_by(compare_by_rank);
         }
         list.into_iter()
     });
     let mut lists: Vec<_> = ranked.collect();
-    let mut heads: BinaryHeap<Reverse<Head>> = lists
+    let mut heads: BinaryHeap<Reverse<ListHead>> = lists
         .iter_mut()
         .enumerate()
-        .filter_map(|(list, rest)| rest.next().map(|item| Reverse(Head { item, list })))
+        .filter_map(|(list, rest)| rest.next().map(|item| Reverse(ListHead { item, list_index: list })))
         .collect();
     let mut merged = Vec::with_capacity(n.min(1_024));
     while merged.len() < n
-        && let Some(Reverse(Head { item, list })) = heads.pop()
+        && let Some(Reverse(ListHead { item, list_index: list })) = heads.pop()
     {
         merged.push(item);
-        heads.extend(lists[list].next().map(|item| Reverse(Head { item, list })));
+        heads.extend(lists[list].next().map(|item| Reverse(ListHead { item, list_index: list })));
     }
     merged
 }
@@ -71,12 +71,12 @@ mod tests {
                 lists[*list].push(ScoredItem { item_id: ItemId::new(id).unwrap(), score });
             }
             let mut brute: Vec<ScoredItem> = lists.iter().flatten().cloned().collect();
-            brute.sort_by(rank);
+            brute.sort_by(compare_by_rank);
             brute.truncate(n);
             if !shuffled {
-                lists.iter_mut().for_each(|list| list.sort_by(rank));
+                lists.iter_mut().for_each(|list| list.sort_by(compare_by_rank));
             }
-            let merged = top(n, lists);
+            let merged = top_n(n, lists);
             let bits = |items: &[ScoredItem]| items.iter().map(|i| (i.item_id.clone(), i.score.to_bits())).collect::<Vec<_>>();
             prop_assert_eq!(bits(&merged), bits(&brute));
         }

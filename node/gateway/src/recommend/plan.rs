@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Assigns each shard to one of its candidates: to `me` where possible, the others to few nodes (greedily the one that covers most of what is
 /// left; ties go to the node with fewer calls in flight, then by `salt`). A shard without candidates is left out.
-pub(crate) fn assign(
+pub(crate) fn assign_shards_to_nodes(
     wanted: &BTreeMap<ShardId, Vec<NodeId>>,
     me: NodeId,
     load: &BTreeMap<NodeId, u32>,
@@ -54,13 +54,14 @@ mod tests {
 
     #[test]
     fn what_this_node_holds_is_asked_of_itself() {
-        let plan = assign(&wanted(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]), NodeId(2), &BTreeMap::new(), 7);
+        let plan =
+            assign_shards_to_nodes(&wanted(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]), NodeId(2), &BTreeMap::new(), 7);
         assert_eq!(plan, BTreeMap::from([(NodeId(2), vec![shard(0), shard(1), shard(2)])]));
     }
 
     #[test]
     fn a_gateway_without_replicas_asks_few_nodes() {
-        let plan = assign(&wanted(&[&[1, 2], &[2, 3], &[2, 4]]), NodeId(9), &BTreeMap::new(), 7);
+        let plan = assign_shards_to_nodes(&wanted(&[&[1, 2], &[2, 3], &[2, 4]]), NodeId(9), &BTreeMap::new(), 7);
         assert_eq!(plan.keys().collect::<Vec<_>>(), [&NodeId(2)]);
     }
 
@@ -68,11 +69,13 @@ mod tests {
     fn equal_nodes_are_chosen_by_load_then_by_salt() {
         let load = BTreeMap::from([(NodeId(1), 5), (NodeId(3), 5)]);
         for salt in 0..20 {
-            let plan = assign(&wanted(&[&[1, 2, 3]]), NodeId(9), &load, salt);
+            let plan = assign_shards_to_nodes(&wanted(&[&[1, 2, 3]]), NodeId(9), &load, salt);
             assert_eq!(plan.keys().collect::<Vec<_>>(), [&NodeId(2)]);
         }
         let chosen: BTreeSet<NodeId> = (0..50)
-            .flat_map(|salt| assign(&wanted(&[&[1, 2, 3]]), NodeId(9), &BTreeMap::new(), salt).into_keys())
+            .flat_map(|salt| {
+                assign_shards_to_nodes(&wanted(&[&[1, 2, 3]]), NodeId(9), &BTreeMap::new(), salt).into_keys()
+            })
             .collect();
         assert_eq!(chosen.len(), 3, "ties spread over all");
     }
@@ -84,7 +87,7 @@ mod tests {
         ) {
             let slices: Vec<&[u64]> = candidates.iter().map(Vec::as_slice).collect();
             let wanted = wanted(&slices);
-            let plan = assign(&wanted, NodeId(me), &BTreeMap::new(), salt);
+            let plan = assign_shards_to_nodes(&wanted, NodeId(me), &BTreeMap::new(), salt);
             let mut placed = BTreeSet::new();
             for (node, shards) in &plan {
                 for shard in shards {

@@ -3,14 +3,14 @@
 //! An acknowledged block is in the log of a majority of the voters. One follower may lack it, but a set of replicas that
 //! meets every majority cannot, so the union of their answers has it.
 
-use crate::catalog::CatalogView;
 use crate::gateway::Gateway;
-use crate::merge::protocol::{REDIRECTS_MAX, too_many_redirects};
-use crate::users::unfitting;
-use docent_proto::internal::Service;
-use docent_proto::internal::shard::{ReplicaBlocks, Request, Response};
+use crate::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
+use crate::metadata_view::MetadataView;
+use crate::users::unexpected_shard_response;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_types::{Error, ItemId, Kind, NodeId, Result, ShardId, UserId, codec};
+use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, UserId, codec};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ impl Gateway {
     /// `Unavailable` if too few replicas answer in time.
     pub(super) async fn blocks_from_quorum(
         &self,
-        view: &CatalogView,
+        view: &MetadataView,
         user_id: &UserId,
         deadline: Deadline,
     ) -> Result<BTreeSet<ItemId>> {
@@ -31,11 +31,11 @@ impl Gateway {
         let mut unread = vec![user_id.clone()];
         let mut merges_followed = 0;
         while let Some(user_id) = unread.pop() {
-            if merges_followed > REDIRECTS_MAX {
+            if merges_followed > MAX_REDIRECTS {
                 return Err(too_many_redirects());
             }
             merges_followed += 1;
-            for reply in self.ask_read_quorum(view, user_id, deadline).await? {
+            for reply in self.fetch_from_read_quorum(view, user_id, deadline).await? {
                 blocks.extend(reply.items);
                 unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
             }
@@ -44,18 +44,18 @@ impl Gateway {
     }
 
     /// Asks all replicas of the user's shard at once, and returns as soon as a read quorum has answered.
-    async fn ask_read_quorum(
+    async fn fetch_from_read_quorum(
         &self,
-        view: &CatalogView,
+        view: &MetadataView,
         user_id: UserId,
         deadline: Deadline,
     ) -> Result<Vec<ReplicaBlocks>> {
         let shard = view.user_shard(&self.tenant(), &user_id)?;
-        let request = Request::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
+        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
         let mut calls = FuturesUnordered::new();
         // A replica that is moving in may vote before this node's catalog shows it.
-        for replica in view.catalog.shards.get(&shard).into_iter().flat_map(|shard| shard.hosts()) {
-            calls.push(self.ask_replica(shard, replica.node, &request, deadline));
+        for replica in view.cluster_metadata.shards.get(&shard).into_iter().flat_map(|shard| shard.all_replicas()) {
+            calls.push(self.fetch_replica_blocks(shard, replica.node, &request, deadline));
         }
         let mut replies = Vec::new();
         while let Some(outcome) = calls.next().await {
@@ -67,41 +67,41 @@ impl Gateway {
                 return Ok(replies);
             }
         }
-        Err(Error::new(Kind::Unavailable, format!("too few replicas of shard {shard} answered in time")))
+        Err(Error::new(ErrorKind::Unavailable, format!("too few replicas of shard {shard} answered in time")))
     }
 
-    async fn ask_replica(
+    async fn fetch_replica_blocks(
         &self,
         shard: ShardId,
         node: NodeId,
-        request: &Request,
+        request: &ShardRequest,
         deadline: Deadline,
     ) -> Result<ReplicaBlocks> {
-        let call = self.shared.route.caller.call(node, Service::Shard, codec::encode(request), deadline);
-        let bytes = deadline.bound("a replica's answer", call).await?;
+        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, codec::encode(request), deadline);
+        let bytes = deadline.run_with_timeout("a replica's answer", call).await?;
         match codec::decode("a replica's answer", &bytes)? {
-            Response::ReplicaBlocks(reply) => Ok(reply),
-            _ => Err(unfitting(shard)),
+            ShardResponse::ReplicaBlocks(reply) => Ok(reply),
+            _ => Err(unexpected_shard_response(shard)),
         }
     }
 }
 
 /// Returns true if every acknowledged write must be known to one of the replicas that have answered.
 fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
-    if meet_every_majority(&replies.iter().collect::<Vec<_>>()) {
+    if intersects_every_majority(&replies.iter().collect::<Vec<_>>()) {
         return true;
     }
     // A replica that has missed a change of voters must not spoil a quorum that the others form without it.
     replies.iter().any(|reply| {
         let agreeing: Vec<_> = replies.iter().filter(|other| other.voter_sets == reply.voter_sets).collect();
-        meet_every_majority(&agreeing)
+        intersects_every_majority(&agreeing)
     })
 }
 
 /// Returns true if these replicas include at least half of each set of voters that one of them names.
 ///
 /// Then no later membership can be in force either: a majority would have logged the change, and one of these with it.
-fn meet_every_majority(replies: &[&ReplicaBlocks]) -> bool {
+fn intersects_every_majority(replies: &[&ReplicaBlocks]) -> bool {
     let voter_sets: Vec<_> = replies.iter().flat_map(|reply| &reply.voter_sets).collect();
     !voter_sets.is_empty()
         && voter_sets.into_iter().all(|voters| {

@@ -1,7 +1,7 @@
 //! The session token: what a client has seen, so that no later answer goes back behind it.
 
-use crate::catalog::CatalogView;
-use docent_types::{Error, Position, Result, codec};
+use crate::metadata_view::MetadataView;
+use docent_types::{Error, LogPosition, Result, codec};
 use serde::{Deserialize, Serialize};
 
 /// The newest state that a client has observed. The client holds it as an opaque token: a hex-encoded, versioned
@@ -10,28 +10,28 @@ use serde::{Deserialize, Serialize};
 /// The position is held without help, because user state is read linearizably at the leader; it is kept for later, weaker reads. The epoch
 /// makes a node that has not heard of an activation yet wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Session {
+pub struct SessionToken {
     /// The newest state of the user that went into an answer.
-    pub(crate) user: Option<Position>,
+    pub(crate) user_log_position: Option<LogPosition>,
     /// The activation that the previous answer was made with.
-    pub(crate) epoch: u64,
+    pub(crate) activation_epoch: u64,
     /// The low bits of the id of the cluster that issued the token; 0 without a token. A restored cluster has a new id,
     /// and counts its positions and epochs anew.
-    cluster: u32,
+    cluster_tag: u32,
 }
 
 /// Far above any token of ours.
-const TOKEN_BYTES_MAX: usize = 128;
+const MAX_TOKEN_BYTES: usize = 128;
 
-impl Session {
+impl SessionToken {
     /// Reads a client's token.
     ///
     /// # Errors
     /// `Invalid` for anything but a token of this format.
-    pub fn parse(token: Option<&str>) -> Result<Session> {
-        let Some(token) = token else { return Ok(Session::default()) };
+    pub fn parse(token: Option<&str>) -> Result<SessionToken> {
+        let Some(token) = token else { return Ok(SessionToken::default()) };
         let bad = || Error::invalid("session", "session is not a token from an earlier answer; leave it out");
-        if token.len() > TOKEN_BYTES_MAX || !token.len().is_multiple_of(2) || !token.is_ascii() {
+        if token.len() > MAX_TOKEN_BYTES || !token.len().is_multiple_of(2) || !token.is_ascii() {
             return Err(bad());
         }
         let byte = |i: usize| u8::from_str_radix(&token[i..i + 2], 16).ok();
@@ -40,38 +40,42 @@ impl Session {
     }
 
     /// Returns true if another cluster issued the token, so that its position and epoch mean nothing here.
-    pub(crate) fn is_foreign(self, view: &CatalogView) -> bool {
-        self != Session::default() && self.cluster != cluster_tag(view)
+    pub(crate) fn is_foreign(self, view: &MetadataView) -> bool {
+        self != SessionToken::default() && self.cluster_tag != cluster_tag(view)
     }
 
     /// Returns this session, or a new one if this cluster did not issue it.
-    pub(crate) fn in_cluster(self, view: &CatalogView) -> Session {
+    pub(crate) fn reset_if_foreign(self, view: &MetadataView) -> SessionToken {
         let cluster = cluster_tag(view);
-        if self.cluster == cluster { self } else { Session { cluster, ..Session::default() } }
+        if self.cluster_tag == cluster {
+            self
+        } else {
+            SessionToken { cluster_tag: cluster, ..SessionToken::default() }
+        }
     }
 
     /// Advances the session past an answer served at this position and epoch.
     ///
     /// A higher epoch that the answer has waited for in vain is dropped. It may never come, as after the coordinators were
     /// recovered from an older state, and every later query would wait for it.
-    pub(crate) fn after(self, user: Option<Position>, epoch: u64) -> Session {
-        let user = match (self.user, user) {
+    pub(crate) fn advance(self, user: Option<LogPosition>, epoch: u64) -> SessionToken {
+        let user = match (self.user_log_position, user) {
             (Some(old), Some(new)) if old.shard == new.shard => {
-                Some(Position { index: old.index.max(new.index), ..new })
+                Some(LogPosition { index: old.index.max(new.index), ..new })
             }
             (old, new) => new.or(old),
         };
-        Session { user, epoch, ..self }
+        SessionToken { user_log_position: user, activation_epoch: epoch, ..self }
     }
 
     /// Encodes the session as a hex token.
-    pub fn token(self) -> String {
+    pub fn encode(self) -> String {
         codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 
-fn cluster_tag(view: &CatalogView) -> u32 {
-    view.catalog.cluster.as_ref().map_or(0, |cluster| cluster.id.0 as u32)
+fn cluster_tag(view: &MetadataView) -> u32 {
+    view.cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.id.0 as u32)
 }
 
 #[cfg(test)]
@@ -80,23 +84,26 @@ mod tests {
     use docent_types::{Keyspace, ShardId};
     use proptest::prelude::*;
 
-    fn at(shard: u16, index: u64) -> Option<Position> {
-        Some(Position { shard: ShardId { keyspace: Keyspace::Users, index: shard }, index })
+    fn at(shard: u16, index: u64) -> Option<LogPosition> {
+        Some(LogPosition { shard: ShardId { keyspace: Keyspace::Users, index: shard }, index })
     }
 
     #[test]
     fn a_session_keeps_its_newest_position_and_takes_the_epoch_of_the_answer() {
-        let session = Session { user: at(1, 9), epoch: 4, cluster: 7 };
-        assert_eq!(session.after(at(1, 7), 4), session);
-        assert_eq!(session.after(at(2, 7), 5), Session { user: at(2, 7), epoch: 5, ..session });
-        assert_eq!(session.after(None, 3), Session { epoch: 3, ..session });
-        assert_eq!(Session::parse(Some(&session.token())).unwrap(), session);
+        let session = SessionToken { user_log_position: at(1, 9), activation_epoch: 4, cluster_tag: 7 };
+        assert_eq!(session.advance(at(1, 7), 4), session);
+        assert_eq!(
+            session.advance(at(2, 7), 5),
+            SessionToken { user_log_position: at(2, 7), activation_epoch: 5, ..session }
+        );
+        assert_eq!(session.advance(None, 3), SessionToken { activation_epoch: 3, ..session });
+        assert_eq!(SessionToken::parse(Some(&session.encode())).unwrap(), session);
     }
 
     proptest! {
         #[test]
         fn any_other_text_is_refused_by_field(token in "\\PC{0,140}") {
-            if let Err(error) = Session::parse(Some(&token)) {
+            if let Err(error) = SessionToken::parse(Some(&token)) {
                 prop_assert_eq!(error.field.as_deref(), Some("session"));
             }
         }

@@ -2,8 +2,8 @@
 
 use crate::world::*;
 use docent_gateway::GatewaySettings;
-use docent_runtime::net::{Net, Socket, Tcp};
-use docent_runtime::{Port, Supervisor};
+use docent_runtime::net::{NetworkProvider, Socket, TcpNetwork};
+use docent_runtime::{LimitedListener, Supervisor};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,37 +11,40 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// A query port with these settings.
 async fn serve(settings: GatewaySettings) -> (Supervisor, String) {
     let supervisor = Supervisor::new();
-    let listener = Tcp.listen("127.0.0.1:0").await.unwrap();
+    let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let port = Port::new("query", listener, docent_gateway::limits(&settings, usize::MAX));
-    docent_gateway::serve(Fake::new().gateway_with(settings), Arc::new(String::new), port, &supervisor);
+    let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
+    docent_gateway::serve(FakeCluster::new().gateway_with(settings), Arc::new(String::new), port, &supervisor);
     (supervisor, addr)
 }
 
 async fn send(addr: &str, text: &str) -> Box<dyn Socket> {
-    let mut socket = Tcp.connect(addr).await.unwrap();
+    let mut socket = TcpNetwork.connect(addr).await.unwrap();
     socket.write_all(text.as_bytes()).await.unwrap();
     socket
 }
 
 /// Reads until the peer closes the connection.
-async fn rest(mut socket: Box<dyn Socket>) -> String {
+async fn read_until_closed(mut socket: Box<dyn Socket>) -> String {
     let mut bytes = Vec::new();
     // A connection that is cut may end with a reset.
     let _reset = socket.read_to_end(&mut bytes).await;
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn ask(addr: &str, head: &str, body: &str) -> String {
+async fn send_request(addr: &str, head: &str, body: &str) -> String {
     let length = body.len();
-    rest(send(addr, &format!("{head}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await).await
+    read_until_closed(
+        send(addr, &format!("{head}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}")).await,
+    )
+    .await
 }
 
 const EVENT: &str = r#"{"events":[{"user_id":"ann","item_id":"i1"}]}"#;
 
 #[tokio::test]
 async fn half_a_request_is_not_waited_for_for_ever() {
-    let settings = GatewaySettings { begin_ms: 0, patience_ms: 100, ..GatewaySettings::default() };
+    let settings = GatewaySettings { first_request_timeout_ms: 0, stall_timeout_ms: 100, ..GatewaySettings::default() };
     let (_supervisor, addr) = serve(settings).await;
     let halves = [
         "",
@@ -50,7 +53,7 @@ async fn half_a_request_is_not_waited_for_for_ever() {
         "POST /v1/events HTTP/1.1\r\nhost: localhost\r\ncontent-length: 500\r\n\r\n{\"events\":",
     ];
     for half in halves {
-        let said = rest(send(&addr, half).await).await;
+        let said = read_until_closed(send(&addr, half).await).await;
         assert!(!said.contains("200 OK"), "{half:?}: {said}");
     }
 }
@@ -60,9 +63,9 @@ async fn a_body_for_which_there_is_no_memory_is_refused_with_a_hint_and_small_on
     let settings = GatewaySettings { memory_bytes_max: 1 << 20, ..GatewaySettings::default() };
     let (_supervisor, addr) = serve(settings).await;
     let head = "POST /v1/events HTTP/1.1\r\nhost: localhost";
-    let large = ask(&addr, head, &" ".repeat(900 << 10)).await;
+    let large = send_request(&addr, head, &" ".repeat(900 << 10)).await;
     assert!(large.starts_with("HTTP/1.1 429") && large.contains("retry-after: 1"), "{large}");
-    let small = ask(&addr, head, EVENT).await;
+    let small = send_request(&addr, head, EVENT).await;
     assert!(small.starts_with("HTTP/1.1 200") && small.contains("accepted"), "{small}");
 }
 
@@ -70,10 +73,12 @@ async fn a_body_for_which_there_is_no_memory_is_refused_with_a_hint_and_small_on
 async fn curl_may_write_to_the_loopback_port_and_a_page_on_the_web_may_not() {
     let (supervisor, addr) = serve(GatewaySettings::default()).await;
     let curl = format!("POST /v1/events HTTP/1.1\r\nhost: {addr}\r\ncontent-type: application/x-www-form-urlencoded");
-    assert!(ask(&addr, &curl, EVENT).await.starts_with("HTTP/1.1 200"));
+    assert!(send_request(&addr, &curl, EVENT).await.starts_with("HTTP/1.1 200"));
     let page = format!("{curl}\r\norigin: https://evil.example");
-    assert!(ask(&addr, &page, EVENT).await.starts_with("HTTP/1.1 403"));
-    assert!(ask(&addr, "GET /v1/cluster HTTP/1.1\r\nhost: evil.example", "").await.starts_with("HTTP/1.1 421"));
+    assert!(send_request(&addr, &page, EVENT).await.starts_with("HTTP/1.1 403"));
+    assert!(
+        send_request(&addr, "GET /v1/cluster HTTP/1.1\r\nhost: evil.example", "").await.starts_with("HTTP/1.1 421")
+    );
     // One that asks for nothing more does not hold the end up.
     let _idle = send(&addr, "").await;
     assert!(supervisor.shutdown(Duration::from_secs(30)).await);

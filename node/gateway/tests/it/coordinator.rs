@@ -1,29 +1,33 @@
 //! A coordinator that knows one version.
 
-use crate::world::{Fake, VERSION};
-use docent_gateway::Coordinator;
+use crate::world::{FakeCluster, VERSION};
+use docent_gateway::CoordinatorClient;
 use docent_proto::internal::coordinator;
 use docent_runtime::Deadline;
-use docent_types::catalog::Activation;
-use docent_types::{Error, Kind, Result};
+use docent_types::metadata::ModelActivation;
+use docent_types::{Error, ErrorKind, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-impl Coordinator for Fake {
+impl CoordinatorClient for FakeCluster {
     fn call(
         &self,
-        request: coordinator::Request,
+        request: coordinator::CoordinatorRequest,
         _deadline: Deadline,
-    ) -> BoxFuture<'static, Result<coordinator::Response>> {
+    ) -> BoxFuture<'static, Result<coordinator::CoordinatorResponse>> {
         let outcome = match request {
-            coordinator::Request::Activate(VERSION) => Ok(coordinator::Response::Activated(Activation {
-                version: VERSION,
-                epoch: 2,
-                previous: None,
-                settled: 0,
-            })),
-            coordinator::Request::Activate(_) => Err(Error::new(Kind::NotFound, "there is no such version")),
-            _ => Err(Error::new(Kind::Conflict, "there is no previous version")),
+            coordinator::CoordinatorRequest::Activate(VERSION) => {
+                Ok(coordinator::CoordinatorResponse::Activated(ModelActivation {
+                    version: VERSION,
+                    epoch: 2,
+                    previous: None,
+                    auto_activate_above: 0,
+                }))
+            }
+            coordinator::CoordinatorRequest::Activate(_) => {
+                Err(Error::new(ErrorKind::NotFound, "there is no such version"))
+            }
+            _ => Err(Error::new(ErrorKind::Conflict, "there is no previous version")),
         };
         futures::future::ready(outcome).boxed()
     }

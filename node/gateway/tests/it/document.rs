@@ -2,10 +2,10 @@
 
 use crate::http::send;
 use crate::world::*;
-use docent_types::catalog::{Job, JobProgress, JobState, Step};
-use docent_types::placement::{Cause, Change};
-use docent_types::schedule::{Schedule, Scheduled};
-use docent_types::study::{Dimension, Studied, Study, Trial, Values};
+use docent_types::metadata::{JobProgress, JobState, ProgressSample, TrainingJob};
+use docent_types::placement::{MoveCause, ReplicaMove};
+use docent_types::schedule::{ScheduleState, TrainingSchedule};
+use docent_types::study::{SearchDimension, SearchRange, Study, StudyState, StudyTrial};
 use docent_types::training::TrainSettings;
 use docent_types::*;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| serde_json::to_value(docent_api::document(&crate::world::families())).unwrap());
+    LazyLock::new(|| serde_json::to_value(docent_api::document(&crate::world::fake_algorithms())).unwrap());
 
 /// Whether a request's path is one of `template`, such as `/v1/items/{id}:restore`.
 fn is_of(template: &str, path: &str) -> bool {
@@ -99,7 +99,7 @@ fn fits(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn the_document_is_served_and_a_strange_answer_is_noticed() {
-    let gateway = Fake::new().gateway();
+    let gateway = FakeCluster::new().gateway();
     let (status, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
     assert_eq!((status.as_u16(), &document), (200, &*DOCUMENT));
     let consent = &DOCUMENT["components"]["schemas"]["Consent"];
@@ -115,8 +115,8 @@ async fn the_document_is_served_and_a_strange_answer_is_noticed() {
     }
 }
 
-fn job() -> Job {
-    Job {
+fn job() -> TrainingJob {
+    TrainingJob {
         id: 7,
         state: JobState::Running,
         settings: TrainSettings::default(),
@@ -126,38 +126,43 @@ fn job() -> Job {
         error: Some("node 2 is gone".to_owned()),
         version: None,
         created_ms: 1,
-        schema: 1,
+        schema_revision: 1,
         low_cpu_shares: [(NodeId(1), 30)].into(),
     }
 }
 
 #[tokio::test]
 async fn training_and_moves_are_answered_as_documented() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     {
-        let catalog = &mut fake.world().catalog;
+        let catalog = &mut fake.state().catalog;
         catalog.jobs.insert(7, job());
-        catalog.courses.insert(7, vec![Step { waited_seconds: 0.5, hosts: 3, ..Step::default() }]);
+        catalog
+            .progress_history
+            .insert(7, vec![ProgressSample { waited_seconds: 0.5, workers: 3, ..ProgressSample::default() }]);
         let settings = TrainSettings::default;
-        let schedule = Schedule {
+        let schedule = TrainingSchedule {
             name: "nightly".to_owned(),
             settings: settings(),
             every_ms: Some(21_600_000),
             after_events: None,
         };
-        let scheduled = Scheduled { schedule, runs: 1, since_ms: 1, since_events: 0, last_job: Some(7) };
+        let scheduled = ScheduleState { schedule, runs: 1, since_ms: 1, since_events: 0, last_job: Some(7) };
         catalog.schedules.insert("nightly".to_owned(), scheduled);
         let space = vec![
-            Dimension { setting: "dim".to_owned(), values: Values::OneOf(vec![32.0, 64.0]) },
-            Dimension { setting: "power".to_owned(), values: Values::Between { low: 1.0, high: 2.0, is_log: false } },
+            SearchDimension { setting: "dim".to_owned(), values: SearchRange::OneOf(vec![32.0, 64.0]) },
+            SearchDimension {
+                setting: "power".to_owned(),
+                values: SearchRange::Between { low: 1.0, high: 2.0, is_log: false },
+            },
         ];
         let study =
             Study { name: "wide".to_owned(), settings: settings(), space, trials: 5, metric: "ndcg@20".to_owned() };
-        let trials = vec![Trial { job: 7, values: vec![32.0, 1.5], is_over: false, score: Some(0.1) }];
-        catalog.studies.insert("wide".to_owned(), Studied { study, trials, best_job: None, created_ms: 1 });
+        let trials = vec![StudyTrial { job: 7, values: vec![32.0, 1.5], is_finished: false, score: Some(0.1) }];
+        catalog.studies.insert("wide".to_owned(), StudyState { study, trials, best_job: None, created_ms: 1 });
         if let Some(shard) = catalog.shards.values_mut().next() {
-            let new = docent_types::catalog::Replica { id: ReplicaId(99), node: NodeId(5) };
-            shard.change = Some(Change { new, old: None, cause: Cause::Repair, is_cancelled: true });
+            let new = docent_types::metadata::ReplicaPlacement { id: ReplicaId(99), node: NodeId(5) };
+            shard.active_move = Some(ReplicaMove { new, old: None, cause: MoveCause::Repair, is_cancelled: true });
         }
     }
     let gateway = fake.gateway();
@@ -167,7 +172,7 @@ async fn training_and_moves_are_answered_as_documented() {
         assert_eq!(status, 200, "{answer}");
         answers.insert(path, answer);
     }
-    assert_eq!(answers["jobs"]["jobs"][0]["course"][0]["hosts"], 3);
+    assert_eq!(answers["jobs"]["jobs"][0]["progress_history"][0]["workers"], 3);
     assert_eq!(answers["schedules"]["schedules"][0]["every"], "6h");
     assert_eq!(answers["studies"]["studies"][0]["space"]["dim"]["one_of"][1], 64.0);
     assert_eq!(answers["cluster"]["shards"][0]["move"]["cause"], "repair");

@@ -3,7 +3,7 @@
 use crate::world::*;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use docent_gateway::origin::Hosts;
+use docent_gateway::origin::AllowedHosts;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_types::*;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use tower::ServiceExt;
 
 /// Sends a request. The answer is as the document says, or the test fails.
 pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl Into<Body>) -> (StatusCode, Value) {
-    let router = docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), Hosts::Any);
+    let router = docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), AllowedHosts::Any);
     let request = Request::builder().method(method).uri(path).body(body.into()).unwrap();
     let response = router.oneshot(request).await.unwrap();
     let status = response.status();
@@ -24,9 +24,9 @@ pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl
 }
 
 /// Method, path, body, status, kind, field ("" for none).
-type Case = (&'static str, &'static str, &'static str, u16, &'static str, &'static str);
+type HttpTestCase = (&'static str, &'static str, &'static str, u16, &'static str, &'static str);
 
-const CASES: &[Case] = &[
+const CASES: &[HttpTestCase] = &[
     ("POST", "/v1/events", "{", 400, "invalid", "body"),
     ("POST", "/v1/events", "{}", 400, "invalid", "events"),
     ("POST", "/v1/events", r#"{"events":[],"x":1}"#, 400, "invalid", "x"),
@@ -108,7 +108,7 @@ const CASES: &[Case] = &[
 
 #[tokio::test]
 async fn bad_input_gets_its_status_kind_and_field() {
-    let gateway = Fake::new().gateway();
+    let gateway = FakeCluster::new().gateway();
     for (method, path, body, status, kind, field) in CASES {
         let (got, answer) = send(&gateway, method, path, *body).await;
         let error = &answer["error"];
@@ -124,7 +124,7 @@ async fn bad_input_gets_its_status_kind_and_field() {
 
 #[tokio::test]
 async fn a_body_that_is_not_utf_8_or_too_large_is_refused() {
-    let gateway = Fake::new().gateway();
+    let gateway = FakeCluster::new().gateway();
     let (status, answer) = send(&gateway, "POST", "/v1/events", b"{\"events\":\n[\"\xff\"]}".to_vec()).await;
     assert_eq!(status, 400);
     assert!(answer["error"]["message"].as_str().unwrap().contains("line 2"), "{answer}");
@@ -139,7 +139,7 @@ async fn a_body_that_is_not_utf_8_or_too_large_is_refused() {
 
 #[tokio::test]
 async fn events_profiles_and_items_go_in_and_come_back() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let gateway = fake.gateway();
     let body = r#"{"events":[
         {"event_id":"e1","user_id":"ann","item_id":"i1","type":"rating","value":4.5,"timestamp":"2020-01-01T00:00:00Z"},
@@ -152,7 +152,7 @@ async fn events_profiles_and_items_go_in_and_come_back() {
         answer["results"].as_array().unwrap().iter().map(|r| r["outcome"].as_str().unwrap()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "rejected", "rejected"]);
     assert_eq!(answer["results"][2]["error"]["field"], "events[2].timestamp");
-    assert!(answer["results"][0]["position"].as_str().unwrap().starts_with("users/"));
+    assert!(answer["results"][0]["log_position"].as_str().unwrap().starts_with("users/"));
 
     assert_eq!(
         send(&gateway, "PUT", "/v1/users/ann/consent", r#"{"collect":true,"recommend":false,"train":true}"#).await.0,
@@ -170,7 +170,7 @@ async fn events_profiles_and_items_go_in_and_come_back() {
 
 #[tokio::test]
 async fn what_comes_to_nothing_is_told_once_a_type_with_the_number_of_its_events() {
-    let gateway = Fake::new().gateway();
+    let gateway = FakeCluster::new().gateway();
     let body = r#"{"events":[
         {"user_id":"ann","item_id":"i1","type":"sniff"},
         {"user_id":"ann","item_id":"i2","type":"sniff"},
@@ -191,7 +191,7 @@ async fn what_comes_to_nothing_is_told_once_a_type_with_the_number_of_its_events
 
 #[tokio::test]
 async fn an_answer_tells_model_coverage_and_reasons() {
-    let gateway = Fake::new().gateway();
+    let gateway = FakeCluster::new().gateway();
     let (status, answer) =
         send(&gateway, "GET", "/v1/users/ann/recommendations?n=3&explain=true&exclude_ids=i4&exclude_ids=i9", "").await;
     assert_eq!(status, 200);
@@ -211,13 +211,13 @@ async fn an_answer_tells_model_coverage_and_reasons() {
 
 #[tokio::test]
 async fn health_readiness_and_metrics_are_served() {
-    let fake = Fake::new();
-    let shard = shard_of(Keyspace::Users, "ann");
-    let leader = fake.world().leaders.remove(&shard).unwrap();
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Users, "ann");
+    let leader = fake.state().leaders.remove(&shard).unwrap();
     let gateway = fake.gateway();
     assert_eq!(send(&gateway, "GET", "/healthz", "").await.0, 200);
     assert_eq!(send(&gateway, "GET", "/readyz", "").await.0, 503, "a shard has no leader");
-    fake.world().leaders.insert(shard, leader);
+    fake.state().leaders.insert(shard, leader);
     assert_eq!(send(&gateway, "GET", "/readyz", "").await.0, 200);
     let (_, cluster) = send(&gateway, "GET", "/v1/cluster", "").await;
     assert_eq!((&cluster["is_ready"], cluster["shards"].as_array().unwrap().len()), (&Value::Bool(true), 12));
@@ -230,8 +230,8 @@ async fn health_readiness_and_metrics_are_served() {
 
 #[tokio::test]
 async fn before_the_cluster_is_placed_everything_is_unavailable() {
-    let fake = Fake::new();
-    fake.world().catalog.shards.clear();
+    let fake = FakeCluster::new();
+    fake.state().catalog.shards.clear();
     let gateway = fake.gateway();
     let (status, answer) = send(&gateway, "GET", "/v1/popular", "").await;
     assert_eq!((status.as_u16(), answer["error"]["kind"].as_str()), (503, Some("unavailable")));
@@ -241,8 +241,8 @@ async fn before_the_cluster_is_placed_everything_is_unavailable() {
 
 #[tokio::test]
 async fn load_beyond_the_limit_is_shed_with_a_hint() {
-    let fake = Fake::new();
-    fake.world().hanging.extend((1..=5).map(NodeId));
+    let fake = FakeCluster::new();
+    fake.state().hanging.extend((1..=5).map(NodeId));
     let gateway = fake.gateway_with(GatewaySettings { in_flight_max: 1, ..settings() });
     let slow = send(&gateway, "GET", "/v1/users/ann?", "");
     tokio::pin!(slow);

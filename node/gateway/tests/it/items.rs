@@ -1,14 +1,14 @@
 //! Take-downs: acknowledged only when no replica can show the item any more.
 
 use crate::world::*;
-use docent_gateway::events::Draft;
-use docent_proto::internal::shard::Request;
-use docent_types::query::Recommend;
+use docent_gateway::events::EventInput;
+use docent_proto::internal::shard::ShardRequest;
+use docent_types::query::RecommendRequest;
 use docent_types::*;
 use std::collections::BTreeSet;
 
-fn asked(fake: &Fake) -> BTreeSet<NodeId> {
-    fake.requests(|request| matches!(request, Request::Applied { .. }).then_some(()))
+fn asked(fake: &FakeCluster) -> BTreeSet<NodeId> {
+    fake.requests(|request| matches!(request, ShardRequest::GetAppliedIndexes { .. }).then_some(()))
         .into_iter()
         .map(|(node, ())| node)
         .collect()
@@ -16,76 +16,77 @@ fn asked(fake: &Fake) -> BTreeSet<NodeId> {
 
 #[tokio::test]
 async fn a_take_down_asks_every_replica_whether_it_has_applied_it() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.take_down(item_id("i1"), true).await.unwrap();
-    let shard = shard_of(Keyspace::Items, "i1");
-    let replicas = fake.world().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect();
+    gateway.set_taken_down(item_id("i1"), true).await.unwrap();
+    let shard = shard_for_id(Keyspace::Items, "i1");
+    let replicas = fake.state().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect();
     assert_eq!(asked(&fake), replicas);
     assert!(gateway.get_item(item_id("i1")).await.unwrap().is_taken_down);
 }
 
 #[tokio::test]
 async fn a_take_down_waits_for_a_replica_that_answers_that_it_lags_however_long_ago_the_commit_was() {
-    let fake = Fake::new();
-    let lagging = fake.world().catalog.shards[&shard_of(Keyspace::Items, "i1")].replicas[1].node;
-    fake.world().lagging.insert(lagging);
+    let fake = FakeCluster::new();
+    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    fake.state().lagging.insert(lagging);
     let slow = docent_gateway::GatewaySettings { staleness_ms_max: 1, write_deadline_ms: 60_000, ..settings() };
     let gateway = fake.gateway_with(slow);
-    let take_down = gateway.take_down(item_id("i1"), true);
+    let take_down = gateway.set_taken_down(item_id("i1"), true);
     tokio::pin!(take_down);
-    let polls = || fake.requests(|request| matches!(request, Request::Applied { .. }).then_some(())).len();
+    let polls =
+        || fake.requests(|request| matches!(request, ShardRequest::GetAppliedIndexes { .. }).then_some(())).len();
     while polls() < 6 {
         let waited = tokio::time::timeout(std::time::Duration::from_millis(5), &mut take_down).await;
         assert!(waited.is_err(), "not acknowledged while a replica lags");
     }
-    fake.world().lagging.clear();
+    fake.state().lagging.clear();
     take_down.await.unwrap();
 }
 
 #[tokio::test]
 async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
-    let fake = Fake::new();
-    let lagging = fake.world().catalog.shards[&shard_of(Keyspace::Items, "i1")].replicas[1].node;
-    fake.world().lagging.insert(lagging);
-    let error = fake.gateway().take_down(item_id("i1"), true).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Unknown, "committed, but it may be seen: {error}");
+    let fake = FakeCluster::new();
+    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    fake.state().lagging.insert(lagging);
+    let error = fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Unknown, "committed, but it may be seen: {error}");
 }
 
 #[tokio::test]
 async fn a_take_down_does_not_wait_for_ever_for_a_dead_or_a_refusing_replica() {
-    let fake = Fake::new();
-    let replicas = fake.world().catalog.shards[&shard_of(Keyspace::Items, "i1")].replicas.clone();
-    fake.world().down.insert(replicas[1].node);
-    fake.world().refusing.insert(replicas[2].node);
-    fake.gateway().take_down(item_id("i1"), true).await.unwrap();
+    let fake = FakeCluster::new();
+    let replicas = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
+    fake.state().down.insert(replicas[1].node);
+    fake.state().refusing.insert(replicas[2].node);
+    fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
-    let fake = Fake::new();
-    let lagging = fake.world().catalog.shards[&shard_of(Keyspace::Items, "i1")].replicas[1].node;
-    fake.world().lagging.insert(lagging);
+    let fake = FakeCluster::new();
+    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    fake.state().lagging.insert(lagging);
     let state = |is_taken_down| item::ItemState { item: item::Item::stub(item_id("i1")), is_taken_down, events: 9 };
     fake.gateway().import_items(vec![state(false)], false).await.unwrap();
     let error = fake.gateway().import_items(vec![state(true)], false).await.unwrap_err();
-    assert_eq!(error.kind, Kind::Unknown, "committed, but it may be seen: {error}");
+    assert_eq!(error.kind, ErrorKind::Unknown, "committed, but it may be seen: {error}");
 }
 
 #[tokio::test]
 async fn a_batch_too_large_for_one_proposal_goes_in_several() {
-    let fake = Fake::new();
-    let home = shard_of(Keyspace::Items, "i1");
+    let fake = FakeCluster::new();
+    let home = shard_for_id(Keyspace::Items, "i1");
     let large = |i: u32| {
         let id = item_id(&format!("large{i}"));
         item::Item { description: Some("d".repeat(16_000)), ..item::Item::stub(id) }
     };
-    let of_home = |item: &item::Item| shard_of(Keyspace::Items, item.item_id.as_str()) == home;
+    let of_home = |item: &item::Item| shard_for_id(Keyspace::Items, item.item_id.as_str()) == home;
     let items: Vec<item::Item> = (0..).map(large).filter(of_home).take(200).collect();
     fake.gateway().put_items(items.clone()).await.unwrap();
-    let put = |request: &Request| match request {
-        Request::WriteItems { command: command::ItemCommand::Once { command, .. }, .. } => {
-            assert!(codec::encode(request).len() <= PROPOSAL_BYTES_MAX);
+    let put = |request: &ShardRequest| match request {
+        ShardRequest::WriteItems { command: command::ItemCommand::Idempotent { command, .. }, .. } => {
+            assert!(codec::encode(request).len() <= MAX_PROPOSAL_BYTES);
             let command::ItemCommand::Put { items, .. } = &**command else { return None };
             Some(items.clone())
         }
@@ -98,34 +99,34 @@ async fn a_batch_too_large_for_one_proposal_goes_in_several() {
 
 #[tokio::test]
 async fn taking_down_or_deleting_what_is_not_there_is_not_found() {
-    let gateway = Fake::new().gateway();
-    assert_eq!(gateway.take_down(item_id("nothing"), true).await.unwrap_err().kind, Kind::NotFound);
-    assert_eq!(gateway.delete_item(item_id("nothing")).await.unwrap_err().kind, Kind::NotFound);
+    let gateway = FakeCluster::new().gateway();
+    assert_eq!(gateway.set_taken_down(item_id("nothing"), true).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.delete_item(item_id("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
     gateway.delete_item(item_id("i1")).await.unwrap();
-    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, Kind::NotFound);
+    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
 async fn a_late_event_does_not_bring_a_deleted_item_back() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     // The gateway that takes the event knows nothing of the deletion.
     let (gateway, other) = (fake.gateway(), fake.gateway());
     gateway.delete_item(item_id("i6")).await.unwrap();
-    let event = Draft { user_id: "ann".to_owned(), item_id: "i6".to_owned(), ..Draft::default() };
-    assert_eq!(other.ingest(vec![event], false).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(other.get_item(item_id("i6")).await.unwrap_err().kind, Kind::NotFound);
+    let event = EventInput { user_id: "ann".to_owned(), item_id: "i6".to_owned(), ..EventInput::default() };
+    assert_eq!(other.ingest_events(vec![event], false).await.unwrap().results[0].outcome.name(), "accepted");
+    assert_eq!(other.get_item(item_id("i6")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
 async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_has_it() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let gateway = fake.gateway();
     // Reasons are i1 and i2 in this world; i6 is popular.
     for id in ["i1", "i6"] {
         gateway.delete_item(item_id(id)).await.unwrap();
     }
-    fake.world().is_scan_behind = true;
-    let answer = gateway.recommend(Recommend { explain: true, ..ask("ann", 50) }).await.unwrap();
+    fake.state().is_scan_behind = true;
+    let answer = gateway.recommend(RecommendRequest { explain: true, ..request_for_user("ann", 50) }).await.unwrap();
     let popular = gateway.recommend(most_popular(50)).await.unwrap();
     let shown: BTreeSet<&str> = answer.items.iter().chain(&popular.items).map(|item| item.item_id.as_str()).collect();
     assert!(shown.len() > 50 && !shown.contains("i1") && !shown.contains("i6"), "{shown:?}");
@@ -136,23 +137,23 @@ async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_
 
 #[tokio::test]
 async fn an_import_leaves_deleted_items_out_and_names_them() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let gateway = fake.gateway();
     gateway.delete_item(item_id("i1")).await.unwrap();
     let state = |id| item::ItemState { item: item::Item::stub(item_id(id)), is_taken_down: false, events: 0 };
     let items = || ["i1", "i2", "i3"].map(state).to_vec();
     assert_eq!(gateway.import_items(items(), false).await.unwrap(), [item_id("i1")]);
-    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, Kind::NotFound);
+    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
     assert_eq!(gateway.import_items(items(), true).await.unwrap(), []);
     gateway.get_item(item_id("i1")).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_item_that_an_export_has_events_of_alone_was_deleted_there_and_stays_so_here() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    let event = || Draft { user_id: "ann".to_owned(), item_id: "gone there".to_owned(), ..Draft::default() };
+    let event = || EventInput { user_id: "ann".to_owned(), item_id: "gone there".to_owned(), ..EventInput::default() };
     assert_eq!(gateway.import_events(vec![event()]).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(fake.gateway().ingest(vec![event()], false).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(gateway.get_item(item_id("gone there")).await.unwrap_err().kind, Kind::NotFound);
+    assert_eq!(fake.gateway().ingest_events(vec![event()], false).await.unwrap().results[0].outcome.name(), "accepted");
+    assert_eq!(gateway.get_item(item_id("gone there")).await.unwrap_err().kind, ErrorKind::NotFound);
 }

@@ -1,45 +1,59 @@
 //! Blocks hold while the user's shard has no leader.
 
 use crate::world::*;
-use docent_types::query::{Answer, BasketEvent, Degraded, Recommend, Subject, Verdict};
-use docent_types::{Keyspace, Kind, NodeId};
+use docent_types::query::{
+    BasketEvent, Degradation, ExplainVerdict, QuerySubject, RecommendRequest, RecommendResponse,
+};
+use docent_types::{ErrorKind, Keyspace, NodeId};
 
 /// The most popular item of the fake cluster.
 const BLOCKED: &str = "i13";
 
 /// Returns a cluster without leaders in which `ann` has blocked an item, and the nodes of her shard.
-fn leaderless_cluster() -> (Fake, Vec<NodeId>) {
-    let fake = Fake::new();
-    let mut world = fake.world();
+fn leaderless_cluster() -> (FakeCluster, Vec<NodeId>) {
+    let fake = FakeCluster::new();
+    let mut world = fake.state();
     world.users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id(BLOCKED)];
     world.leaders.clear();
-    let nodes =
-        world.catalog.shards[&shard_of(Keyspace::Users, "ann")].replicas.iter().map(|replica| replica.node).collect();
+    let nodes = world.catalog.shards[&shard_for_id(Keyspace::Users, "ann")]
+        .replicas
+        .iter()
+        .map(|replica| replica.node)
+        .collect();
     drop(world);
     (fake, nodes)
 }
 
-fn shows_blocked_item(answer: &Answer) -> bool {
+fn shows_blocked_item(answer: &RecommendResponse) -> bool {
     answer.items.iter().any(|item| item.item_id.as_str() == BLOCKED)
 }
 
 #[tokio::test]
 async fn a_block_holds_in_every_kind_of_query_although_one_follower_lacks_it() {
     let (fake, nodes) = leaderless_cluster();
-    fake.world().down.insert(nodes[0]);
-    fake.world().lagging.insert(nodes[1]);
+    fake.state().down.insert(nodes[0]);
+    fake.state().lagging.insert(nodes[1]);
     let gateway = fake.gateway();
     let basket = vec![BasketEvent { item_id: item_id("i1"), event_type: None, value: None, timestamp_ms: None }];
     let ann = user_id("ann");
-    let subjects =
-        [Subject::User(ann.clone()), Subject::Basket(basket, Some(ann.clone())), Subject::Onboarding(Some(ann))];
-    let mut queries = subjects.map(|subject| Recommend { subject, ..ask("ann", 5) }).to_vec();
-    queries.push(Recommend { candidates: Some(vec![item_id(BLOCKED), item_id("i2")]), ..ask("ann", 5) });
+    let subjects = [
+        QuerySubject::User(ann.clone()),
+        QuerySubject::Basket(basket, Some(ann.clone())),
+        QuerySubject::Onboarding(Some(ann)),
+    ];
+    let mut queries = subjects.map(|subject| RecommendRequest { subject, ..request_for_user("ann", 5) }).to_vec();
+    queries.push(RecommendRequest {
+        candidates: Some(vec![item_id(BLOCKED), item_id("i2")]),
+        ..request_for_user("ann", 5)
+    });
     for answer in gateway.recommend_batch(queries.into_iter().map(Ok).collect()).await.unwrap() {
         let answer = answer.unwrap();
         assert!(!answer.items.is_empty() && !shows_blocked_item(&answer), "{answer:?}");
     }
-    assert_eq!(gateway.explain(ask("ann", 5), item_id(BLOCKED)).await.unwrap().verdict, Verdict::Blocked);
+    assert_eq!(
+        gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap().verdict,
+        ExplainVerdict::Blocked
+    );
 }
 
 #[tokio::test]
@@ -47,19 +61,22 @@ async fn the_blocks_of_an_account_hold_for_its_visitor() {
     let (fake, _) = leaderless_cluster();
     let (visitor, mut state) = user("visitor", None);
     state.merged_into = Some(user_id("ann"));
-    fake.world().users.insert(visitor, state);
-    let answer = fake.gateway().recommend(ask("visitor", 5)).await.unwrap();
+    fake.state().users.insert(visitor, state);
+    let answer = fake.gateway().recommend(request_for_user("visitor", 5)).await.unwrap();
     assert!(answer.items.len() == 5 && !shows_blocked_item(&answer), "{answer:?}");
 }
 
 #[tokio::test]
 async fn with_only_one_of_three_replicas_the_list_is_empty_and_says_why() {
     let (fake, nodes) = leaderless_cluster();
-    fake.world().down.extend([nodes[0], nodes[2]]);
-    fake.world().lagging.insert(nodes[1]);
+    fake.state().down.extend([nodes[0], nodes[2]]);
+    fake.state().lagging.insert(nodes[1]);
     let gateway = fake.gateway();
-    let answer = gateway.recommend(ask("ann", 5)).await.unwrap();
+    let answer = gateway.recommend(request_for_user("ann", 5)).await.unwrap();
     assert!(answer.items.is_empty() && answer.warnings[0].contains("blocks could not be read"), "{answer:?}");
-    assert_eq!(answer.coverage.degraded, [Degraded::UserState { shard: shard_of(Keyspace::Users, "ann") }]);
-    assert_eq!(gateway.explain(ask("ann", 5), item_id(BLOCKED)).await.unwrap_err().kind, Kind::Unavailable);
+    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard: shard_for_id(Keyspace::Users, "ann") }]);
+    assert_eq!(
+        gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap_err().kind,
+        ErrorKind::Unavailable
+    );
 }

@@ -1,21 +1,21 @@
 //! The contents of answers: exactness, exclusions, fallbacks, coverage, reasons, sessions.
 
 use crate::world::*;
-use docent_proto::internal::shard::{Request, Search, Wanted};
-use docent_types::query::{Answer, Degraded, Recommend, ScoredItem, Source, rank};
+use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest};
+use docent_types::query::{Degradation, ItemSource, RecommendRequest, RecommendResponse, ScoredItem, compare_by_rank};
 use docent_types::*;
 use std::collections::BTreeSet;
 
-fn ids(answer: &Answer) -> Vec<&str> {
+fn ids(answer: &RecommendResponse) -> Vec<&str> {
     answer.items.iter().map(|item| item.item_id.as_str()).collect()
 }
 
-fn is_of_a_model(request: &Request) -> bool {
-    matches!(request, Request::Search(Search { wanted: Wanted::Model { .. }, .. }))
+fn is_of_a_model(request: &ShardRequest) -> bool {
+    matches!(request, ShardRequest::Search(SearchRequest { source: RetrievalSource::Model { .. }, .. }))
 }
 
-fn brute(fake: &Fake, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {
-    let world = fake.world();
+fn brute(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {
+    let world = fake.state();
     let live = world.things.values().filter(|thing| !thing.state.is_taken_down);
     let mut scored: Vec<ScoredItem> = live
         .filter_map(|thing| {
@@ -25,29 +25,29 @@ fn brute(fake: &Fake, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<Scor
         })
         .filter(|item| !excluded.contains(&item.item_id.as_str()))
         .collect();
-    scored.sort_by(rank);
+    scored.sort_by(compare_by_rank);
     scored.truncate(n);
     scored
 }
 
-fn scored(answer: &Answer) -> Vec<ScoredItem> {
+fn scored(answer: &RecommendResponse) -> Vec<ScoredItem> {
     answer.items.iter().map(|item| ScoredItem { item_id: item.item_id.clone(), score: item.score }).collect()
 }
 
 #[tokio::test]
 async fn the_merged_top_k_equals_brute_force_ties_included() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     {
-        let mut world = fake.world();
+        let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
         (ann.hidden, ann.blocks) = (seen(["i14", "i29"]), vec![item_id("i44")]);
     }
     let gateway = fake.gateway();
     for n in [1, 7, 40] {
-        let request = Recommend { exclude_ids: vec![item_id("i59")], ..ask("ann", n) };
+        let request = RecommendRequest { exclude_ids: vec![item_id("i59")], ..request_for_user("ann", n) };
         let answer = gateway.recommend(request).await.unwrap();
         assert_eq!(scored(&answer), brute(&fake, [1.0, 0.5], &["i14", "i29", "i44", "i59"], n as usize));
-        assert!(answer.items.iter().all(|item| item.source == Source::Model));
+        assert!(answer.items.iter().all(|item| item.source == ItemSource::Model));
         assert_eq!((answer.model.version, answer.coverage.items, answer.coverage.answered), (VERSION, 60, 4));
         assert!(answer.items.iter().all(|item| item.item.as_ref().is_some_and(|item| item.title.is_some())));
     }
@@ -55,61 +55,62 @@ async fn the_merged_top_k_equals_brute_force_ties_included() {
 
 #[tokio::test]
 async fn exactly_n_items_come_back_while_as_many_are_allowed() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     // Half of the items have no row: only popularity can find them.
-    fake.world()
+    fake.state()
         .things
         .values_mut()
         .enumerate()
         .for_each(|(i, thing)| thing.row = thing.row.take().filter(|_| i % 2 == 0));
     let gateway = fake.gateway();
-    let answer = gateway.recommend(ask("ann", 50)).await.unwrap();
+    let answer = gateway.recommend(request_for_user("ann", 50)).await.unwrap();
     assert_eq!(answer.items.len(), 50);
     assert_eq!(ids(&answer).into_iter().collect::<BTreeSet<_>>().len(), 50, "nothing comes twice");
-    let sources: Vec<Source> = answer.items.iter().map(|item| item.source).collect();
-    assert!(sources[..30].iter().all(|source| *source == Source::Model));
-    assert!(sources[30..].iter().all(|source| *source == Source::Popular));
-    let all = gateway.recommend(ask("ann", 1_000)).await.unwrap();
+    let sources: Vec<ItemSource> = answer.items.iter().map(|item| item.source).collect();
+    assert!(sources[..30].iter().all(|source| *source == ItemSource::Model));
+    assert!(sources[30..].iter().all(|source| *source == ItemSource::Popular));
+    let all = gateway.recommend(request_for_user("ann", 1_000)).await.unwrap();
     assert_eq!(all.items.len(), 60, "fewer only where no more are allowed");
 }
 
 #[tokio::test]
 async fn unknown_users_and_those_who_opted_out_get_what_is_popular_without_their_blocks() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     {
-        let mut world = fake.world();
+        let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
         (ann.consent.recommend, ann.blocks) = (false, vec![item_id("i6")]);
     }
     let gateway = fake.gateway();
-    let unknown = gateway.recommend(ask("nobody", 8)).await.unwrap();
-    assert!(unknown.items.iter().all(|item| item.source == Source::Popular));
+    let unknown = gateway.recommend(request_for_user("nobody", 8)).await.unwrap();
+    assert!(unknown.items.iter().all(|item| item.source == ItemSource::Popular));
     assert!(unknown.coverage.degraded.is_empty());
     assert_eq!(ids(&unknown)[..3], ["i13", "i20", "i27"], "six events each, by id");
     assert!(ids(&unknown).contains(&"i6"));
-    let opted_out = gateway.recommend(ask("ann", 8)).await.unwrap();
-    assert!(opted_out.items.iter().all(|item| item.source == Source::Popular) && !ids(&opted_out).contains(&"i6"));
+    let opted_out = gateway.recommend(request_for_user("ann", 8)).await.unwrap();
+    assert!(opted_out.items.iter().all(|item| item.source == ItemSource::Popular) && !ids(&opted_out).contains(&"i6"));
     assert_eq!(fake.requests(|request| is_of_a_model(request).then_some(())).len(), 0);
 }
 
 #[tokio::test]
 async fn without_a_leader_of_the_users_shard_the_answer_is_popular_and_says_so() {
-    let fake = Fake::new();
-    let shard = shard_of(Keyspace::Users, "ann");
-    fake.world().leaders.remove(&shard);
-    let answer = fake.gateway().recommend(Recommend { deadline_ms: 300, ..ask("ann", 5) }).await.unwrap();
-    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == Source::Popular));
-    assert_eq!(answer.coverage.degraded, [Degraded::UserState { shard }]);
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Users, "ann");
+    fake.state().leaders.remove(&shard);
+    let answer =
+        fake.gateway().recommend(RecommendRequest { deadline_ms: 300, ..request_for_user("ann", 5) }).await.unwrap();
+    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == ItemSource::Popular));
+    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard }]);
 }
 
 #[tokio::test]
 async fn a_shard_that_nobody_answers_for_is_told_with_the_true_share_of_items() {
-    let fake = Fake::new();
-    let shard = shard_of(Keyspace::Items, "i0");
-    fake.world().silent_shards.insert(shard);
-    let lost = fake.world().things_of(shard).count();
-    let answer = fake.gateway().recommend(ask("ann", 10)).await.unwrap();
-    assert_eq!(answer.coverage.degraded, [Degraded::MissingShard { shard }]);
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Items, "i0");
+    fake.state().silent_shards.insert(shard);
+    let lost = fake.state().items_in_shard(shard).count();
+    let answer = fake.gateway().recommend(request_for_user("ann", 10)).await.unwrap();
+    assert_eq!(answer.coverage.degraded, [Degradation::MissingShard { shard }]);
     assert_eq!((answer.coverage.asked, answer.coverage.answered), (4, 3));
     assert_eq!(answer.coverage.items, 60 - lost as u64);
     assert_eq!(answer.items.len(), 10);
@@ -117,39 +118,39 @@ async fn a_shard_that_nobody_answers_for_is_told_with_the_true_share_of_items() 
 
 #[tokio::test]
 async fn no_answer_of_any_item_shard_is_an_error_and_a_stale_one_is_flagged() {
-    let fake = Fake::new();
-    let shards: Vec<ShardId> = fake.world().catalog.shards_of(Keyspace::Items).map(|shard| shard.id).collect();
-    fake.world().stale.extend([shards[1]]);
-    let degraded = fake.gateway().recommend(ask("ann", 3)).await.unwrap().coverage.degraded;
-    assert!(matches!(degraded[..], [Degraded::StaleItems { shard, .. }] if shard == shards[1]), "{degraded:?}");
-    fake.world().silent_shards.extend(shards);
-    assert_eq!(fake.gateway().recommend(ask("ann", 3)).await.unwrap_err().kind, Kind::Unavailable);
+    let fake = FakeCluster::new();
+    let shards: Vec<ShardId> = fake.state().catalog.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
+    fake.state().stale.extend([shards[1]]);
+    let degraded = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap().coverage.degraded;
+    assert!(matches!(degraded[..], [Degradation::StaleItems { shard, .. }] if shard == shards[1]), "{degraded:?}");
+    fake.state().silent_shards.extend(shards);
+    assert_eq!(fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap_err().kind, ErrorKind::Unavailable);
 }
 
 #[tokio::test]
 async fn reasons_have_titles_and_never_name_what_is_blocked_or_taken_down() {
-    let fake = Fake::new();
-    let explain = || Recommend { explain: true, ..ask("ann", 4) };
+    let fake = FakeCluster::new();
+    let explain = || RecommendRequest { explain: true, ..request_for_user("ann", 4) };
     let answer = fake.gateway().recommend(explain()).await.unwrap();
     let first = &answer.items[0].reasons;
     assert_eq!(
         first.iter().map(|reason| reason.title.as_deref()).collect::<Vec<_>>(),
         [Some("Title 1"), Some("Title 2")]
     );
-    fake.world().things.get_mut(&item_id("i1")).unwrap().state.is_taken_down = true;
-    fake.world().users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id("i2")];
+    fake.state().things.get_mut(&item_id("i1")).unwrap().state.is_taken_down = true;
+    fake.state().users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id("i2")];
     let answer = fake.gateway().recommend(explain()).await.unwrap();
     assert!(answer.items.iter().all(|item| item.reasons.is_empty()));
 }
 
 #[tokio::test]
 async fn each_shard_is_sent_only_its_own_exclusions() {
-    let fake = Fake::new();
-    let items: Vec<ItemId> = fake.world().things.keys().cloned().collect();
-    fake.world().users.get_mut(&user_id("ann")).unwrap().hidden = seen(items.iter().map(ItemId::as_str));
-    assert!(fake.gateway().recommend(ask("ann", 5)).await.unwrap().items.is_empty());
+    let fake = FakeCluster::new();
+    let items: Vec<ItemId> = fake.state().things.keys().cloned().collect();
+    fake.state().users.get_mut(&user_id("ann")).unwrap().hidden = seen(items.iter().map(ItemId::as_str));
+    assert!(fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap().items.is_empty());
     let filters = fake.requests(|request| match request {
-        Request::Search(search) if is_of_a_model(request) => Some(search.shards.clone()),
+        ShardRequest::Search(search) if is_of_a_model(request) => Some(search.shards.clone()),
         _ => None,
     });
     let mut excluded = 0;
@@ -163,79 +164,79 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
 
 #[tokio::test]
 async fn without_a_live_model_answers_are_popular_at_version_0() {
-    let fake = Fake::new();
-    fake.world().catalog.live = None;
-    let answer = fake.gateway().recommend(ask("ann", 5)).await.unwrap();
+    let fake = FakeCluster::new();
+    fake.state().catalog.live = None;
+    let answer = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
     assert_eq!(answer.model.version, 0);
-    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == Source::Popular));
+    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == ItemSource::Popular));
 }
 
 #[tokio::test]
 async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found() {
-    let fake = Fake::new();
-    fake.world().things.get_mut(&item_id("i2")).unwrap().row = None;
+    let fake = FakeCluster::new();
+    fake.state().things.get_mut(&item_id("i2")).unwrap().row = None;
     let gateway = fake.gateway();
     let similar = |id: &str| similar_to(id, 5);
     let answer = gateway.recommend(similar("i4")).await.unwrap();
     assert_eq!(scored(&answer), brute(&fake, [4.0, 1.0], &["i4"], 5));
-    assert!(answer.items.iter().all(|item| item.source == Source::Similar));
+    assert!(answer.items.iter().all(|item| item.source == ItemSource::Similar));
     assert!(
         gateway.recommend(similar("i2")).await.unwrap().items.is_empty(),
         "an item without a row has no neighbours"
     );
-    assert_eq!(gateway.recommend(similar("nothing")).await.unwrap_err().kind, Kind::NotFound);
+    assert_eq!(gateway.recommend(similar("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
 async fn of_whom_a_model_can_say_nothing_gets_what_is_popular() {
-    let fake = Fake::new();
-    fake.world().users.get_mut(&user_id("ann")).unwrap().query = None;
-    let new = fake.gateway().recommend(ask("ann", 5)).await.unwrap();
-    assert!(new.items.iter().all(|item| item.source == Source::Popular) && new.coverage.degraded.is_empty());
+    let fake = FakeCluster::new();
+    fake.state().users.get_mut(&user_id("ann")).unwrap().query = None;
+    let new = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
+    assert!(new.items.iter().all(|item| item.source == ItemSource::Popular) && new.coverage.degraded.is_empty());
 }
 
 #[tokio::test]
 async fn popular_items_are_merged_by_count() {
-    let popular = Recommend { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
-    let answer = Fake::new().gateway().recommend(popular).await.unwrap();
+    let popular = RecommendRequest { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
+    let answer = FakeCluster::new().gateway().recommend(popular).await.unwrap();
     assert_eq!(ids(&answer), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
 }
 
 #[tokio::test]
 async fn a_session_token_is_taken_back_and_any_other_refused() {
-    let gateway = Fake::new().gateway();
-    let answer = gateway.recommend(ask("ann", 1)).await.unwrap();
-    let with = |session: &str| Recommend { session: Some(session.to_owned()), ..ask("ann", 1) };
+    let gateway = FakeCluster::new().gateway();
+    let answer = gateway.recommend(request_for_user("ann", 1)).await.unwrap();
+    let with = |session: &str| RecommendRequest { session: Some(session.to_owned()), ..request_for_user("ann", 1) };
     assert_eq!(gateway.recommend(with(&answer.session)).await.unwrap().session, answer.session);
     let error = gateway.recommend(with("made up")).await.unwrap_err();
-    assert_eq!((error.kind, error.field.as_deref()), (Kind::Invalid, Some("session")));
+    assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("session")));
 }
 
 #[tokio::test]
 async fn a_query_not_made_in_time_leaves_consent_seen_and_blocks_in_force_and_is_told() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     {
-        let mut world = fake.world();
+        let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
-        (ann.query, ann.is_unsolved) = (None, true);
+        (ann.query, ann.has_fold_in_failed) = (None, true);
         (ann.hidden, ann.blocks) = (seen(["i13"]), vec![item_id("i20")]);
     }
-    let answer = fake.gateway().recommend(ask("ann", 3)).await.unwrap();
+    let answer = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap();
     assert_eq!(ids(&answer), ["i27", "i34", "i41"], "popular, without i13 and i20");
-    let shard = shard_of(Keyspace::Users, "ann");
-    assert_eq!(answer.coverage.degraded, [Degraded::UserState { shard }]);
+    let shard = shard_for_id(Keyspace::Users, "ann");
+    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard }]);
 }
 
 #[tokio::test]
 async fn what_is_taken_down_between_scan_and_metadata_leaves_no_gap() {
-    let fake = Fake::new();
+    let fake = FakeCluster::new();
     let best = brute(&fake, [1.0, 0.5], &[], 5);
     for item in &best[..4] {
-        fake.world().things.get_mut(&item.item_id).unwrap().state.is_taken_down = true;
+        fake.state().things.get_mut(&item.item_id).unwrap().state.is_taken_down = true;
     }
-    fake.world().is_scan_behind = true;
+    fake.state().is_scan_behind = true;
     let gateway = fake.gateway();
-    let answer = gateway.recommend(ask("ann", 10)).await.unwrap();
+    let answer = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
     assert_eq!(scored(&answer), brute(&fake, [1.0, 0.5], &[], 10));
     let popular = gateway.recommend(most_popular(10)).await.unwrap();
     assert_eq!(popular.items.len(), 10);
@@ -245,28 +246,29 @@ async fn what_is_taken_down_between_scan_and_metadata_leaves_no_gap() {
 
 #[tokio::test]
 async fn a_missing_shard_is_neither_the_end_of_the_pages_nor_an_endless_one() {
-    let fake = Fake::new();
-    fake.world().silent_shards.insert(shard_of(Keyspace::Items, "i0"));
-    let first = fake.gateway().recommend(ask("ann", 60)).await.unwrap();
-    let next = Recommend { cursor: first.cursor, ..ask("ann", 60) };
-    assert_eq!(fake.gateway().recommend(next.clone()).await.unwrap_err().kind, Kind::Unavailable);
-    fake.world().silent_shards.clear();
+    let fake = FakeCluster::new();
+    fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i0"));
+    let first = fake.gateway().recommend(request_for_user("ann", 60)).await.unwrap();
+    let next = RecommendRequest { cursor: first.cursor, ..request_for_user("ann", 60) };
+    assert_eq!(fake.gateway().recommend(next.clone()).await.unwrap_err().kind, ErrorKind::Unavailable);
+    fake.state().silent_shards.clear();
     let last = fake.gateway().recommend(next).await.unwrap();
     assert_eq!((first.items.len() + last.items.len(), last.cursor), (60, None));
 }
 
 #[tokio::test]
 async fn a_session_whose_activation_never_comes_is_replaced() {
-    let earlier = Fake::new();
-    earlier.world().catalog.live.as_mut().unwrap().epoch += 5;
-    let ahead = earlier.gateway().recommend(ask("ann", 1)).await.unwrap().session;
-    earlier.world().catalog.cluster.as_mut().unwrap().id.0 += 1;
-    let foreign = earlier.gateway().recommend(ask("ann", 1)).await.unwrap().session;
+    let earlier = FakeCluster::new();
+    earlier.state().catalog.live.as_mut().unwrap().epoch += 5;
+    let ahead = earlier.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
+    earlier.state().catalog.cluster.as_mut().unwrap().id.0 += 1;
+    let foreign = earlier.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
 
-    let gateway = Fake::new().gateway();
-    let fresh = gateway.recommend(ask("ann", 1)).await.unwrap().session;
+    let gateway = FakeCluster::new().gateway();
+    let fresh = gateway.recommend(request_for_user("ann", 1)).await.unwrap().session;
     for (session, warnings) in [(ahead, 0), (foreign, 1)] {
-        let answer = gateway.recommend(Recommend { session: Some(session), ..ask("ann", 1) }).await.unwrap();
+        let answer =
+            gateway.recommend(RecommendRequest { session: Some(session), ..request_for_user("ann", 1) }).await.unwrap();
         assert_eq!((&answer.session, answer.warnings.len()), (&fresh, warnings));
     }
 }

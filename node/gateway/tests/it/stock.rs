@@ -5,10 +5,10 @@ use axum::body::{Body, Bytes};
 use axum::http::{Request, Response};
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_proto::v1;
-use docent_runtime::net::{Net, Tcp};
-use docent_runtime::{Port, Supervisor};
+use docent_runtime::net::{NetworkProvider, TcpNetwork};
+use docent_runtime::{LimitedListener, Supervisor};
 use docent_types::NodeId;
-use docent_types::limits::REQUEST_BYTES_MAX;
+use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::placement::NodeState;
 use futures::{StreamExt, stream};
 use std::io::Read;
@@ -33,22 +33,22 @@ const SHOP: &str = "https://shop.example";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
 /// A query port with one HTTP/2 connection to it.
-struct Node {
+struct GatewayFixture {
     gateway: Gateway,
     supervisor: Supervisor,
     addr: String,
     channel: Channel,
 }
 
-impl Node {
-    async fn start(fake: &Fake, settings: GatewaySettings) -> Node {
-        let listener = Tcp.listen("127.0.0.1:0").await.unwrap();
+impl GatewayFixture {
+    async fn start(fake: &FakeCluster, settings: GatewaySettings) -> GatewayFixture {
+        let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let port = Port::new("query", listener, docent_gateway::limits(&settings, usize::MAX));
+        let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
         let (gateway, supervisor) = (fake.gateway_with(settings), Supervisor::new());
         docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, &supervisor);
         let channel = Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
-        Node { gateway, supervisor, addr, channel }
+        GatewayFixture { gateway, supervisor, addr, channel }
     }
 
     async fn send(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Bytes> {
@@ -68,7 +68,7 @@ impl Node {
 
     /// Sends HTTP/1 on a connection of its own, and reads until that is closed.
     async fn send_text(&self, text: &str) -> String {
-        let (mut socket, mut answer) = (Tcp.connect(&self.addr).await.unwrap(), String::new());
+        let (mut socket, mut answer) = (TcpNetwork.connect(&self.addr).await.unwrap(), String::new());
         socket.write_all(text.as_bytes()).await.unwrap();
         let _reset = socket.read_to_string(&mut answer).await;
         answer
@@ -136,14 +136,14 @@ fn padded_query(bytes: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_takes_gzip_up_to_the_limit_of_a_plain_body() {
-    let node = Node::start(&Fake::new(), settings()).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let packed = gzip(QUERY);
     let cases = [
         ("gzip", packed.clone(), 200),
         ("GZIP", [gzip(&QUERY[..5]), gzip(&QUERY[5..])].concat(), 200),
         ("identity", QUERY.to_vec(), 200),
-        ("gzip", padded_query(REQUEST_BYTES_MAX), 200),
-        ("gzip", padded_query(REQUEST_BYTES_MAX + 1), 413),
+        ("gzip", padded_query(MAX_REQUEST_BYTES), 200),
+        ("gzip", padded_query(MAX_REQUEST_BYTES + 1), 413),
         ("gzip", packed[..packed.len() - 1].to_vec(), 400),
         ("gzip", QUERY.to_vec(), 400),
         ("br", packed, 415),
@@ -156,7 +156,7 @@ async fn http_takes_gzip_up_to_the_limit_of_a_plain_body() {
 
 #[tokio::test]
 async fn http_compresses_large_answers_for_clients_that_accept_it() {
-    let node = Node::start(&Fake::new(), settings()).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let plain = node.send("GET /v1/openapi.json", &[], b"").await.into_body();
     for offer in ["gzip", "br, GZip;q=0.5"] {
         let answer = node.send("GET /v1/openapi.json", &[("accept-encoding", offer)], b"").await;
@@ -172,9 +172,9 @@ async fn http_compresses_large_answers_for_clients_that_accept_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_compresses_the_large_answers_of_compressed_calls() {
-    let fake = Fake::new();
-    fake.world().things.values_mut().for_each(|thing| thing.state.item.title = Some("t".repeat(2_000)));
-    let node = Node::start(&fake, settings()).await;
+    let fake = FakeCluster::new();
+    fake.state().things.values_mut().for_each(|thing| thing.state.item.title = Some("t".repeat(2_000)));
+    let node = GatewayFixture::start(&fake, settings()).await;
     for (encoding, flag, n, answer_flag) in
         [("gzip", 1, 1, 0), ("gzip", 1, 50, 1), ("gzip", 0, 50, 1), ("identity", 0, 50, 0)]
     {
@@ -192,10 +192,10 @@ async fn grpc_compresses_the_large_answers_of_compressed_calls() {
 
 #[tokio::test]
 async fn grpc_refuses_bombs_broken_gzip_and_other_algorithms() {
-    let node = Node::start(&Fake::new(), settings()).await;
-    let half = v1::RecommendRequest { user_id: "u".repeat(REQUEST_BYTES_MAX / 2), ..Default::default() };
+    let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
+    let half = v1::RecommendRequest { user_id: "u".repeat(MAX_REQUEST_BYTES / 2), ..Default::default() };
     let cases = [
-        (message(1, &padded_query(REQUEST_BYTES_MAX + 1)), "smaller batches"),
+        (message(1, &padded_query(MAX_REQUEST_BYTES + 1)), "smaller batches"),
         (message(1, &gzip(&docent_proto::to_bytes(&half))).repeat(2), "smaller batches"),
         (vec![1, 255, 255, 255, 255], "smaller batches"),
         (message(1, QUERY), "not valid gzip"),
@@ -211,7 +211,8 @@ async fn grpc_refuses_bombs_broken_gzip_and_other_algorithms() {
 
 #[tokio::test]
 async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
-    let node = Node::start(&Fake::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
+    let node =
+        GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
     let large = padded_query(900 << 10);
     assert_eq!(node.send("POST /v1/recommend", &[GZIPPED], &large).await.status(), 429);
     assert_eq!(code(&node.call(RECOMMEND, "gzip", &message(1, &large)).await), Code::ResourceExhausted);
@@ -221,13 +222,14 @@ async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
 
 #[tokio::test]
 async fn health_follows_the_node_and_open_streams_do_not_hold_up_its_end() {
-    let node = Node::start(&Fake::new(), GatewaySettings { patience_ms: 600_000, ..settings() }).await;
+    let node =
+        GatewayFixture::start(&FakeCluster::new(), GatewaySettings { stall_timeout_ms: 600_000, ..settings() }).await;
     let (mut watch, mut unknown) = (node.watch("").await.unwrap(), node.watch("other").await.unwrap());
     assert_eq!((next(&mut watch).await, node.check("docent.v1.Docent").await), (Ok(Serving), Ok(Serving)));
     assert_eq!((next(&mut unknown).await, node.check("other").await), (Ok(ServiceUnknown), Err(Code::NotFound)));
-    node.gateway.note_lack(Some("no quorum".to_owned()));
+    node.gateway.set_local_not_ready_reason(Some("no quorum".to_owned()));
     assert_eq!((next(&mut watch).await, node.check("").await), (Ok(NotServing), Ok(NotServing)));
-    node.gateway.note_lack(None);
+    node.gateway.set_local_not_ready_reason(None);
     assert_eq!(next(&mut watch).await, Ok(Serving));
     node.gateway.drain();
     assert_eq!(next(&mut watch).await, Ok(NotServing));
@@ -239,18 +241,22 @@ async fn health_follows_the_node_and_open_streams_do_not_hold_up_its_end() {
 
 #[tokio::test]
 async fn an_election_leaves_a_node_serving_and_an_operators_drain_does_not() {
-    let fake = Fake::new();
-    fake.world().leaders.clear();
-    assert_eq!(Node::start(&fake, settings()).await.check("").await, Ok(Serving));
-    let mut own = fake.world().catalog.nodes[&NodeId(1)].clone();
-    (own.id, own.state) = (ME, NodeState::Draining);
-    fake.world().catalog.nodes.insert(ME, own);
-    assert_eq!(Node::start(&fake, settings()).await.check("").await, Ok(NotServing));
+    let fake = FakeCluster::new();
+    fake.state().leaders.clear();
+    assert_eq!(GatewayFixture::start(&fake, settings()).await.check("").await, Ok(Serving));
+    let mut own = fake.state().catalog.nodes[&NodeId(1)].clone();
+    (own.id, own.state) = (GATEWAY_NODE_ID, NodeState::Draining);
+    fake.state().catalog.nodes.insert(GATEWAY_NODE_ID, own);
+    assert_eq!(GatewayFixture::start(&fake, settings()).await.check("").await, Ok(NotServing));
 }
 
 #[tokio::test]
 async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream() {
-    let node = Node::start(&Fake::new(), GatewaySettings { idle_ms: 2_000, patience_ms: 3_000, ..settings() }).await;
+    let node = GatewayFixture::start(
+        &FakeCluster::new(),
+        GatewaySettings { idle_timeout_ms: 2_000, stall_timeout_ms: 3_000, ..settings() },
+    )
+    .await;
     let (mut watch, mut reflection) = (node.watch("").await.unwrap(), node.reflect().await);
     assert_eq!(next(&mut watch).await, Ok(Serving));
     assert_eq!(reflection.message().await.unwrap(), None);
@@ -264,7 +270,7 @@ async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream(
 
 #[tokio::test]
 async fn watches_are_bounded_and_make_room_in_a_full_port() {
-    let node = Node::start(&Fake::new(), GatewaySettings { connections_max: 2, ..settings() }).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), GatewaySettings { connections_max: 2, ..settings() }).await;
     let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch(name))).await.unwrap();
     assert_eq!(node.watch("").await.err(), Some(Code::ResourceExhausted));
     assert_eq!(next(&mut watches[0]).await, Ok(Serving));
@@ -282,7 +288,7 @@ async fn watches_are_bounded_and_make_room_in_a_full_port() {
 
 #[tokio::test]
 async fn both_versions_of_reflection_describe_the_public_services() {
-    let node = Node::start(&Fake::new(), settings()).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let questions =
         [MessageRequest::ListServices(String::new()), MessageRequest::FileContainingSymbol("docent.v1.Docent".into())];
     let questions = questions.map(|question| {
@@ -311,7 +317,7 @@ fn with_origin(origin: &str) -> GatewaySettings {
 }
 
 /// The answers to a page's preflight and to the call itself.
-async fn from_page(node: &Node, origin: &str, line: &str) -> [Response<Bytes>; 2] {
+async fn from_page(node: &GatewayFixture, origin: &str, line: &str) -> [Response<Bytes>; 2] {
     let (method, path) = line.split_once(' ').unwrap();
     let preflight = [("origin", origin), ("access-control-request-method", method)];
     let body = if method == "GET" { b"" } else { QUERY };
@@ -323,7 +329,7 @@ async fn from_page(node: &Node, origin: &str, line: &str) -> [Response<Bytes>; 2
 
 #[tokio::test]
 async fn a_page_of_a_named_origin_may_ask_and_read_errors() {
-    let node = Node::start(&Fake::new(), with_origin(SHOP)).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
     let calls =
         [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
     for (line, status) in calls {
@@ -344,7 +350,10 @@ async fn a_page_of_a_named_origin_may_ask_and_read_errors() {
 
 #[tokio::test]
 async fn cors_opens_no_write_no_administration_and_nothing_to_other_origins() {
-    let (on, off) = (Node::start(&Fake::new(), with_origin(SHOP)).await, Node::start(&Fake::new(), settings()).await);
+    let (on, off) = (
+        GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await,
+        GatewayFixture::start(&FakeCluster::new(), settings()).await,
+    );
     let cases = [
         (&off, SHOP, "POST /v1/recommend"),
         (&off, SHOP, "GET /v1/popular"),
@@ -382,15 +391,16 @@ fn origins_are_named_exactly() {
 
 #[tokio::test]
 async fn a_request_that_decodes_to_more_than_the_budget_is_served_unless_it_is_beyond_all_limits() {
-    let node = Node::start(&Fake::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
+    let node =
+        GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
     let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
     let body = format!(r#"{{"events":[{events}]}}"#);
-    assert!(docent_gateway::decoded_size::of_json(body.as_bytes()) > 1 << 20);
+    assert!(docent_gateway::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
     let answer = node.send("POST /v1/events", &[], body.as_bytes()).await;
     assert_eq!(answer.status(), 200);
 
     // A study (field 1, of 6 MiB) with three million empty dimensions (field 3).
-    let node = Node::start(&Fake::new(), settings()).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let request = [&[0x0a, 0x80, 0x80, 0x80, 0x03][..], &[0x1a, 0x00].repeat(3 << 20)].concat();
     let answer = node.call("docent.v1.Docent/StartStudy", "identity", &message(0, &request)).await;
     let status = Status::from_header_map(answer.headers()).unwrap();

@@ -12,36 +12,39 @@ fn minute() -> Deadline {
 
 #[tokio::test]
 async fn a_healthy_cluster_agrees_on_every_shard() {
-    let verdicts: Vec<_> = Fake::new().gateway().verify(Vec::new(), 0).await.unwrap().collect().await;
+    let verdicts: Vec<_> = FakeCluster::new().gateway().verify_shards(Vec::new(), 0).await.unwrap().collect().await;
     assert_eq!(verdicts.len(), 12);
     for (shard, verdict) in verdicts {
         let verdict = verdict.unwrap();
-        assert!(verdict.agrees() && verdict.replicas.len() == 3, "{shard}: {verdict:?}");
+        assert!(verdict.is_consistent() && verdict.replicas.len() == 3, "{shard}: {verdict:?}");
     }
 }
 
 #[tokio::test]
 async fn a_replica_that_differs_and_one_that_is_down_are_told_apart() {
-    let fake = Fake::new();
-    let shard = shard_of(Keyspace::Users, "ann");
-    let replicas = fake.world().catalog.shards[&shard].replicas.clone();
+    let fake = FakeCluster::new();
+    let shard = shard_for_id(Keyspace::Users, "ann");
+    let replicas = fake.state().catalog.shards[&shard].replicas.clone();
     // Not the leader: it takes the command.
-    fake.world().diverged.insert(replicas[1].node);
+    fake.state().diverged.insert(replicas[1].node);
     let verdict = fake.gateway().verify_shard(shard, minute()).await.unwrap();
-    let found = verdict.disagreement().unwrap();
-    assert_eq!((found.replicas, found.index, found.majority.is_some()), (vec![replicas[1]], verdict.index, true));
+    let found = verdict.divergence().unwrap();
+    assert_eq!(
+        (found.replicas, found.log_index, found.majority.is_some()),
+        (vec![replicas[1]], verdict.log_index, true)
+    );
 
-    fake.world().diverged.clear();
-    fake.world().down.insert(replicas[2].node);
+    fake.state().diverged.clear();
+    fake.state().down.insert(replicas[2].node);
     let verdict = fake.gateway().verify_shard(shard, minute()).await.unwrap();
-    assert!(verdict.disagreement().is_none() && verdict.lacks_some() && !verdict.agrees());
-    assert_eq!(verdict.replicas[2].1.as_ref().unwrap_err().kind, Kind::Unavailable);
+    assert!(verdict.divergence().is_none() && verdict.has_missing_digests() && !verdict.is_consistent());
+    assert_eq!(verdict.replicas[2].1.as_ref().unwrap_err().kind, ErrorKind::Unavailable);
 }
 
 #[tokio::test]
 async fn an_unknown_shard_is_refused_by_name() {
     let unknown = ShardId { keyspace: Keyspace::Users, index: 99 };
-    let error = fake_error(Fake::new().gateway().verify(vec![unknown], 0).await);
+    let error = fake_error(FakeCluster::new().gateway().verify_shards(vec![unknown], 0).await);
     assert!(error.message.contains("users/99"), "{error}");
 }
 

@@ -1,29 +1,29 @@
-//! A fake cluster: item and user shards in memory behind the `Caller` seam, with faults by node and by shard.
+//! A fake cluster: item and user shards in memory behind the `PeerClient` seam, with faults by node and by shard.
 
 mod layout;
 
-pub(crate) use layout::{catalog, families};
+pub(crate) use layout::{fake_algorithms, fake_cluster_metadata};
 
 use bytes::Bytes;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::Service;
+use docent_proto::internal::ServiceId;
 use docent_proto::internal::fingerprints::Fingerprints;
-use docent_proto::internal::query::Query;
+use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    Export, ExportPage, ExportWhat, Read, ReplicaBlocks, Request, Response, Search, ShardFilter, ShardHits,
-    StateDigest, UserState, Wanted, What,
+    ExportKind, ExportPage, ExportShardRequest, ItemReadRequest, ReadKind, ReplicaBlocks, RetrievalSource,
+    SearchRequest, ShardExclusions, ShardHits, ShardRequest, ShardResponse, StateDigest, UserState,
 };
-use docent_rpc::Caller;
-use docent_rpc::caller::{Bulk, Chunks};
-use docent_runtime::{Deadline, Hits, SystemClock};
-use docent_types::catalog::Catalog;
+use docent_rpc::PeerClient;
+use docent_rpc::peer_client::{BulkResponse, ChunkStream};
+use docent_runtime::{Deadline, RecentAlerts, SystemClock};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
-use docent_types::query::Subject;
-use docent_types::query::{Recommend, ScoredItem, rank};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::query::QuerySubject;
+use docent_types::query::{RecommendRequest, ScoredItem, compare_by_rank};
 use docent_types::user::{Consent, User};
 use docent_types::*;
 use futures::future::BoxFuture;
@@ -32,23 +32,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 
-pub(crate) const KEY: [u8; 16] = [7; 16];
+pub(crate) const PLACEMENT_KEY: [u8; 16] = [7; 16];
 /// The gateway's own node; it holds no replica of anything.
-pub(crate) const ME: NodeId = NodeId(9);
+pub(crate) const GATEWAY_NODE_ID: NodeId = NodeId(9);
 pub(crate) const VERSION: u64 = 3;
 /// Half of the size that Raft accepts.
-pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
+pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
 
 /// An item of the fake catalogue.
 #[derive(Clone, Debug)]
-pub(crate) struct Thing {
+pub(crate) struct FakeItem {
     pub(crate) state: ItemState,
     pub(crate) row: Option<Vec<f32>>,
 }
 
 #[derive(Default)]
-pub(crate) struct World {
-    pub(crate) catalog: Catalog,
+pub(crate) struct FakeClusterState {
+    pub(crate) catalog: ClusterMetadata,
     /// Shards without an entry have no leader.
     pub(crate) leaders: BTreeMap<ShardId, NodeId>,
     /// Overrides a follower's leader hint, which otherwise names the real leader.
@@ -58,9 +58,9 @@ pub(crate) struct World {
     pub(crate) without_version: BTreeSet<(ShardId, NodeId)>,
     pub(crate) silent_shards: BTreeSet<ShardId>,
     pub(crate) stale: BTreeSet<ShardId>,
-    pub(crate) things: BTreeMap<ItemId, Thing>,
+    pub(crate) things: BTreeMap<ItemId, FakeItem>,
     /// Deleted items, which the live model has still.
-    pub(crate) deleted: BTreeMap<ItemId, Thing>,
+    pub(crate) deleted: BTreeMap<ItemId, FakeItem>,
     /// The erasure time of each erased user.
     pub(crate) erased: BTreeMap<UserId, i64>,
     pub(crate) users: BTreeMap<UserId, UserState>,
@@ -81,12 +81,12 @@ pub(crate) struct World {
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Replicas whose state is not the others'.
     pub(crate) diverged: BTreeSet<NodeId>,
-    pub(crate) log: Vec<(NodeId, Request)>,
+    pub(crate) log: Vec<(NodeId, ShardRequest)>,
     pub(crate) index: u64,
 }
 
 #[derive(Clone)]
-pub(crate) struct Fake(pub(crate) Arc<Mutex<World>>);
+pub(crate) struct FakeCluster(pub(crate) Arc<Mutex<FakeClusterState>>);
 
 pub(crate) fn item_id(id: &str) -> ItemId {
     ItemId::new(id).unwrap()
@@ -96,35 +96,35 @@ pub(crate) fn user_id(id: &str) -> UserId {
     UserId::new(id).unwrap()
 }
 
-pub(crate) fn shard_of(keyspace: Keyspace, id: &str) -> ShardId {
-    let slot = SlotHasher::new(&KEY).slot(&TenantId::default(), id);
-    catalog().shard_of(keyspace, slot).unwrap().id
+pub(crate) fn shard_for_id(keyspace: Keyspace, id: &str) -> ShardId {
+    let slot = SlotHasher::new(&PLACEMENT_KEY).slot(&TenantId::default(), id);
+    fake_cluster_metadata().shard_for_slot(keyspace, slot).unwrap().id
 }
 
 /// Items `i0..`: rows of two dimensions with ties, popularity `id % 7`.
-pub(crate) fn things(count: u32) -> BTreeMap<ItemId, Thing> {
+pub(crate) fn fake_items(count: u32) -> BTreeMap<ItemId, FakeItem> {
     let thing = |i: u32| {
         let id = item_id(&format!("i{i}"));
         let item = Item { title: Some(format!("Title {i}")), ..Item::stub(id.clone()) };
         let row = Some(vec![(i % 5) as f32, (i % 3) as f32]);
-        (id, Thing { state: ItemState { item, is_taken_down: false, events: u64::from(i % 7) }, row })
+        (id, FakeItem { state: ItemState { item, is_taken_down: false, events: u64::from(i % 7) }, row })
     };
     (0..count).map(thing).collect()
 }
 
 pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
-    let position = Position { shard: shard_of(Keyspace::Users, id), index: 11 };
+    let position = LogPosition { shard: shard_for_id(Keyspace::Users, id), index: 11 };
     let state = UserState {
         is_known: true,
         consent: Consent::default(),
-        query: vector.map(|vector| Query::new(&vector)),
+        query: vector.map(|vector| EncodedQuery::new(&vector)),
         hidden: Vec::new(),
-        opinions: Vec::new(),
+        history_sample: Vec::new(),
         blocks: Vec::new(),
         position,
         merged_into: None,
-        is_unsolved: false,
-        ignored: Vec::new(),
+        has_fold_in_failed: false,
+        ignored_context_keys: Vec::new(),
         fatigued: BTreeMap::new(),
     };
     (user_id(id), state)
@@ -133,31 +133,31 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
 /// Groups the fingerprints of seen items by item shard, as a user's shard reports them.
 pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, Fingerprints)> {
     let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-    ids.into_iter().for_each(|id| by_shard.entry(shard_of(Keyspace::Items, id)).or_default().push(fingerprint(id)));
+    ids.into_iter().for_each(|id| by_shard.entry(shard_for_id(Keyspace::Items, id)).or_default().push(fingerprint(id)));
     by_shard.into_iter().map(|(shard, prints)| (shard, Fingerprints::new(prints))).collect()
 }
 
-pub(crate) fn ask(user: &str, n: u32) -> Recommend {
-    about(Subject::User(user_id(user)), n)
+pub(crate) fn request_for_user(user: &str, n: u32) -> RecommendRequest {
+    request_for_subject(QuerySubject::User(user_id(user)), n)
 }
 
-pub(crate) fn similar_to(item: &str, n: u32) -> Recommend {
-    about(Subject::Similar(item_id(item)), n)
+pub(crate) fn similar_to(item: &str, n: u32) -> RecommendRequest {
+    request_for_subject(QuerySubject::Similar(item_id(item)), n)
 }
 
-pub(crate) fn most_popular(n: u32) -> Recommend {
-    about(Subject::Popular(Default::default()), n)
+pub(crate) fn most_popular(n: u32) -> RecommendRequest {
+    request_for_subject(QuerySubject::Popular(Default::default()), n)
 }
 
-fn about(subject: Subject, n: u32) -> Recommend {
-    Recommend { deadline_ms: 1_000, ..Recommend::new(subject).top(n) }
+fn request_for_subject(subject: QuerySubject, n: u32) -> RecommendRequest {
+    RecommendRequest { deadline_ms: 1_000, ..RecommendRequest::new(subject).with_page_size(n) }
 }
 
 /// Quick settings; the deadlines are far above what an answering fake needs.
 pub(crate) fn settings() -> GatewaySettings {
     GatewaySettings {
         hedge_after_ms: 20,
-        late_after_ms: 60,
+        force_hedge_after_ms: 60,
         write_deadline_ms: 400,
         staleness_ms_max: 150,
         suspect_ms: 5_000,
@@ -165,17 +165,24 @@ pub(crate) fn settings() -> GatewaySettings {
     }
 }
 
-impl Fake {
+impl FakeCluster {
     /// A cluster where everybody answers, with 60 items and the user `ann`.
-    pub(crate) fn new() -> Fake {
-        let catalog = catalog();
+    pub(crate) fn new() -> FakeCluster {
+        let catalog = fake_cluster_metadata();
         let leaders = catalog.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
         let users = BTreeMap::from([user("ann", Some(vec![1.0, 0.5]))]);
-        let world = World { catalog, leaders, things: things(60), users, index: 100, ..World::default() };
-        Fake(Arc::new(Mutex::new(world)))
+        let world = FakeClusterState {
+            catalog,
+            leaders,
+            things: fake_items(60),
+            users,
+            index: 100,
+            ..FakeClusterState::default()
+        };
+        FakeCluster(Arc::new(Mutex::new(world)))
     }
 
-    pub(crate) fn world(&self) -> MutexGuard<'_, World> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, FakeClusterState> {
         self.0.lock().unwrap()
     }
 
@@ -185,55 +192,57 @@ impl Fake {
 
     pub(crate) fn gateway_with(&self, settings: GatewaySettings) -> Gateway {
         // The sender is gone: the catalog stays what it is now.
-        let (_, catalog) = watch::channel(Arc::new(self.world().catalog.clone()));
+        let (_, catalog) = watch::channel(Arc::new(self.state().catalog.clone()));
         let caller = Arc::new(self.clone());
         Gateway::new(
-            (settings, families()),
-            ME,
+            (settings, fake_algorithms()),
+            GATEWAY_NODE_ID,
             caller.clone(),
             catalog,
             caller,
             Arc::new(SystemClock::default()),
-            Hits::default(),
+            RecentAlerts::default(),
         )
     }
 
     /// The requests that `pick` picks, with who got them.
-    pub(crate) fn requests<T>(&self, pick: impl Fn(&Request) -> Option<T>) -> Vec<(NodeId, T)> {
-        self.world().log.iter().filter_map(|(node, request)| pick(request).map(|picked| (*node, picked))).collect()
+    pub(crate) fn requests<T>(&self, pick: impl Fn(&ShardRequest) -> Option<T>) -> Vec<(NodeId, T)> {
+        self.state().log.iter().filter_map(|(node, request)| pick(request).map(|picked| (*node, picked))).collect()
     }
 }
 
-fn not_leader(world: &World, shard: ShardId, node: NodeId) -> Error {
+fn not_leader(world: &FakeClusterState, shard: ShardId, node: NodeId) -> Error {
     let hint = world.false_hints.get(&(shard, node)).or_else(|| world.leaders.get(&shard)).copied();
-    Error::new(Kind::NotLeader, format!("node {node} does not lead {shard}")).with_hint(hint)
+    Error::new(ErrorKind::NotLeader, format!("node {node} does not lead {shard}")).with_hint(hint)
 }
 
-impl World {
-    fn hosts(&self, shard: ShardId, node: NodeId) -> bool {
+impl FakeClusterState {
+    fn hosts_replica(&self, shard: ShardId, node: NodeId) -> bool {
         self.catalog.shards[&shard].replicas.iter().any(|replica| replica.node == node)
     }
 
-    fn led(&self, shard: ShardId, node: NodeId) -> Result<()> {
+    fn check_leader(&self, shard: ShardId, node: NodeId) -> Result<()> {
         if self.leaders.get(&shard) == Some(&node) { Ok(()) } else { Err(not_leader(self, shard, node)) }
     }
 
-    fn serves(&self, shard: ShardId, node: NodeId) -> Result<()> {
-        match (self.hosts(shard, node), self.silent_shards.contains(&shard)) {
-            (false, _) => Err(Error::new(Kind::WrongShard, "not here")),
-            (_, true) => Err(Error::new(Kind::Unavailable, "too stale")),
+    fn check_serving(&self, shard: ShardId, node: NodeId) -> Result<()> {
+        match (self.hosts_replica(shard, node), self.silent_shards.contains(&shard)) {
+            (false, _) => Err(Error::new(ErrorKind::WrongShard, "not here")),
+            (_, true) => Err(Error::new(ErrorKind::Unavailable, "too stale")),
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn things_of(&self, shard: ShardId) -> impl Iterator<Item = &Thing> {
-        self.things.values().filter(move |thing| shard_of(Keyspace::Items, thing.state.item.item_id.as_str()) == shard)
+    pub(crate) fn items_in_shard(&self, shard: ShardId) -> impl Iterator<Item = &FakeItem> {
+        self.things
+            .values()
+            .filter(move |thing| shard_for_id(Keyspace::Items, thing.state.item.item_id.as_str()) == shard)
     }
 
-    fn hits(&self, filter: &ShardFilter, n: u32, score: impl Fn(&Thing) -> Option<f32>) -> ShardHits {
+    fn hits(&self, filter: &ShardExclusions, n: u32, score: impl Fn(&FakeItem) -> Option<f32>) -> ShardHits {
         assert!(filter.exclude.is_sorted(), "excluded ids are sorted");
-        let live = self.things_of(filter.shard).filter(|thing| self.is_scan_behind || !thing.state.is_taken_down);
-        let is_here = |id: &ItemId| shard_of(Keyspace::Items, id.as_str()) == filter.shard;
+        let live = self.items_in_shard(filter.shard).filter(|thing| self.is_scan_behind || !thing.state.is_taken_down);
+        let is_here = |id: &ItemId| shard_for_id(Keyspace::Items, id.as_str()) == filter.shard;
         let deleted = self.deleted.iter().filter(|(id, _)| self.is_scan_behind && is_here(id));
         let live = live.chain(deleted.map(|(_, thing)| thing));
         let scored: Vec<ScoredItem> = live
@@ -245,27 +254,29 @@ impl World {
         let is_seen = |id: &ItemId| filter.seen.as_slice().binary_search(&fingerprint(id.as_str())).is_ok();
         let is_excluded = |id: &ItemId| filter.exclude.contains(id) || is_seen(id);
         let mut hits: Vec<ScoredItem> = scored.into_iter().filter(|item| !is_excluded(&item.item_id)).collect();
-        hits.sort_by(rank);
+        hits.sort_by(compare_by_rank);
         hits.truncate(n as usize);
         ShardHits {
             hits,
             items,
-            applied: self.index,
+            applied_index: self.index,
             is_stale: self.stale.contains(&filter.shard),
-            absent: Vec::new(),
+            missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
         }
     }
 
     fn write_users(&mut self, command: UserCommand) -> UserOutcome {
         match command {
-            UserCommand::Once { write, .. } if self.written.contains_key(&write) => self.written[&write].clone(),
-            UserCommand::Once { write, command } => {
+            UserCommand::Idempotent { idempotency_key: write, .. } if self.written.contains_key(&write) => {
+                self.written[&write].clone()
+            }
+            UserCommand::Idempotent { idempotency_key: write, command } => {
                 let outcome = self.write_users(*command);
                 self.written.insert(write, outcome.clone());
                 outcome
             }
-            UserCommand::Append { events, .. } | UserCommand::Correct { events, .. } => {
+            UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events, .. } => {
                 let outcomes = events.into_iter().map(|event| {
                     let user = self.users.get(&event.user_id);
                     if self.erased.get(&event.user_id).is_some_and(|erased| event.timestamp_ms <= *erased) {
@@ -301,22 +312,22 @@ impl World {
     }
 
     fn write_items(&mut self, command: ItemCommand) -> ItemOutcome {
-        let thing = |item: Item| Thing { state: ItemState { item, is_taken_down: false, events: 0 }, row: None };
+        let thing = |item: Item| FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, row: None };
         match command {
-            ItemCommand::Once { write, .. } if self.written_items.contains_key(&write) => {
+            ItemCommand::Idempotent { idempotency_key: write, .. } if self.written_items.contains_key(&write) => {
                 return self.written_items[&write].clone();
             }
-            ItemCommand::Once { write, command } => {
+            ItemCommand::Idempotent { idempotency_key: write, command } => {
                 let outcome = self.write_items(*command);
                 self.written_items.insert(write, outcome.clone());
                 return outcome;
             }
-            ItemCommand::Ensure { item_ids, .. } => {
+            ItemCommand::CreateStubs { item_ids, .. } => {
                 for id in item_ids.into_iter().filter(|id| !self.deleted.contains_key(id)) {
                     self.things.entry(id.clone()).or_insert_with(|| thing(Item::stub(id)));
                 }
             }
-            ItemCommand::EnsureDeleted { item_ids, .. } => {
+            ItemCommand::CreateTombstones { item_ids, .. } => {
                 for id in item_ids.into_iter().filter(|id| !self.things.contains_key(id)) {
                     self.deleted.entry(id.clone()).or_insert_with(|| thing(Item::stub(id)));
                 }
@@ -334,9 +345,9 @@ impl World {
                         continue;
                     }
                     self.deleted.remove(&id);
-                    self.things.insert(id, Thing { state, row: None });
+                    self.things.insert(id, FakeItem { state, row: None });
                 }
-                return if left_out.is_empty() { ItemOutcome::Done } else { ItemOutcome::LeftOut(left_out) };
+                return if left_out.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(left_out) };
             }
             ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match self.things.get_mut(&item_id) {
                 Some(thing) => thing.state.is_taken_down = is_taken_down,
@@ -351,36 +362,36 @@ impl World {
         ItemOutcome::Done
     }
 
-    fn written(&mut self, shard: ShardId, node: NodeId) -> Result<Position> {
-        self.led(shard, node)?;
+    fn commit_write(&mut self, shard: ShardId, node: NodeId) -> Result<LogPosition> {
+        self.check_leader(shard, node)?;
         if let Some(error) = self.refuse_writes.get(&shard) {
             return Err(error.clone());
         }
         self.index += 1;
-        Ok(Position { shard, index: self.index })
+        Ok(LogPosition { shard, index: self.index })
     }
 
-    fn answer(&mut self, node: NodeId, request: Request) -> Result<Response> {
+    fn handle_request(&mut self, node: NodeId, request: ShardRequest) -> Result<ShardResponse> {
         Ok(match request {
-            Request::WriteUsers { shard, command } => {
-                let position = self.written(shard, node)?;
+            ShardRequest::WriteUsers { shard, command } => {
+                let position = self.commit_write(shard, node)?;
                 let outcome = self.write_users(command);
                 if self.lose_answer.remove(&shard) {
-                    return Err(Error::new(Kind::Unknown, "the connection broke"));
+                    return Err(Error::new(ErrorKind::Unknown, "the connection broke"));
                 }
-                Response::WroteUsers { position, outcome }
+                ShardResponse::WroteUsers { position, outcome }
             }
-            Request::WriteItems { shard, command } => {
-                let position = self.written(shard, node)?;
+            ShardRequest::WriteItems { shard, command } => {
+                let position = self.commit_write(shard, node)?;
                 let outcome = self.write_items(command);
                 if self.lose_answer.remove(&shard) {
-                    return Err(Error::new(Kind::Unknown, "the connection broke"));
+                    return Err(Error::new(ErrorKind::Unknown, "the connection broke"));
                 }
-                Response::WroteItems { position, outcome, holders: Vec::new() }
+                ShardResponse::WroteItems { position, outcome, holders: Vec::new() }
             }
-            Request::GetUser { shard, user_id, .. } => {
-                self.led(shard, node)?;
-                Response::User(self.users.get(&user_id).map(|state| User {
+            ShardRequest::GetUser { shard, user_id, .. } => {
+                self.check_leader(shard, node)?;
+                ShardResponse::User(self.users.get(&user_id).map(|state| User {
                     user_id,
                     attributes: BTreeMap::new(),
                     consent: state.consent,
@@ -391,122 +402,129 @@ impl World {
                     last_erased_ms: None,
                 }))
             }
-            Request::Digest { shard, index } => {
-                self.serves(shard, node)?;
+            ShardRequest::Digest { shard, index } => {
+                self.check_serving(shard, node)?;
                 assert_eq!(index, self.index, "replicas are asked about the command's index");
                 let state = [u8::from(self.diverged.contains(&node)); 32];
-                Response::Digest(StateDigest { records: 1, content: [0; 32], state })
+                ShardResponse::Digest(StateDigest { records: 1, content: [0; 32], state })
             }
-            Request::UserState { shard, user_id, .. } => {
-                self.led(shard, node)?;
+            ShardRequest::UserState { shard, user_id, .. } => {
+                self.check_leader(shard, node)?;
                 let unknown = UserState { is_known: false, ..user(user_id.as_str(), None).1 };
                 let state = self.users.get(&user_id).cloned().unwrap_or(unknown);
-                Response::UserState(state)
+                ShardResponse::UserState(state)
             }
-            Request::ReplicaBlocks { shard, user_id, .. } => {
+            ShardRequest::ReplicaBlocks { shard, user_id, .. } => {
                 let replicas = &self.catalog.shards[&shard].replicas;
                 let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
-                Response::ReplicaBlocks(ReplicaBlocks {
+                ShardResponse::ReplicaBlocks(ReplicaBlocks {
                     replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
                     voter_sets: vec![replicas.iter().map(|replica| replica.id).collect()],
                     items: state.map(|state| state.blocks.clone()).unwrap_or_default(),
                     merged_into: state.and_then(|state| state.merged_into.clone()).into_iter().collect(),
                 })
             }
-            Request::Explain { candidates, .. } => Response::Explained(
+            ShardRequest::Explain { candidates, .. } => ShardResponse::Contributions(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),
             ),
-            Request::Snapshot { .. } => Response::MergeActivity(Default::default()),
+            ShardRequest::Snapshot { .. } => ShardResponse::MergeActivity(Default::default()),
             other => return self.read_items(node, other),
         })
     }
 
-    fn read_items(&self, node: NodeId, request: Request) -> Result<Response> {
+    fn read_items(&self, node: NodeId, request: ShardRequest) -> Result<ShardResponse> {
         Ok(match request {
-            Request::Search(Search { wanted: Wanted::Model { version, query }, n, shards, .. }) => {
+            ShardRequest::Search(SearchRequest {
+                source: RetrievalSource::Model { version, query },
+                n,
+                shards,
+                ..
+            }) => {
                 assert_eq!(version, VERSION);
-                let vector: Vec<f32> = query.read()?;
-                let one = |filter: ShardFilter| {
-                    let dot = |thing: &Thing| thing.row.as_ref().map(|row| row[0] * vector[0] + row[1] * vector[1]);
+                let vector: Vec<f32> = query.decode()?;
+                let one = |filter: ShardExclusions| {
+                    let dot = |thing: &FakeItem| thing.row.as_ref().map(|row| row[0] * vector[0] + row[1] * vector[1]);
                     let lacks = self.without_version.contains(&(filter.shard, node));
-                    let lacking = || Error::new(Kind::Unavailable, "this replica lacks the version");
-                    let hits =
-                        self.serves(filter.shard, node).and_then(|()| if lacks { Err(lacking()) } else { Ok(()) });
+                    let lacking = || Error::new(ErrorKind::Unavailable, "this replica lacks the version");
+                    let hits = self
+                        .check_serving(filter.shard, node)
+                        .and_then(|()| if lacks { Err(lacking()) } else { Ok(()) });
                     (filter.shard, hits.map(|()| self.hits(&filter, n, dot)))
                 };
-                Response::Hits(shards.into_iter().map(one).collect())
+                ShardResponse::Hits(shards.into_iter().map(one).collect())
             }
-            Request::Search(Search { wanted: Wanted::Popular(_), n, shards, .. }) => {
-                let count = |thing: &Thing| Some(thing.state.events as f32);
-                let one = |filter: ShardFilter| {
-                    (filter.shard, self.serves(filter.shard, node).map(|()| self.hits(&filter, n, count)))
+            ShardRequest::Search(SearchRequest { source: RetrievalSource::Popular(_), n, shards, .. }) => {
+                let count = |thing: &FakeItem| Some(thing.state.events as f32);
+                let one = |filter: ShardExclusions| {
+                    (filter.shard, self.check_serving(filter.shard, node).map(|()| self.hits(&filter, n, count)))
                 };
-                Response::Hits(shards.into_iter().map(one).collect())
+                ShardResponse::Hits(shards.into_iter().map(one).collect())
             }
-            Request::Read(Read { what: What::Metadata, shards, .. }) => {
+            ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Metadata, shards, .. }) => {
                 let state = |id: ItemId| self.things.get(&id).map(|thing| thing.state.clone());
                 let one = |(shard, ids): (ShardId, Vec<ItemId>)| {
-                    (shard, self.serves(shard, node).map(|()| ids.into_iter().map(state).collect()))
+                    (shard, self.check_serving(shard, node).map(|()| ids.into_iter().map(state).collect()))
                 };
-                Response::Items(shards.into_iter().map(one).collect())
+                ShardResponse::Items(shards.into_iter().map(one).collect())
             }
-            Request::Read(Read { what: What::Features { .. }, shards, .. }) => {
-                Response::Features(shards.iter().map(|(shard, _)| (*shard, Ok(Vec::new()))).collect())
+            ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Features { .. }, shards, .. }) => {
+                ShardResponse::Features(shards.iter().map(|(shard, _)| (*shard, Ok(Vec::new()))).collect())
             }
-            Request::Read(Read { what: What::Alike { .. }, shards, .. }) => {
-                let query = |id: ItemId| self.things.get(&id)?.row.as_ref().map(Query::new);
+            ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::SimilarItemsQuery { .. }, shards, .. }) => {
+                let query = |id: ItemId| self.things.get(&id)?.row.as_ref().map(EncodedQuery::new);
                 let one = |(shard, ids): (ShardId, Vec<ItemId>)| {
-                    (shard, self.serves(shard, node).map(|()| ids.into_iter().map(query).collect()))
+                    (shard, self.check_serving(shard, node).map(|()| ids.into_iter().map(query).collect()))
                 };
-                Response::Alike(shards.into_iter().map(one).collect())
+                ShardResponse::SimilarItemsQueries(shards.into_iter().map(one).collect())
             }
-            Request::Applied { shards } => {
+            ShardRequest::GetAppliedIndexes { shards } => {
                 let applied = if self.lagging.contains(&node) { 0 } else { self.index };
-                let refused = || Err(Error::new(Kind::WrongShard, "not here"));
+                let refused = || Err(Error::new(ErrorKind::WrongShard, "not here"));
                 let one = |shard| (shard, if self.refusing.contains(&node) { refused() } else { Ok(applied) });
-                Response::Applied(shards.into_iter().map(one).collect())
+                ShardResponse::AppliedIndexes(shards.into_iter().map(one).collect())
             }
-            other => return Err(Error::new(Kind::Unsupported, format!("no gateway asks {other:?}"))),
+            other => return Err(Error::new(ErrorKind::Unsupported, format!("no gateway asks {other:?}"))),
         })
     }
 
-    fn export(&self, node: NodeId, export: &Export) -> Result<Vec<ExportPage>> {
-        self.led(export.shard, node)?;
-        Ok(match export.what {
-            ExportWhat::UserIds => {
+    fn export(&self, node: NodeId, export: &ExportShardRequest) -> Result<Vec<ExportPage>> {
+        self.check_leader(export.shard, node)?;
+        Ok(match export.kind {
+            ExportKind::UserIds => {
                 let users = self.users.iter().filter(|(_, state)| state.position.shard == export.shard);
                 vec![ExportPage::UserIds(users.map(|(id, _)| id.clone()).collect())]
             }
-            ExportWhat::Items => {
-                vec![ExportPage::Items(self.things_of(export.shard).map(|thing| thing.state.clone()).collect())]
+            ExportKind::Items => {
+                vec![ExportPage::Items(self.items_in_shard(export.shard).map(|thing| thing.state.clone()).collect())]
             }
-            ExportWhat::Vectors { .. } => {
-                let row = |thing: &Thing| (thing.state.item.item_id.to_string(), thing.row.clone().unwrap_or_default());
-                vec![ExportPage::Vectors(self.things_of(export.shard).map(row).collect())]
+            ExportKind::Vectors { .. } => {
+                let row =
+                    |thing: &FakeItem| (thing.state.item.item_id.to_string(), thing.row.clone().unwrap_or_default());
+                vec![ExportPage::Vectors(self.items_in_shard(export.shard).map(row).collect())]
             }
-            ExportWhat::Users | ExportWhat::Events { .. } | ExportWhat::State | ExportWhat::Erasures => Vec::new(),
+            ExportKind::Users | ExportKind::Events { .. } | ExportKind::State | ExportKind::Erasures => Vec::new(),
         })
     }
 }
 
-impl Caller for Fake {
+impl PeerClient for FakeCluster {
     fn call(
         &self,
         to: NodeId,
-        service: Service,
+        service: ServiceId,
         body: Bytes,
         _deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>> {
-        assert_eq!(service, Service::Shard);
-        let request: Request = codec::decode("request", &body).unwrap();
-        let mut world = self.world();
+        assert_eq!(service, ServiceId::Shard);
+        let request: ShardRequest = codec::decode("request", &body).unwrap();
+        let mut world = self.state();
         world.log.push((to, request.clone()));
         if world.hanging.contains(&to) {
             return futures::future::pending().boxed();
         }
         let outcome = match world.down.contains(&to) {
-            true => Err(Error::new(Kind::Unavailable, format!("node {to}: connection refused"))),
-            false => world.answer(to, request),
+            true => Err(Error::new(ErrorKind::Unavailable, format!("node {to}: connection refused"))),
+            false => world.handle_request(to, request),
         };
         futures::future::ready(outcome.map(|response| codec::encode(&response))).boxed()
     }
@@ -514,18 +532,18 @@ impl Caller for Fake {
     fn fetch(
         &self,
         to: NodeId,
-        service: Service,
+        service: ServiceId,
         body: Bytes,
         _deadline: Deadline,
-    ) -> BoxFuture<'static, Result<Chunks>> {
-        assert_eq!(service, Service::Export);
-        let pages = self.world().export(to, &codec::decode("export", &body).unwrap());
+    ) -> BoxFuture<'static, Result<ChunkStream>> {
+        assert_eq!(service, ServiceId::Export);
+        let pages = self.state().export(to, &codec::decode("export", &body).unwrap());
         let chunks =
             pages.map(|pages| futures::stream::iter(pages.into_iter().map(|page| Ok(codec::encode(&page)))).boxed());
         futures::future::ready(chunks).boxed()
     }
 
-    fn read(&self, _: NodeId, _: Service, _: Bytes, _: Deadline) -> BoxFuture<'static, Result<Bulk>> {
+    fn read_bulk(&self, _: NodeId, _: ServiceId, _: Bytes, _: Deadline) -> BoxFuture<'static, Result<BulkResponse>> {
         unreachable!("a gateway reads nothing in bulk")
     }
 }

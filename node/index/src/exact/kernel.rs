@@ -1,6 +1,6 @@
 //! The inner loop over the coarse copy, for the instruction set that is found at run time. Lanes are rows: no sum crosses them.
 
-use super::sketch::{Codes, Query, Rows};
+use super::quantized_rows::{BlockCodes, BlockStats, QuantizedQuery};
 #[cfg(target_arch = "x86_64")]
 use std::arch::x86_64::*;
 
@@ -8,17 +8,17 @@ use std::arch::x86_64::*;
 pub(super) const LANES: usize = 64;
 
 /// A number for each of the 64 rows of a block.
-pub(super) type Lanes = [f32; LANES];
+pub(super) type BlockValues = [f32; LANES];
 
 /// An instruction set that the scan can be compiled for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kernel {
+pub enum ScanKernel {
     Avx2,
     /// No coarse copy: every allowed row is scored.
     Portable,
 }
 
-impl Kernel {
+impl ScanKernel {
     /// Best first.
     pub const ALL: [Self; 2] = [Self::Avx2, Self::Portable];
 
@@ -51,24 +51,24 @@ impl Kernel {
 /// A kernel that was found on this processor. The field is private to this module and `new` is the only way in: that is what makes
 /// the calls below sound.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loaded(Kernel);
+pub(super) struct DetectedKernel(ScanKernel);
 
-impl Loaded {
-    pub(super) fn new(kernel: Kernel) -> Option<Self> {
+impl DetectedKernel {
+    pub(super) fn new(kernel: ScanKernel) -> Option<Self> {
         kernel.is_available().then_some(Self(kernel))
     }
 
     pub(super) fn best() -> Self {
-        Kernel::available().next().map_or(Self(Kernel::Portable), Self)
+        ScanKernel::available().next().map_or(Self(ScanKernel::Portable), Self)
     }
 
-    pub(super) fn kernel(self) -> Kernel {
+    pub(super) fn kernel(self) -> ScanKernel {
         self.0
     }
 
     /// Whether [`Self::bounds`] rules anything out: in plain loops that takes longer than scores do.
     pub(super) fn has_bounds(self) -> bool {
-        self.0 != Kernel::Portable
+        self.0 != ScanKernel::Portable
     }
 
     /// Writes the lower and the upper bounds of a block's 64 scores and returns which upper ones are not below `floor` (bit = lane).
@@ -79,16 +79,16 @@ impl Loaded {
     )]
     pub(super) fn bounds(
         self,
-        query: &Query,
-        [codes, next]: [&[Codes]; 2],
-        rows: &[Rows],
+        query: &QuantizedQuery,
+        [codes, next]: [&[BlockCodes]; 2],
+        rows: &[BlockStats],
         floor: f32,
-        bounds: &mut [Lanes; 2],
+        bounds: &mut [BlockValues; 2],
     ) -> u64 {
         match self.0 {
             // SAFETY: `bounds_avx2` needs AVX2 and nothing else; `is_available` saw it on this processor.
             #[cfg(target_arch = "x86_64")]
-            Kernel::Avx2 => unsafe { bounds_avx2(query, [codes, next], rows, floor, bounds) },
+            ScanKernel::Avx2 => unsafe { bounds_avx2(query, [codes, next], rows, floor, bounds) },
             _ => {
                 *bounds = [[f32::NEG_INFINITY; LANES], [f32::INFINITY; LANES]];
                 u64::MAX
@@ -98,19 +98,25 @@ impl Loaded {
 }
 
 /// Below this, bounds tell nothing: products of 32 bits may be 0.
-pub(super) const LEAST: f32 = f32::from_bits(27 << 23);
+pub(super) const BOUND_EPSILON: f32 = f32::from_bits(27 << 23);
 
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code, reason = "vector loads and stores through pointers")]
 #[allow(clippy::needless_range_loop, reason = "the index is a register number and an offset as well")]
-fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &[Rows], floor: f32, bounds: &mut [Lanes; 2]) -> u64 {
+fn bounds_avx2(
+    query: &QuantizedQuery,
+    [codes, next]: [&[BlockCodes]; 2],
+    rows: &[BlockStats],
+    floor: f32,
+    bounds: &mut [BlockValues; 2],
+) -> u64 {
     const WIDTH: usize = 8;
     const REGISTERS: usize = LANES / WIDTH;
     /// Bytes that come from memory together.
     const LINE: usize = 64;
     if let Some(next) = rows.get(1) {
-        for offset in (0..size_of::<Rows>()).step_by(LINE) {
+        for offset in (0..size_of::<BlockStats>()).step_by(LINE) {
             _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(next).cast::<i8>().wrapping_add(offset));
         }
     }
@@ -118,7 +124,7 @@ fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &[Rows], floor
     let fours = codes.len().min(query.codes.len());
     let (asked, codes) = (&query.codes[..fours], &codes[..fours]);
     let ones = _mm256_set1_epi16(1);
-    let mut sums = [_mm256_set1_epi32(query.base); REGISTERS];
+    let mut sums = [_mm256_set1_epi32(query.zero_point_correction); REGISTERS];
     for at in 0..fours {
         let asked = _mm256_set1_epi32(asked[at]);
         // A processor fetches ahead within a page alone, and a block of 64 components is one.
@@ -135,7 +141,7 @@ fn bounds_avx2(query: &Query, [codes, next]: [&[Codes]; 2], rows: &[Rows], floor
         }
     }
     let (step, norm, error) = (_mm256_set1_ps(query.step), _mm256_set1_ps(query.norm), _mm256_set1_ps(query.error));
-    let (least, floor) = (_mm256_set1_ps(LEAST), _mm256_set1_ps(floor));
+    let (least, floor) = (_mm256_set1_ps(BOUND_EPSILON), _mm256_set1_ps(floor));
     let mut near = 0;
     for register in 0..REGISTERS {
         let lane = register * WIDTH;

@@ -3,101 +3,101 @@
 //! Rows lie one after the other. The few that are scored, or read for a history, are scattered: each takes 4 cache lines at 64 components, where blocks
 //! of 64 rows side by side took 64.
 
+mod filtered_copies;
 mod kernel;
-mod narrowed;
-mod sketch;
+mod quantized_rows;
 
-pub use kernel::Kernel;
-use kernel::Loaded;
-use narrowed::Narrowed;
-use sketch::{Candidates, Sketch};
+use filtered_copies::FilteredCopies;
+use kernel::DetectedKernel;
+pub use kernel::ScanKernel;
+use quantized_rows::{QuantizedRows, ScanCandidates};
 
 use crate::bitmap::Bitmap;
-use crate::error::Error;
+use crate::error::IndexError;
 use crate::score::{check_dim, check_vector, dot};
-use crate::segment::{Probe, ROWS_MAX, Segment, check_search};
-use crate::top::{Hit, TopK};
+use crate::segment::{MAX_SEGMENT_ROWS, SegmentQuery, VectorSegment, check_search};
+use crate::top_k::{SearchHit, TopK};
 
 /// Rows that are scored side by side: each sum waits for its own last addition, and memory serves several rows at a time.
-const ABREAST: usize = 8;
+const ROWS_PER_GROUP: usize = 8;
 
 /// If fewer than one row in this many is allowed, the allowed rows are scored directly. That is cheaper than scanning
 /// the quantised copy of every row.
-const SPARSE: usize = 32;
+const SPARSE_FILTER_RATIO: usize = 32;
 
 /// All rows: 4 bytes a component, and a fifth one for the coarse copy.
 #[derive(Debug)]
-pub struct Exact {
+pub struct ExactSegment {
     dim: usize,
     len: usize,
     /// `dim` for each row.
     components: Vec<f32>,
     /// Empty where no kernel reads it.
-    sketch: Box<Sketch>,
-    narrowed: Box<Narrowed>,
-    kernel: Loaded,
+    quantized: Box<QuantizedRows>,
+    filtered_copies: Box<FilteredCopies>,
+    kernel: DetectedKernel,
 }
 
-impl Exact {
+impl ExactSegment {
     /// Takes rows at positions 0, 1, ... Refuses a row of another length than `dim` or with a bad component (see [`check_vector`]).
-    pub fn build<R: AsRef<[f32]>>(dim: usize, rows: impl IntoIterator<Item = R>) -> Result<Self, Error> {
+    pub fn build<R: AsRef<[f32]>>(dim: usize, rows: impl IntoIterator<Item = R>) -> Result<Self, IndexError> {
         check_dim(dim)?;
         let rows = rows.into_iter();
         let mut exact = Self {
             dim,
             len: 0,
             components: Vec::new(),
-            sketch: Box::new(Sketch::new(dim, &[])),
-            narrowed: Box::default(),
-            kernel: Loaded::best(),
+            quantized: Box::new(QuantizedRows::new(dim, &[])),
+            filtered_copies: Box::default(),
+            kernel: DetectedKernel::best(),
         };
-        exact.components.reserve_exact(rows.size_hint().0.min(ROWS_MAX) * dim);
+        exact.components.reserve_exact(rows.size_hint().0.min(MAX_SEGMENT_ROWS) * dim);
         for row in rows {
             exact.push(row.as_ref())?;
         }
         if exact.kernel.has_bounds() {
-            exact.sketch = Box::new(Sketch::new(dim, &exact.components));
+            exact.quantized = Box::new(QuantizedRows::new(dim, &exact.components));
         }
         Ok(exact)
     }
 
-    /// The same rows, scanned by a kernel of choice (tests and benchmarks; [`Exact::build`] takes the best).
-    pub fn with_kernel(mut self, kernel: Kernel) -> Result<Self, Error> {
-        self.kernel = Loaded::new(kernel).ok_or(Error::KernelMissing { kernel: kernel.name() })?;
+    /// The same rows, scanned by a kernel of choice (tests and benchmarks; [`ExactSegment::build`] takes the best).
+    pub fn with_kernel(mut self, kernel: ScanKernel) -> Result<Self, IndexError> {
+        self.kernel = DetectedKernel::new(kernel).ok_or(IndexError::KernelMissing { kernel: kernel.name() })?;
         Ok(self)
     }
 
     #[must_use]
-    pub fn kernel(&self) -> Kernel {
+    pub fn kernel(&self) -> ScanKernel {
         self.kernel.kernel()
     }
 
     /// The score of one row, which exists.
     pub(crate) fn score(&self, query: &[f32], position: u32) -> f32 {
-        dot(query, self.at(position))
+        dot(query, self.row_slice(position))
     }
 
-    fn push(&mut self, row: &[f32]) -> Result<(), Error> {
+    fn push(&mut self, row: &[f32]) -> Result<(), IndexError> {
         check_vector(self.dim, row)?;
-        if self.len == ROWS_MAX {
-            return Err(Error::TooManyRows { rows: self.len + 1, id_bytes: 0 });
+        if self.len == MAX_SEGMENT_ROWS {
+            return Err(IndexError::TooManyRows { rows: self.len + 1, id_bytes: 0 });
         }
         self.components.extend_from_slice(row);
         self.len += 1;
         Ok(())
     }
 
-    fn at(&self, position: u32) -> &[f32] {
+    fn row_slice(&self, position: u32) -> &[f32] {
         &self.components[position as usize * self.dim..][..self.dim]
     }
 
     /// The best `k` of some rows.
-    fn best(&self, query: &[f32], k: usize, positions: &[u32]) -> Vec<Hit> {
+    fn top_k(&self, query: &[f32], k: usize, positions: &[u32]) -> Vec<SearchHit> {
         let mut top = TopK::new(k);
-        for group in positions.chunks(ABREAST) {
+        for group in positions.chunks(ROWS_PER_GROUP) {
             // The last group is filled up with its last row.
-            let scores = dots(query, std::array::from_fn(|at| self.at(group[at.min(group.len() - 1)])));
-            group.iter().zip(scores).for_each(|(&position, score)| top.offer(Hit { position, score }));
+            let scores = dot_group(query, std::array::from_fn(|at| self.row_slice(group[at.min(group.len() - 1)])));
+            group.iter().zip(scores).for_each(|(&position, score)| top.offer(SearchHit { row_index: position, score }));
         }
         top.into_hits()
     }
@@ -105,17 +105,17 @@ impl Exact {
 
 /// [`dot`] with each of several rows.
 #[allow(clippy::needless_range_loop, reason = "zip is not always inlined across codegen units without LTO")]
-fn dots(query: &[f32], rows: [&[f32]; ABREAST]) -> [f32; ABREAST] {
-    let mut sums = [0.0; ABREAST];
+fn dot_group(query: &[f32], rows: [&[f32]; ROWS_PER_GROUP]) -> [f32; ROWS_PER_GROUP] {
+    let mut sums = [0.0; ROWS_PER_GROUP];
     for d in 0..query.len() {
-        for row in 0..ABREAST {
+        for row in 0..ROWS_PER_GROUP {
             sums[row] += query[d] * rows[row][d];
         }
     }
     sums
 }
 
-impl Segment for Exact {
+impl VectorSegment for ExactSegment {
     fn name(&self) -> &'static str {
         "exact"
     }
@@ -136,29 +136,36 @@ impl Segment for Exact {
         if position as usize >= self.len || out.len() != self.dim {
             return false;
         }
-        out.copy_from_slice(self.at(position));
+        out.copy_from_slice(self.row_slice(position));
         true
     }
 
-    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<Hit>, Error> {
-        Ok(self.search_batch(&[Probe { query, allowed, among: None }], k)?.swap_remove(0))
+    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {
+        Ok(self.search_batch(&[SegmentQuery { query, allowed, shared_subset: None }], k)?.swap_remove(0))
     }
 
     /// Block by block over all queries: a block (5 KiB at 64 components) comes from memory once for the whole batch.
-    fn search_batch(&self, probes: &[Probe<'_>], k: usize) -> Result<Vec<Vec<Hit>>, Error> {
+    fn search_batch(&self, probes: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
         let mut asked = Vec::with_capacity(probes.len());
         for probe in probes {
             check_search(self, probe.query, probe.allowed)?;
             let count = probe.allowed.count();
-            let is_worth = self.kernel.has_bounds() && count > k && count >= self.len / SPARSE;
-            let narrowed = || probe.among.and_then(|subset| self.narrowed.get(&self.sketch, subset));
-            let query = is_worth.then(|| (narrowed(), self.sketch.query(probe.query), Candidates::new(k)));
+            let is_worth = self.kernel.has_bounds() && count > k && count >= self.len / SPARSE_FILTER_RATIO;
+            let narrowed = || probe.shared_subset.and_then(|subset| self.filtered_copies.get(&self.quantized, subset));
+            let query =
+                is_worth.then(|| (narrowed(), self.quantized.quantize_query(probe.query), ScanCandidates::new(k)));
             asked.push((probe, k.min(count), query));
         }
-        for block in 0..self.sketch.blocks() {
+        for block in 0..self.quantized.block_count() {
             let coarse = asked.iter_mut().filter_map(|(probe, _, query)| Some((*probe, query.as_mut()?)));
             let scans = coarse.map(|(probe, (narrowed, query, candidates))| {
-                narrowed.as_deref().unwrap_or(&self.sketch).scan(self.kernel, block, query, probe.allowed, candidates)
+                narrowed.as_deref().unwrap_or(&self.quantized).scan_block(
+                    self.kernel,
+                    block,
+                    query,
+                    probe.allowed,
+                    candidates,
+                )
             });
             // A fold asks every query, while `any` would end at the first that goes on.
             if !scans.fold(false, |any, is_open| any | is_open) {
@@ -167,16 +174,16 @@ impl Segment for Exact {
         }
         let best = asked.into_iter().map(|(probe, k, query)| {
             let left: Vec<u32> = match query {
-                Some((.., candidates)) => candidates.rows().collect(),
+                Some((.., candidates)) => candidates.into_row_indexes().collect(),
                 None => probe.allowed.positions().collect(),
             };
-            self.best(probe.query, k, &left)
+            self.top_k(probe.query, k, &left)
         });
         Ok(best.collect())
     }
 
     fn memory_bytes(&self) -> u64 {
-        (self.components.capacity() * size_of::<f32>()) as u64 + self.sketch.memory_bytes()
+        (self.components.capacity() * size_of::<f32>()) as u64 + self.quantized.memory_bytes()
     }
 }
 
@@ -188,18 +195,18 @@ mod tests {
 
     #[test]
     fn every_kernel_of_this_processor_conforms() {
-        for kernel in Kernel::available() {
-            conformance::check(&|dim, rows| Ok(Box::new(Exact::build(dim, rows)?.with_kernel(kernel)?)));
+        for kernel in ScanKernel::available() {
+            conformance::check(&|dim, rows| Ok(Box::new(ExactSegment::build(dim, rows)?.with_kernel(kernel)?)));
         }
     }
 
     #[test]
     fn a_kernel_that_the_processor_lacks_is_refused() {
-        for kernel in Kernel::ALL.into_iter().filter(|kernel| !kernel.is_available()) {
-            let exact = Exact::build(1, [[1.0f32]]).expect("a valid row");
-            assert!(matches!(exact.with_kernel(kernel), Err(Error::KernelMissing { .. })), "{kernel:?}");
+        for kernel in ScanKernel::ALL.into_iter().filter(|kernel| !kernel.is_available()) {
+            let exact = ExactSegment::build(1, [[1.0f32]]).expect("a valid row");
+            assert!(matches!(exact.with_kernel(kernel), Err(IndexError::KernelMissing { .. })), "{kernel:?}");
         }
-        assert!(Kernel::Portable.is_available());
+        assert!(ScanKernel::Portable.is_available());
     }
 
     /// Magnitudes from subnormal to huge, so that a different order or a fused multiply-add would show in the bits.
@@ -215,16 +222,16 @@ mod tests {
             // Queries and rows are windows into the random values: cheap to make, all different.
             let queries: Vec<&[f32]> = (0..3).map(|query| &flat[query * 3..][..dim]).collect();
             let rows: Vec<&[f32]> = (0..len).map(|row| &flat[512 + row * 7..][..dim]).collect();
-            for kernel in Kernel::available() {
-                let exact = Exact::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+            for kernel in ScanKernel::available() {
+                let exact = ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 let all = Bitmap::all(len);
-                let probes: Vec<_> = queries.iter().map(|query| Probe { query, allowed: &all, among: None }).collect();
+                let probes: Vec<_> = queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
                 for (query, hits) in queries.iter().zip(exact.search_batch(&probes, len).expect("valid queries")) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {
-                        let expected = dot(query, rows[hit.position as usize]);
-                        prop_assert_eq!(hit.score.to_bits(), expected.to_bits(), "{:?} dim {} position {}", kernel, dim, hit.position);
-                        prop_assert_eq!(exact.score(query, hit.position).to_bits(), expected.to_bits());
+                        let expected = dot(query, rows[hit.row_index as usize]);
+                        prop_assert_eq!(hit.score.to_bits(), expected.to_bits(), "{:?} dim {} position {}", kernel, dim, hit.row_index);
+                        prop_assert_eq!(exact.score(query, hit.row_index).to_bits(), expected.to_bits());
                     }
                 }
             }
@@ -247,12 +254,12 @@ mod tests {
             };
             let rows: Vec<Vec<f32>> = (0..len).map(row).collect();
             let query = &flat[flat.len() - dim..];
-            let mut best: Vec<Hit> =
-                (0..).zip(&rows).map(|(position, row)| Hit { position, score: dot(query, row) }).collect();
+            let mut best: Vec<SearchHit> =
+                (0..).zip(&rows).map(|(position, row)| SearchHit { row_index: position, score: dot(query, row) }).collect();
             best.sort();
             best.truncate(k);
-            for kernel in Kernel::available() {
-                let exact = Exact::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+            for kernel in ScanKernel::available() {
+                let exact = ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 prop_assert_eq!(&exact.search(query, k, &Bitmap::all(len)).expect("a valid query"), &best, "{:?}", kernel);
             }
         }
@@ -263,12 +270,13 @@ mod tests {
         let values: Vec<f32> = (0..512 * 70).map(|i: u32| (i.wrapping_mul(2_654_435_761) as f32 / 2e9) - 1.0).collect();
         for dim in 1..=512 {
             let rows: Vec<&[f32]> = (1..68).map(|row| &values[row * dim..][..dim]).collect();
-            for kernel in Kernel::available() {
-                let exact = Exact::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+            for kernel in ScanKernel::available() {
+                let exact =
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 for hit in exact.search(&values[..dim], 67, &Bitmap::all(67)).expect("a valid query") {
                     assert_eq!(
                         hit.score.to_bits(),
-                        dot(&values[..dim], rows[hit.position as usize]).to_bits(),
+                        dot(&values[..dim], rows[hit.row_index as usize]).to_bits(),
                         "{kernel:?} {dim}"
                     );
                 }

@@ -2,15 +2,15 @@
 //!
 //! Own, because the `faiss` crate leaks its selectors, keeps a bitmap's pointer without its lifetime, and demands `&mut` to search.
 //! faiss checks little (`FAISS_ASSERT` ends the process), so everything is validated before a call. A C++ exception comes back as a
-//! return code and becomes [`Error::Faiss`].
+//! return code and becomes [`IndexError::Faiss`].
 #![allow(unsafe_code, reason = "this module is the only caller of faiss; each block has its proof")]
 
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::{self, NonNull};
 
 use crate::bitmap::Bitmap;
-use crate::error::Error;
-use crate::segment::ROWS_MAX;
+use crate::error::IndexError;
+use crate::segment::MAX_SEGMENT_ROWS;
 use crate::settings::HnswSettings;
 
 // A filter's words are read by faiss as bytes, lowest first.
@@ -26,7 +26,7 @@ unsafe extern "C" {
         m: c_int,
         ef_construction: c_int,
         ef_search: c_int,
-        message: &mut Message,
+        message: &mut ExceptionMessage,
     ) -> *mut c_void;
     /// Returns false on failure. A null `allowed` allows every row.
     fn docent_hnsw_search(
@@ -36,52 +36,52 @@ unsafe extern "C" {
         allowed_bytes: usize,
         labels: *mut i64,
         count: usize,
-        message: &mut Message,
+        message: &mut ExceptionMessage,
     ) -> bool;
     fn docent_hnsw_free(graph: *mut c_void);
 }
 
-/// The NUL-terminated text of an exception. Mirrors `Message` in `shim.cpp`.
+/// The NUL-terminated text of an exception. Mirrors `ExceptionMessage` in `shim.cpp`.
 #[repr(C)]
-struct Message([u8; 512]);
+struct ExceptionMessage([u8; 512]);
 
-impl Message {
+impl ExceptionMessage {
     const EMPTY: Self = Self([0; _]);
 
-    fn to_error(&self, call: &'static str) -> Error {
+    fn to_error(&self, call: &'static str) -> IndexError {
         let text = CStr::from_bytes_until_nul(&self.0).unwrap_or_default();
-        Error::Faiss { call, message: text.to_string_lossy().into_owned() }
+        IndexError::Faiss { call, message: text.to_string_lossy().into_owned() }
     }
 }
 
 /// An HNSW index of `dim`-component rows under inner product. Immutable once built.
 #[derive(Debug)]
-pub(super) struct Graph {
+pub(super) struct FaissGraph {
     index: NonNull<c_void>,
     dim: usize,
     len: usize,
 }
 
 // SAFETY: the index is owned by this struct alone and has no thread affinity.
-unsafe impl Send for Graph {}
+unsafe impl Send for FaissGraph {}
 // SAFETY: after `build` nothing mutates the index. `search` is `const` in C++ and keeps its working set (visited table, heaps, distance
 // computer) on its own stack and heap: IndexHNSW.cpp `hnsw_search`, HNSW.cpp `HNSW::search`. The one thing that concurrent searches share
 // is the global counter block `hnsw_stats`, to which each adds at its end without a lock; a lost addition changes a statistic that neither
 // faiss nor we read to decide anything. faiss documents concurrent CPU searches as supported.
-unsafe impl Sync for Graph {}
+unsafe impl Sync for FaissGraph {}
 
-impl Graph {
+impl FaissGraph {
     /// `rows` is row-major with `dim` components each, at least one row.
-    pub(super) fn build(settings: &HnswSettings, dim: usize, rows: &[f32]) -> Result<Self, Error> {
-        settings.check()?;
+    pub(super) fn build(settings: &HnswSettings, dim: usize, rows: &[f32]) -> Result<Self, IndexError> {
+        settings.validate()?;
         let len = rows.len() / dim.max(1);
-        let (Ok(dim_c), 1..=ROWS_MAX) = (c_int::try_from(dim), len) else {
-            return Err(Error::TooManyRows { rows: len, id_bytes: 0 });
+        let (Ok(dim_c), 1..=MAX_SEGMENT_ROWS) = (c_int::try_from(dim), len) else {
+            return Err(IndexError::TooManyRows { rows: len, id_bytes: 0 });
         };
         // The check above bounds them far below `c_int::MAX`.
         let [m, ef_construction, ef_search] =
             [settings.m as c_int, settings.ef_construction as c_int, settings.ef_search as c_int];
-        let mut message = Message::EMPTY;
+        let mut message = ExceptionMessage::EMPTY;
         // SAFETY: `rows` holds at least `len * dim` floats, which the shim copies; it keeps no pointer. `len` fits faiss's i32 node ids.
         let index =
             unsafe { docent_hnsw_build(rows.as_ptr(), len, dim_c, m, ef_construction, ef_search, &mut message) };
@@ -91,14 +91,14 @@ impl Graph {
 
     /// Up to `count` (1..=len) allowed positions that score high, in no promised order. `query` has `dim` components and `allowed` covers
     /// all rows; anything else finds nothing.
-    pub(super) fn search(&self, query: &[f32], count: usize, allowed: &Bitmap) -> Result<Vec<u32>, Error> {
+    pub(super) fn search(&self, query: &[f32], count: usize, allowed: &Bitmap) -> Result<Vec<u32>, IndexError> {
         if query.len() != self.dim || allowed.len() != self.len || !(1..=self.len).contains(&count) {
             return Ok(Vec::new());
         }
         let words: &[u64] = allowed.words();
         let filter = if allowed.count() == self.len { ptr::null() } else { words.as_ptr().cast::<u8>() };
         let mut labels = vec![-1i64; count];
-        let mut message = Message::EMPTY;
+        let mut message = ExceptionMessage::EMPTY;
         // SAFETY: the index is live for `&self`. The shim reads `dim` floats of `query` (checked above) and, unless `filter` is null, at
         // most the bytes of `words`. It writes `count` labels, which the buffer holds, and keeps no pointer.
         let is_done = unsafe {
@@ -121,7 +121,7 @@ impl Graph {
     }
 }
 
-impl Drop for Graph {
+impl Drop for FaissGraph {
     fn drop(&mut self) {
         // SAFETY: the pointer came from `docent_hnsw_build`, this is its only owner, and a drop runs once.
         unsafe { docent_hnsw_free(self.index.as_ptr()) }
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
 
     /// The rows 0, 1, ..., 99 of one component.
-    fn line() -> Graph {
+    fn line() -> FaissGraph {
         let rows: Vec<f32> = (0..100u8).map(f32::from).collect();
-        Graph::build(&HnswSettings::default(), 1, &rows).unwrap()
+        FaissGraph::build(&HnswSettings::default(), 1, &rows).unwrap()
     }
 
     #[test]
     fn an_exception_comes_back_as_an_error() {
-        let (graph, mut message) = (line(), Message::EMPTY);
+        let (graph, mut message) = (line(), ExceptionMessage::EMPTY);
         // SAFETY: as in `search`, but for no labels, which faiss refuses by throwing.
         let is_done =
             unsafe { docent_hnsw_search(graph.index.as_ptr(), &1.0, ptr::null(), 0, &mut 0, 0, &mut message) };

@@ -6,17 +6,17 @@
 //! - a built index that misses its recall floor on sample queries is refused;
 //! - where HNSW is known to be weak (few rows allowed, large k) or comes back short, the exact engine answers.
 //!
-//! The rows are held twice, by [`Exact`] and by faiss.
+//! The rows are held twice, by [`ExactSegment`] and by faiss.
 
 mod faiss;
 
 use crate::bitmap::Bitmap;
-use crate::error::Error;
-use crate::exact::Exact;
+use crate::error::IndexError;
+use crate::exact::ExactSegment;
 use crate::sample::history_queries;
-use crate::segment::{Segment, check_search};
+use crate::segment::{VectorSegment, check_search};
 use crate::settings::HnswSettings;
-use crate::top::{Hit, TopK};
+use crate::top_k::{SearchHit, TopK};
 
 /// k of the recall self-test.
 const RECALL_K: usize = 10;
@@ -24,22 +24,22 @@ const RECALL_K: usize = 10;
 /// Candidates asked of faiss beyond k: it adds in another order than we do, so near-ties at the k-th place may swap.
 const SPARE_CANDIDATES: usize = 8;
 
-/// A faiss HNSW index (inner product) over the rows of an [`Exact`], which stays beside it.
+/// A faiss HNSW index (inner product) over the rows of an [`ExactSegment`], which stays beside it.
 #[derive(Debug)]
-pub struct Hnsw {
-    exact: Exact,
+pub struct HnswSegment {
+    exact: ExactSegment,
     /// `None` without rows: faiss is not asked about nothing.
-    graph: Option<faiss::Graph>,
+    graph: Option<faiss::FaissGraph>,
     settings: HnswSettings,
     recall: f64,
 }
 
-impl Hnsw {
+impl HnswSegment {
     /// Links the rows into a graph, single-threaded (the same rows give the same graph; about 0.2 ms of CPU a row), and measures
-    /// recall@10 on sample queries. Refuses settings out of range and, with [`Error::RecallBelowFloor`], a graph that is not good enough;
+    /// recall@10 on sample queries. Refuses settings out of range and, with [`IndexError::RecallBelowFloor`], a graph that is not good enough;
     /// the rows come back with the refusal.
-    pub fn build(settings: &HnswSettings, exact: Exact) -> Result<Self, (Exact, Error)> {
-        let graph = match link(settings, &exact) {
+    pub fn build(settings: &HnswSettings, exact: ExactSegment) -> Result<Self, (ExactSegment, IndexError)> {
+        let graph = match build_graph(settings, &exact) {
             Ok(graph) => graph,
             Err(refusal) => return Err((exact, refusal)),
         };
@@ -49,7 +49,7 @@ impl Hnsw {
                 hnsw.recall = measured;
                 return Ok(hnsw);
             }
-            Ok(measured) => Error::RecallBelowFloor { measured, floor: settings.recall_floor },
+            Ok(measured) => IndexError::RecallBelowFloor { measured, floor: settings.recall_floor },
             Err(error) => error,
         };
         Err((hnsw.exact, refusal))
@@ -63,7 +63,7 @@ impl Hnsw {
 
     /// The share of true top-10 places that the graph fills, ties counting as filled: a hit is right if it scores at least what the
     /// true tenth does.
-    fn measure_recall(&self) -> Result<f64, Error> {
+    fn measure_recall(&self) -> Result<f64, IndexError> {
         let allowed = Bitmap::all(self.len());
         let (mut right, mut places) = (0usize, 0usize);
         for query in history_queries(&self.exact, self.settings.recall_probes as usize) {
@@ -77,24 +77,24 @@ impl Hnsw {
     }
 
     /// Up to k hits from the graph alone.
-    fn search_graph(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<Hit>, Error> {
+    fn search_graph(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {
         let Some(graph) = &self.graph else { return Ok(Vec::new()) };
         let candidates = (k + SPARE_CANDIDATES).min(self.len());
         let mut top = TopK::new(k.min(candidates));
         for position in graph.search(query, candidates, allowed)? {
-            top.offer(Hit { position, score: self.exact.score(query, position) });
+            top.offer(SearchHit { row_index: position, score: self.exact.score(query, position) });
         }
         Ok(top.into_hits())
     }
 
-    fn is_for_graph(&self, k: usize, allowed_count: usize) -> bool {
+    fn should_use_graph(&self, k: usize, allowed_count: usize) -> bool {
         let share_min = u64::from(self.settings.allowed_percent_min) * self.len() as u64;
         (1..=self.settings.k_max).contains(&k) && k < allowed_count && allowed_count as u64 * 100 >= share_min
     }
 }
 
-fn link(settings: &HnswSettings, exact: &Exact) -> Result<Option<faiss::Graph>, Error> {
-    settings.check()?;
+fn build_graph(settings: &HnswSettings, exact: &ExactSegment) -> Result<Option<faiss::FaissGraph>, IndexError> {
+    settings.validate()?;
     if exact.is_empty() {
         return Ok(None);
     }
@@ -103,10 +103,10 @@ fn link(settings: &HnswSettings, exact: &Exact) -> Result<Option<faiss::Graph>, 
     for (position, row) in rows.chunks_exact_mut(exact.dim()).enumerate() {
         exact.row(position as u32, row);
     }
-    faiss::Graph::build(settings, exact.dim(), &rows).map(Some)
+    faiss::FaissGraph::build(settings, exact.dim(), &rows).map(Some)
 }
 
-impl Segment for Hnsw {
+impl VectorSegment for HnswSegment {
     fn name(&self) -> &'static str {
         "hnsw"
     }
@@ -127,9 +127,9 @@ impl Segment for Hnsw {
         self.exact.row(position, out)
     }
 
-    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<Hit>, Error> {
+    fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {
         check_search(self, query, allowed)?;
-        if self.is_for_graph(k, allowed.count()) {
+        if self.should_use_graph(k, allowed.count()) {
             let hits = self.search_graph(query, k, allowed)?;
             if hits.len() == k {
                 return Ok(hits);
@@ -157,8 +157,8 @@ mod tests {
         (0..count).map(|_| (0..dim).map(|_| random.normal()).collect()).collect()
     }
 
-    fn hnsw(rows: &[Vec<f32>], settings: &HnswSettings) -> Result<Hnsw, Error> {
-        Hnsw::build(settings, Exact::build(rows[0].len(), rows)?).map_err(|(_, refusal)| refusal)
+    fn hnsw(rows: &[Vec<f32>], settings: &HnswSettings) -> Result<HnswSegment, IndexError> {
+        HnswSegment::build(settings, ExactSegment::build(rows[0].len(), rows)?).map_err(|(_, refusal)| refusal)
     }
 
     #[test]
@@ -166,7 +166,8 @@ mod tests {
         // No floor here: the suite has rows that are all alike, which no graph serves well.
         let settings = HnswSettings { recall_floor: 0.0, recall_probes: 10, ..HnswSettings::default() };
         conformance::check(&|dim, rows| {
-            let hnsw = Hnsw::build(&settings, Exact::build(dim, rows)?).map_err(|(_, refusal)| refusal)?;
+            let hnsw =
+                HnswSegment::build(&settings, ExactSegment::build(dim, rows)?).map_err(|(_, refusal)| refusal)?;
             Ok(Box::new(hnsw))
         });
     }
@@ -177,7 +178,7 @@ mod tests {
         let poor =
             HnswSettings { m: 4, ef_construction: 8, ef_search: 8, recall_floor: 0.999, ..HnswSettings::default() };
         match hnsw(&rows, &poor) {
-            Err(Error::RecallBelowFloor { measured, floor }) => assert!(measured < floor, "{measured}"),
+            Err(IndexError::RecallBelowFloor { measured, floor }) => assert!(measured < floor, "{measured}"),
             other => panic!("{other:?}"),
         }
         let good = hnsw(&rows, &HnswSettings::default()).expect("the default settings reach the default floor");
@@ -188,11 +189,11 @@ mod tests {
     fn the_graph_answers_wide_queries_and_the_exact_engine_narrow_ones() {
         let rows = rows(2, 1000, 8);
         let hnsw = hnsw(&rows, &HnswSettings::default()).expect("valid rows");
-        assert!(hnsw.is_for_graph(10, 1000));
-        assert!(hnsw.is_for_graph(10, 200));
-        assert!(!hnsw.is_for_graph(10, 199), "below 20 percent allowed");
-        assert!(!hnsw.is_for_graph(21, 1000), "k above k_max");
-        assert!(!hnsw.is_for_graph(0, 1000));
+        assert!(hnsw.should_use_graph(10, 1000));
+        assert!(hnsw.should_use_graph(10, 200));
+        assert!(!hnsw.should_use_graph(10, 199), "below 20 percent allowed");
+        assert!(!hnsw.should_use_graph(21, 1000), "k above k_max");
+        assert!(!hnsw.should_use_graph(0, 1000));
         let few = Bitmap::from_positions(1000, (0..1000).step_by(97));
         let expected = hnsw.exact.search(&rows[0], 5, &few).expect("a valid query");
         assert_eq!(hnsw.search(&rows[0], 5, &few).expect("a valid query"), expected);
@@ -220,7 +221,7 @@ mod tests {
         let rows = Arc::new(rows(4, 2000, 16));
         let hnsw = Arc::new(hnsw(&rows, &HnswSettings::default()).expect("valid rows"));
         let allowed = Bitmap::from_positions(2000, (0..2000).filter(|p| p % 3 != 0));
-        let alone: Vec<Vec<Hit>> =
+        let alone: Vec<Vec<SearchHit>> =
             rows.iter().step_by(20).map(|q| hnsw.search(q, 10, &allowed).expect("alone")).collect();
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -252,7 +253,7 @@ mod tests {
             let before = resident_kib();
             for query in rows.iter().cycle().take(20_000) {
                 let hits = graph.search_graph(query, 5, &allowed).expect("a valid query");
-                assert!(hits.iter().all(|hit| hit.position < 150));
+                assert!(hits.iter().all(|hit| hit.row_index < 150));
             }
             grown.push(resident_kib().saturating_sub(before));
         }

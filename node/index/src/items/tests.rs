@@ -10,7 +10,7 @@ use crate::score::dot;
 
 fn exact(dim: usize, rows: &[(&str, &[f32])]) -> ItemIndex {
     let rows = rows.iter().map(|(id, vector)| ((*id).to_owned(), vector.to_vec())).collect();
-    ItemIndex::build(EngineChoice::Exact, &Settings::default(), dim, rows).expect("valid rows")
+    ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), dim, rows).expect("valid rows")
 }
 
 fn ids(items: &[ScoredItem]) -> Vec<&str> {
@@ -83,12 +83,12 @@ proptest! {
         exclude in prop::collection::vec(id(), 0..6),
         k in 0usize..40,
     ) {
-        let index = ItemIndex::build(EngineChoice::Exact, &Settings::default(), 3, rows.clone().into_iter().rev().collect()).expect("valid rows");
+        let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows.clone().into_iter().rev().collect()).expect("valid rows");
         let hidden: Vec<_> = hidden.into_iter().filter(|(id, _)| !rows.contains_key(id)).collect();
         let index = index.with_hidden(hidden.clone()).expect("other valid rows");
         let removed = hidden.iter().map(|(id, _)| id.clone()).collect();
         let mut oracle = Oracle { vectors: rows.into_iter().chain(hidden).collect(), removed };
-        oracle.removed.iter().for_each(|id| assert!(!index.remove(id), "it was hidden already"));
+        oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "it was hidden already"));
         let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
         for step in steps {
             let was_visible = |oracle: &Oracle, id: &String| oracle.vectors.contains_key(id) && !oracle.removed.contains(id);
@@ -98,15 +98,15 @@ proptest! {
                     oracle.vectors.insert(id, vector);
                 }
                 Step::Remove(id) => {
-                    prop_assert_eq!(index.remove(&id), was_visible(&oracle, &id));
+                    prop_assert_eq!(index.hide(&id), was_visible(&oracle, &id));
                     oracle.removed.insert(id);
                 }
                 Step::Restore(id) => {
                     oracle.removed.remove(&id);
-                    prop_assert_eq!(index.restore(&id), was_visible(&oracle, &id));
+                    prop_assert_eq!(index.unhide(&id), was_visible(&oracle, &id));
                 }
                 Step::Forget(id) => {
-                    index.forget(&id);
+                    index.delete(&id);
                     oracle.removed.remove(&id);
                     oracle.vectors.remove(&id);
                     prop_assert_eq!(index.row(&id), None);
@@ -115,7 +115,7 @@ proptest! {
         }
         let expected = oracle.search(&query, k, &exclude);
         prop_assert_eq!(answer(&index.search(&query, k, &exclude[..]).expect("a valid query")), expected.clone());
-        let batch = index.search_batch(&[Query { vector: &query, exclude: exclude[..].into() }, Query { vector: &query, exclude: Exclude::default() }], k).expect("valid queries");
+        let batch = index.search_batch(&[VectorQuery { vector: &query, exclusions: exclude[..].into() }, VectorQuery { vector: &query, exclusions: Exclusions::default() }], k).expect("valid queries");
         prop_assert_eq!(answer(&batch[0]), expected);
         prop_assert_eq!(answer(&batch[1]), oracle.search(&query, k, &[]));
 
@@ -136,7 +136,7 @@ proptest! {
         shards in 1usize..6,
         k in 0usize..30,
     ) {
-        let build = |rows: Vec<(String, Vec<f32>)>| ItemIndex::build(EngineChoice::Exact, &Settings::default(), 3, rows).expect("valid rows");
+        let build = |rows: Vec<(String, Vec<f32>)>| ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("valid rows");
         let whole = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("a valid query");
         let mut merged = Vec::new();
         for shard in 0..shards {
@@ -163,29 +163,29 @@ fn ties_are_ordered_by_id_bytes_across_segment_and_overlay() {
 #[test]
 fn a_take_down_outlives_a_new_vector_and_ends_with_restore() {
     let index = exact(1, &[("a", &[1.0])]);
-    assert!(index.remove("a"));
-    assert!(!index.remove("a"), "it was hidden already");
+    assert!(index.hide("a"));
+    assert!(!index.hide("a"), "it was hidden already");
     index.upsert("a", &[3.0]).expect("a valid vector");
     assert_eq!((index.len(), index.vector("a")), (0, None));
-    assert!(index.restore("a"));
+    assert!(index.unhide("a"));
     assert_eq!(index.search(&[1.0], 5, &[]).expect("a valid query"), [ScoredItem { id: "a".into(), score: 3.0 }]);
 
-    assert!(!index.remove("unborn"), "an item without a vector can be taken down");
+    assert!(!index.hide("unborn"), "an item without a vector can be taken down");
     index.upsert("unborn", &[9.0]).expect("a valid vector");
     assert_eq!(ids(&index.search(&[1.0], 5, &[]).expect("a valid query")), ["a"]);
-    assert!(!index.restore("never seen"));
-    assert!(!index.remove("") && !index.remove(&"x".repeat(257)));
-    assert_eq!(index.covered_len(), 1, "the row that was replaced");
+    assert!(!index.unhide("never seen"));
+    assert!(!index.hide("") && !index.hide(&"x".repeat(257)));
+    assert_eq!(index.masked_row_count(), 1, "the row that was replaced");
 }
 
 #[test]
 fn a_full_overlay_refuses_new_items_and_takes_new_vectors_of_its_own() {
-    let settings = Settings { overlay_items_max: 2, ..Settings::default() };
+    let settings = IndexSettings { overlay_items_max: 2, ..IndexSettings::default() };
     let index =
-        ItemIndex::build(EngineChoice::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("valid rows");
+        ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("valid rows");
     index.upsert("a", &[2.0]).expect("room for one");
     index.upsert("b", &[2.0]).expect("room for two");
-    assert!(matches!(index.upsert("c", &[2.0]), Err(Error::OverlayFull { max: 2 })));
+    assert!(matches!(index.upsert("c", &[2.0]), Err(IndexError::OverlayFull { max: 2 })));
     index.upsert("b", &[3.0]).expect("it is there already");
     assert_eq!((index.overlay_len(), index.len(), index.segment_len()), (2, 2, 1));
 }
@@ -194,18 +194,20 @@ fn a_full_overlay_refuses_new_items_and_takes_new_vectors_of_its_own() {
 fn bad_rows_and_queries_are_refused_by_name_and_change_nothing() {
     let build = |dim, rows: Vec<(&str, Vec<f32>)>| {
         let rows = rows.into_iter().map(|(id, vector)| (id.to_owned(), vector)).collect();
-        ItemIndex::build(EngineChoice::Auto, &Settings::default(), dim, rows)
+        ItemIndex::build(SearchEngineKind::Auto, &IndexSettings::default(), dim, rows)
     };
-    assert!(matches!(build(1, vec![("a", vec![1.0]), ("a", vec![2.0])]), Err(Error::DuplicateId { id }) if id == "a"));
-    assert!(matches!(build(1, vec![("a", vec![f32::NAN])]), Err(Error::Item { id, .. }) if id == "a"));
-    assert!(matches!(build(1, vec![("", vec![1.0])]), Err(Error::Id { bytes: 0 })));
-    assert!(matches!(build(0, vec![]), Err(Error::Dim { dim: 0 })));
+    assert!(
+        matches!(build(1, vec![("a", vec![1.0]), ("a", vec![2.0])]), Err(IndexError::DuplicateId { id }) if id == "a")
+    );
+    assert!(matches!(build(1, vec![("a", vec![f32::NAN])]), Err(IndexError::InvalidItem { id, .. }) if id == "a"));
+    assert!(matches!(build(1, vec![("", vec![1.0])]), Err(IndexError::InvalidId { bytes: 0 })));
+    assert!(matches!(build(0, vec![]), Err(IndexError::InvalidDimension { dim: 0 })));
 
     let index = build(1, vec![("a", vec![1.0])]).expect("valid rows");
-    assert!(matches!(index.upsert("b", &[f32::INFINITY]), Err(Error::Item { .. })));
-    assert!(matches!(index.upsert("b", &[1.0, 2.0]), Err(Error::Item { .. })));
-    assert!(matches!(index.upsert("", &[1.0]), Err(Error::Id { .. })));
-    assert!(matches!(index.search(&[f32::NAN], 1, &[]), Err(Error::Component { .. })));
+    assert!(matches!(index.upsert("b", &[f32::INFINITY]), Err(IndexError::InvalidItem { .. })));
+    assert!(matches!(index.upsert("b", &[1.0, 2.0]), Err(IndexError::InvalidItem { .. })));
+    assert!(matches!(index.upsert("", &[1.0]), Err(IndexError::InvalidId { .. })));
+    assert!(matches!(index.search(&[f32::NAN], 1, &[]), Err(IndexError::InvalidComponent { .. })));
     assert_eq!((index.len(), index.overlay_len()), (1, 0));
 }
 
@@ -244,30 +246,31 @@ fn random_rows(count: usize, dim: usize) -> Vec<(String, Vec<f32>)> {
 #[cfg(feature = "faiss")]
 #[test]
 fn the_engine_follows_the_choice_the_size_and_the_recall() {
-    let small = Settings { hnsw_rows_min: 1000, ..Settings::default() };
-    let build = |choice, settings: &Settings, count| ItemIndex::build(choice, settings, 16, random_rows(count, 16));
-    assert_eq!(build(EngineChoice::Auto, &small, 999).expect("valid rows").engine(), "exact");
-    assert_eq!(build(EngineChoice::Exact, &small, 1000).expect("valid rows").engine(), "exact");
-    let chosen = build(EngineChoice::Auto, &small, 1000).expect("valid rows");
-    assert!((chosen.engine(), chosen.is_exact(), chosen.refused().is_none()) == ("hnsw", false, true));
+    let small = IndexSettings { hnsw_rows_min: 1000, ..IndexSettings::default() };
+    let build =
+        |choice, settings: &IndexSettings, count| ItemIndex::build(choice, settings, 16, random_rows(count, 16));
+    assert_eq!(build(SearchEngineKind::Auto, &small, 999).expect("valid rows").engine(), "exact");
+    assert_eq!(build(SearchEngineKind::Exact, &small, 1000).expect("valid rows").engine(), "exact");
+    let chosen = build(SearchEngineKind::Auto, &small, 1000).expect("valid rows");
+    assert!((chosen.engine(), chosen.is_exact(), chosen.fallback_reason().is_none()) == ("hnsw", false, true));
 
     let mut poor = small.clone();
     poor.hnsw = crate::HnswSettings { m: 4, ef_construction: 8, ef_search: 8, recall_floor: 1.0, ..poor.hnsw };
-    assert!(matches!(build(EngineChoice::Hnsw, &poor, 3000), Err(Error::RecallBelowFloor { .. })));
-    let fallen = build(EngineChoice::Auto, &poor, 3000).expect("auto falls back");
-    assert!(fallen.is_exact() && matches!(fallen.refused(), Some(Error::RecallBelowFloor { .. })));
+    assert!(matches!(build(SearchEngineKind::Hnsw, &poor, 3000), Err(IndexError::RecallBelowFloor { .. })));
+    let fallen = build(SearchEngineKind::Auto, &poor, 3000).expect("auto falls back");
+    assert!(fallen.is_exact() && matches!(fallen.fallback_reason(), Some(IndexError::RecallBelowFloor { .. })));
     assert_eq!((fallen.len(), fallen.vector("item-00007")), (3000, Some(random_rows(8, 16)[7].1.clone())));
 }
 
 #[cfg(feature = "faiss")]
 #[test]
 fn an_hnsw_index_hides_and_finds_like_an_exact_one() {
-    let index =
-        ItemIndex::build(EngineChoice::Hnsw, &Settings::default(), 16, random_rows(2000, 16)).expect("valid rows");
+    let index = ItemIndex::build(SearchEngineKind::Hnsw, &IndexSettings::default(), 16, random_rows(2000, 16))
+        .expect("valid rows");
     let query = vec![1.0; 16];
     let before = index.search(&query, 10, &[]).expect("a valid query");
     let (best, second) = (before[0].id.to_string(), before[1].id.to_string());
-    index.remove(&best);
+    index.hide(&best);
     index.upsert("new", &[9.0; 16]).expect("a valid vector");
     let after = index.search(&query, 10, &[second.as_str()]).expect("a valid query");
     assert_eq!((after.len(), &*after[0].id), (10, "new"));
@@ -277,9 +280,9 @@ fn an_hnsw_index_hides_and_finds_like_an_exact_one() {
 #[cfg(not(feature = "faiss"))]
 #[test]
 fn hnsw_is_refused_by_name_where_faiss_is_not_in_the_build() {
-    let small = Settings { hnsw_rows_min: 1, ..Settings::default() };
-    let refused = ItemIndex::build(EngineChoice::Hnsw, &small, 4, random_rows(10, 4)).err();
+    let small = IndexSettings { hnsw_rows_min: 1, ..IndexSettings::default() };
+    let refused = ItemIndex::build(SearchEngineKind::Hnsw, &small, 4, random_rows(10, 4)).err();
     assert!(matches!(refused, Some(Error::EngineMissing { engine: "hnsw" })));
-    let index = ItemIndex::build(EngineChoice::Auto, &small, 4, random_rows(10, 4)).expect("auto is exact");
+    let index = ItemIndex::build(SearchEngineKind::Auto, &small, 4, random_rows(10, 4)).expect("auto is exact");
     assert!(index.engine() == "exact" && index.refused().is_none());
 }

@@ -5,9 +5,9 @@
 //!
 //! `score(u, j) = sum_m (w_m + v_m L_u) f_m(s_m(u, j))`, `L_u = ln(h_u / 20)` for a user with h_u entries of history
 //!
-//! - `f(s) = s / unit` for a score that is a logarithm already: softmax trains `cosine / temperature` to be one ([`Scale::Linear`]).
-//! - `f(s) = ln(1 + s / unit)` for a score that is proportional to a probability ([`Scale::Logarithm`]); scores below 0 count as 0, which says
-//!   nothing. A sum over the history is divided by its length first ([`Channel::is_sum`]), so that a unit is the same for everybody.
+//! - `f(s) = s / unit` for a score that is a logarithm already: softmax trains `cosine / temperature` to be one ([`ScoreTransform::Linear`]).
+//! - `f(s) = ln(1 + s / unit)` for a score that is proportional to a probability ([`ScoreTransform::Logarithm`]); scores below 0 count as 0, which says
+//!   nothing. A sum over the history is divided by its length first ([`BlendChannel::is_sum`]), so that a unit is the same for everybody.
 //!
 //! This is a logarithmic opinion pool (Genest and Zidek, *Combining probability distributions*, Statistical Science 1986): a user's
 //! own factor on a model's scores is one more summand for all items and changes no order. So nothing has to be calibrated for a user: every number
@@ -20,24 +20,24 @@
 pub mod search;
 
 use crate::{
-    Error,
+    ModelError,
     arithmetic::{ln, power},
-    shape,
-    tree::Sum,
+    check_shape,
+    reduction_tree::TreeSum,
 };
 use serde::{Deserialize, Serialize};
 
 /// Most channels of a blend.
-pub const CHANNELS_MAX: usize = 16;
+pub const MAX_CHANNELS: usize = 16;
 /// Largest weight and slope, either sign.
-pub const WEIGHT_MAX: f32 = 4.0;
+pub const MAX_WEIGHT: f32 = 4.0;
 /// The length of history that slopes do not move.
-const ENTRIES_USUAL: f64 = 20.0;
+const REFERENCE_HISTORY_LEN: f64 = 20.0;
 
 /// The conversion of a score to nats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Scale {
+pub enum ScoreTransform {
     /// `s / unit`.
     Linear,
     /// `ln(1 + max(s, 0) / unit)`.
@@ -47,20 +47,20 @@ pub enum Scale {
 /// One model of a blend.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Channel {
-    pub scale: Scale,
-    /// Unit of its score, finite and above 0. For softmax its temperature; for a sum of weights see [`Bests`].
+pub struct BlendChannel {
+    pub scale: ScoreTransform,
+    /// Unit of its score, finite and above 0. For softmax its temperature; for a sum of weights see [`TopScoreStats`].
     pub unit: f32,
     /// Whether its score is a sum over the entries of the history.
     pub is_sum: bool,
     /// Weight w and slope v, -4 to 4 each.
-    pub weights: Weights,
+    pub weights: ChannelWeights,
 }
 
 /// A channel's weight for a user: `base + slope ln(h / 20)`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Weights {
+pub struct ChannelWeights {
     /// For a history of 20 entries.
     pub base: f32,
     /// More for each factor e in its length.
@@ -72,25 +72,25 @@ pub struct Weights {
 #[serde(deny_unknown_fields)]
 pub struct Blend {
     /// 1..=16 of them; scores come in this order.
-    pub channels: Vec<Channel>,
+    pub channels: Vec<BlendChannel>,
 }
 
 impl Blend {
     /// Checks every range.
     ///
     /// # Errors
-    /// [`Error::Setting`] with the first setting that is out of range.
-    pub fn validate(&self) -> Result<(), Error> {
-        if !(1..=CHANNELS_MAX).contains(&self.channels.len()) {
-            return Err(Error::Setting { name: "channels", reason: "1 to 16" });
+    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    pub fn validate(&self) -> Result<(), ModelError> {
+        if !(1..=MAX_CHANNELS).contains(&self.channels.len()) {
+            return Err(ModelError::InvalidSetting { name: "channels", reason: "1 to 16" });
         }
         for channel in &self.channels {
             if !(channel.unit.is_normal() && channel.unit > 0.0) {
-                return Err(Error::Setting { name: "unit", reason: "finite and above 0" });
+                return Err(ModelError::InvalidSetting { name: "unit", reason: "finite and above 0" });
             }
-            let is_weight = |value: f32| (-WEIGHT_MAX..=WEIGHT_MAX).contains(&value);
+            let is_weight = |value: f32| (-MAX_WEIGHT..=MAX_WEIGHT).contains(&value);
             if !is_weight(channel.weights.base) || !is_weight(channel.weights.slope) {
-                return Err(Error::Setting { name: "weights", reason: "-4 to 4" });
+                return Err(ModelError::InvalidSetting { name: "weights", reason: "-4 to 4" });
             }
         }
         Ok(())
@@ -98,65 +98,67 @@ impl Blend {
 
     /// The scorer for a user with `entries` history entries (positives given to the models, not events).
     #[must_use]
-    pub fn for_user(&self, entries: usize) -> ForUser<'_> {
-        let log_entries = log_entries(entries);
-        let weight = |channel: &Channel| channel.weights.at(log_entries);
-        ForUser { blend: self, entries, weights: self.channels.iter().map(weight).collect() }
+    pub fn for_user(&self, entries: usize) -> UserBlend<'_> {
+        let log_entries = log_history_ratio(entries);
+        let weight = |channel: &BlendChannel| channel.weights.for_history(log_entries);
+        UserBlend { blend: self, history_len: entries, weights: self.channels.iter().map(weight).collect() }
     }
 }
 
-impl Weights {
+impl ChannelWeights {
     /// For a user of this [`log_entries`].
-    fn at(self, log_entries: f64) -> f64 {
+    fn for_history(self, log_entries: f64) -> f64 {
         f64::from(self.base) + f64::from(self.slope) * log_entries
     }
 }
 
-impl Channel {
+impl BlendChannel {
     /// A score in nats. One that is no finite number says nothing: 0.
     #[must_use]
-    pub fn nats(&self, score: f32, entries: usize) -> f64 {
+    pub fn to_nats(&self, score: f32, entries: usize) -> f64 {
         if !score.is_finite() {
             return 0.0;
         }
         let share = if self.is_sum { entries.max(1) as f64 } else { 1.0 };
         let units = f64::from(score) / (share * f64::from(self.unit));
         match self.scale {
-            Scale::Linear => units,
-            Scale::Logarithm => ln(1.0 + units.max(0.0)),
+            ScoreTransform::Linear => units,
+            ScoreTransform::Logarithm => ln(1.0 + units.max(0.0)),
         }
     }
 }
 
 /// `ln(h / 20)`; no history counts as one entry.
-fn log_entries(entries: usize) -> f64 {
-    ln(entries.max(1) as f64 / ENTRIES_USUAL)
+fn log_history_ratio(entries: usize) -> f64 {
+    ln(entries.max(1) as f64 / REFERENCE_HISTORY_LEN)
 }
 
 /// A blend with one user's weights.
 #[derive(Debug, Clone)]
-pub struct ForUser<'a> {
+pub struct UserBlend<'a> {
     blend: &'a Blend,
-    entries: usize,
+    history_len: usize,
     weights: Vec<f64>,
 }
 
-impl ForUser<'_> {
+impl UserBlend<'_> {
     /// One item's score from those of the channels, in their order.
     ///
     /// # Errors
-    /// [`Error::Shape`] when there are not as many scores as channels.
-    pub fn score(&self, scores: &[f32]) -> Result<f32, Error> {
-        Ok(self.parts(scores)?.iter().sum::<f64>() as f32)
+    /// [`ModelError::ShapeMismatch`] when there are not as many scores as channels.
+    pub fn score(&self, scores: &[f32]) -> Result<f32, ModelError> {
+        Ok(self.contributions(scores)?.iter().sum::<f64>() as f32)
     }
 
     /// Each channel's contribution to the score, in nats, for explanations.
     ///
     /// # Errors
     /// As [`Self::score`].
-    pub fn parts(&self, scores: &[f32]) -> Result<Vec<f64>, Error> {
-        shape("scores of channels", self.weights.len(), scores.len())?;
-        let part = |((channel, weight), score): ((&Channel, &f64), &f32)| weight * channel.nats(*score, self.entries);
+    pub fn contributions(&self, scores: &[f32]) -> Result<Vec<f64>, ModelError> {
+        check_shape("scores of channels", self.weights.len(), scores.len())?;
+        let part = |((channel, weight), score): ((&BlendChannel, &f64), &f32)| {
+            weight * channel.to_nats(*score, self.history_len)
+        };
         Ok(self.blend.channels.iter().zip(&self.weights).zip(scores).map(part).collect())
     }
 
@@ -168,15 +170,15 @@ impl ForUser<'_> {
         &self,
         items: impl IntoIterator<Item = (u32, &'a [f32])>,
         n: usize,
-    ) -> Result<Vec<(u32, f32)>, Error> {
+    ) -> Result<Vec<(u32, f32)>, ModelError> {
         let scored = items.into_iter().map(|(item, scores)| Ok((item, self.score(scores)?)));
-        Ok(merge(scored.collect::<Result<_, Error>>()?, n))
+        Ok(top_n(scored.collect::<Result<_, ModelError>>()?, n))
     }
 }
 
 /// The `n` best of all shards' best, best first, ties by lower item.
 #[must_use]
-pub fn merge(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
+pub fn top_n(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
     let best = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
     if scored.len() > n {
         scored.select_nth_unstable_by(n, best);
@@ -188,37 +190,37 @@ pub fn merge(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
 
 /// Statistics of users' top scores, used to choose a channel's unit. Summed over users along [`crate::tree`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Bests {
-    users: f64,
-    logarithms: f64,
+pub struct TopScoreStats {
+    user_count: f64,
+    log_sum: f64,
 }
 
-impl Bests {
+impl TopScoreStats {
     /// Adds a user's best score; one of no positive number is not counted.
     pub fn add(&mut self, best: f32, entries: usize) {
         if best.is_normal() && best > 0.0 {
-            self.users += 1.0;
-            self.logarithms += ln(f64::from(best) / entries.max(1) as f64);
+            self.user_count += 1.0;
+            self.log_sum += ln(f64::from(best) / entries.max(1) as f64);
         }
     }
 
     /// To be sent: users, and the sum of logarithms.
     #[must_use]
     pub fn to_array(self) -> [f64; 2] {
-        [self.users, self.logarithms]
+        [self.user_count, self.log_sum]
     }
 
     /// The inverse of [`Self::to_array`].
     #[must_use]
     pub fn from_array([users, logarithms]: [f64; 2]) -> Self {
-        Self { users, logarithms }
+        Self { user_count: users, log_sum: logarithms }
     }
 
     /// The unit of a channel that [is a sum](Channel::is_sum): the power of two nearest to a thousandth of the geometric mean of best scores
     /// per entry. It only has to lie far below what is shown: anything between a hundredth and a millionth is as good (decision 0020).
     #[must_use]
     pub fn unit(&self) -> f32 {
-        let mean = self.logarithms / self.users.max(1.0) - ln(1000.0);
+        let mean = self.log_sum / self.user_count.max(1.0) - ln(1000.0);
         // Within what a normal f32 holds, whatever the scores were.
         let exponent = (mean / std::f64::consts::LN_2).round().clamp(-120.0, 120.0);
         let size = power(2.0, exponent.abs());
@@ -226,10 +228,10 @@ impl Bests {
     }
 }
 
-impl Sum for Bests {
+impl TreeSum for TopScoreStats {
     fn add(&mut self, right: Self) {
-        self.users += right.users;
-        self.logarithms += right.logarithms;
+        self.user_count += right.user_count;
+        self.log_sum += right.log_sum;
     }
 }
 
@@ -239,13 +241,17 @@ mod tests {
     use proptest::prelude::*;
 
     fn blend() -> Blend {
-        let channel =
-            |scale, unit, is_sum, base, slope| Channel { scale, unit, is_sum, weights: Weights { base, slope } };
+        let channel = |scale, unit, is_sum, base, slope| BlendChannel {
+            scale,
+            unit,
+            is_sum,
+            weights: ChannelWeights { base, slope },
+        };
         Blend {
             channels: vec![
-                channel(Scale::Logarithm, 1e-5, true, 1.0, 0.0),
-                channel(Scale::Linear, 0.07, false, 0.5, 0.125),
-                channel(Scale::Logarithm, 1.0, false, 0.0, -0.125),
+                channel(ScoreTransform::Logarithm, 1e-5, true, 1.0, 0.0),
+                channel(ScoreTransform::Linear, 0.07, false, 0.5, 0.125),
+                channel(ScoreTransform::Logarithm, 1.0, false, 0.0, -0.125),
             ],
         }
     }
@@ -271,7 +277,7 @@ mod tests {
             for shard in [2, 0, 3, 1] {
                 of_shards.extend(user.top(all().filter(|(item, _)| shards[*item as usize] == shard), n).unwrap());
             }
-            prop_assert_eq!(merge(of_shards, n), whole);
+            prop_assert_eq!(top_n(of_shards, n), whole);
         }
 
         #[test]
@@ -312,30 +318,33 @@ mod tests {
         let nothing = user.score(&[0.0, 0.0, 0.0]).unwrap();
         assert_eq!(user.score(&[f32::NAN, f32::INFINITY, -1.0]).unwrap(), nothing);
         assert_eq!(nothing, 0.0);
-        assert!(matches!(user.score(&[1.0]), Err(Error::Shape { .. })));
-        assert_eq!(user.parts(&[0.0, 0.14, 0.0]).unwrap().len(), 3);
+        assert!(matches!(user.score(&[1.0]), Err(ModelError::ShapeMismatch { .. })));
+        assert_eq!(user.contributions(&[0.0, 0.14, 0.0]).unwrap().len(), 3);
     }
 
     #[test]
     fn settings_out_of_range_are_named() {
         assert_eq!(blend().validate(), Ok(()));
-        assert!(matches!(Blend { channels: vec![] }.validate(), Err(Error::Setting { name: "channels", .. })));
+        assert!(matches!(
+            Blend { channels: vec![] }.validate(),
+            Err(ModelError::InvalidSetting { name: "channels", .. })
+        ));
         let mut bad = blend();
         bad.channels[1].unit = 0.0;
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "unit", .. })));
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "unit", .. })));
         let mut bad = blend();
         bad.channels[2].weights.slope = f32::NAN;
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: "weights", .. })));
+        assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "weights", .. })));
     }
 
     #[test]
     fn a_unit_lies_a_thousandth_below_the_best_scores_of_an_entry() {
-        let (mut left, mut right) = (Bests::default(), Bests::default());
+        let (mut left, mut right) = (TopScoreStats::default(), TopScoreStats::default());
         left.add(8.0, 2);
         left.add(0.0, 7);
         right.add(9.0, 1);
-        Sum::add(&mut left, right);
+        TreeSum::add(&mut left, right);
         assert_eq!(left.unit(), 1.0 / 128.0, "of .006");
-        assert!(Bests::default().unit().is_normal());
+        assert!(TopScoreStats::default().unit().is_normal());
     }
 }

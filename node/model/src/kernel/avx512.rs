@@ -1,6 +1,6 @@
 //! AVX-512: a vector is one register. All intrinsics of training but the one that asks for memory ahead.
 #![allow(unsafe_code, reason = "intrinsics of an instruction set that was detected")]
-use super::lanes::{LANES, Set};
+use super::lanes::{InstructionSet, LANES};
 use std::arch::x86_64::*;
 
 /// Proof that this processor and its operating system have AVX-512F: the field is private, and `detect` the only way to a value.
@@ -22,7 +22,7 @@ macro_rules! detected {
     };
 }
 
-impl Set for Avx512 {
+impl InstructionSet for Avx512 {
     type Lanes = __m512;
 
     #[inline(always)]
@@ -35,7 +35,7 @@ impl Set for Avx512 {
         unsafe { _mm512_loadu_ps(from.as_ptr()) }
     }
     #[inline(always)]
-    fn load_halves(self, from: &[u32; LANES / 2]) -> __m512 {
+    fn load_bf16(self, from: &[u32; LANES / 2]) -> __m512 {
         // SAFETY: avx512f, and what that implies, as in `detected`; reads the 8 words of `from`, at any alignment.
         let twice = unsafe { _mm512_broadcast_i64x4(_mm256_loadu_si256(from.as_ptr().cast())) };
         detected!({
@@ -62,15 +62,15 @@ impl Set for Avx512 {
         detected!(_mm512_mul_ps(left, right))
     }
     #[inline(always)]
-    fn fused(self, left: __m512, right: __m512, sum: __m512) -> __m512 {
+    fn mul_add(self, left: __m512, right: __m512, sum: __m512) -> __m512 {
         detected!(_mm512_fmadd_ps(left, right, sum))
     }
     #[inline(always)]
-    fn larger(self, left: __m512, right: __m512) -> __m512 {
+    fn max(self, left: __m512, right: __m512) -> __m512 {
         detected!(_mm512_max_ps(left, right))
     }
     #[inline(always)]
-    fn smaller(self, left: __m512, right: __m512) -> __m512 {
+    fn min(self, left: __m512, right: __m512) -> __m512 {
         detected!(_mm512_min_ps(left, right))
     }
     #[inline(always)]

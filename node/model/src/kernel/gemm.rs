@@ -1,29 +1,29 @@
 //! The three products of a sampled-softmax step.
 //!
-//! Shapes: `rows` are `[n][stride]`, n a multiple of [`ROWS_UNIT`]; negatives are `[width][stride]`, and once more in blocks of 16,
+//! Shapes: `rows` are `[n][stride]`, n a multiple of [`ROW_ALIGNMENT`]; negatives are `[width][stride]`, and once more in blocks of 16,
 //! `[block][stride][16]`, width a multiple of 16; shares are in such blocks as well, `[block][n][16]`, so that every product reads them in the
 //! order of memory (a row of all negatives is pages long). Padding is zero.
 //! The layers of a tower are products of the same two kinds (`crate::tower`): inputs take the place of shares, weights that of negatives.
 use super::{
     exp2::exp2_lanes,
-    lanes::{LANES, Set},
-    tile::{Place, Registers, cut_in_strips, multiply},
+    lanes::{InstructionSet, LANES},
+    tile::{RegisterTile, TileColumns, multiply, pack_strips},
 };
 
 /// Rows come in multiples of this: those for which no tile of full height is left are taken by so many.
-pub(crate) const ROWS_UNIT: usize = 2;
+pub(crate) const ROW_ALIGNMENT: usize = 2;
 
 /// Negatives that the widest register tile takes: where their number is no multiple of it, some are multiplied more than once.
-pub(crate) const COLUMNS_UNIT: usize = 4 * LANES;
+pub(crate) const COLUMN_ALIGNMENT: usize = 4 * LANES;
 
 /// Blocks of negatives that are taken at a time: what a tile needs of them, up to four vectors of each, is half of a first-level cache.
-const PANEL: usize = 4;
+const PANEL_BLOCKS: usize = 4;
 
 /// Negatives of a block for which no tile of full height is left are taken by so many.
-const REST_OF_BLOCK: usize = 4;
+const REMAINDER_TILE_ROWS: usize = 4;
 
 /// Inputs for converting scores into softmax shares.
-pub(crate) struct Shares<'a> {
+pub(crate) struct ExpScoresTask<'a> {
     pub(crate) stride: usize,
     /// As [`side_by_side`] gives them.
     pub(crate) rows: &'a [f32],
@@ -38,11 +38,15 @@ pub(crate) struct Shares<'a> {
 
 /// Shares of every row with every negative.
 #[inline(always)]
-pub(super) fn shares<S: Set, const R: usize, const C: usize>(set: S, task: &Shares<'_>, out: &mut [f32]) {
+pub(super) fn shares<S: InstructionSet, const R: usize, const C: usize>(
+    set: S,
+    task: &ExpScoresTask<'_>,
+    out: &mut [f32],
+) {
     let (stride, n) = (task.stride, task.rows.len() / task.stride);
     let whole = n / R * R;
     let (groups, rest) = task.rows.split_at(whole * stride);
-    let (groups, rest) = (groups.as_chunks::<R>().0, rest.as_chunks::<ROWS_UNIT>().0);
+    let (groups, rest) = (groups.as_chunks::<R>().0, rest.as_chunks::<ROW_ALIGNMENT>().0);
     let (blocks, weights) = (task.blocks.as_chunks::<LANES>().0, task.weights.as_chunks::<LANES>().0);
     let mut strip = vec![[[0.0; LANES]; C]; stride];
     let panels = blocks.chunks(C * stride).zip(weights.chunks(C)).zip(out.as_chunks_mut::<LANES>().0.chunks_mut(C * n));
@@ -52,19 +56,25 @@ pub(super) fn shares<S: Set, const R: usize, const C: usize>(set: S, task: &Shar
             strip.iter_mut().zip(block).for_each(|(strip, line)| strip[c] = *line);
         }
         for (at, rows) in groups.chunks_exact(stride).enumerate() {
-            shares_of_tile::<S, R, C>(set, (task, weights), (rows, at * R), &strip, (n, out));
+            exp_scores_tile::<S, R, C>(set, (task, weights), (rows, at * R), &strip, (n, out));
         }
         for (at, rows) in rest.chunks_exact(stride).enumerate() {
-            shares_of_tile::<S, ROWS_UNIT, C>(set, (task, weights), (rows, whole + at * ROWS_UNIT), &strip, (n, out));
+            exp_scores_tile::<S, ROW_ALIGNMENT, C>(
+                set,
+                (task, weights),
+                (rows, whole + at * ROW_ALIGNMENT),
+                &strip,
+                (n, out),
+            );
         }
     }
 }
 
 /// Shares of the rows from `first` on with up to `C` blocks of negatives; the last stands in for those that are not there.
 #[inline(always)]
-fn shares_of_tile<S: Set, const R: usize, const C: usize>(
+fn exp_scores_tile<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
-    (task, weights): (&Shares<'_>, &[[f32; LANES]]),
+    (task, weights): (&ExpScoresTask<'_>, &[[f32; LANES]]),
     (rows, first): (&[[f32; R]], usize),
     strip: &[[[f32; LANES]; C]],
     (n, out): (usize, &mut [[f32; LANES]]),
@@ -82,7 +92,7 @@ fn shares_of_tile<S: Set, const R: usize, const C: usize>(
     }
     for (weights, out) in weights.iter().zip(out.chunks_exact_mut(n)) {
         for share in &mut out[first..][..R] {
-            let x = set.fused(set.splat(task.scale), set.load(share), set.splat(-task.shift));
+            let x = set.mul_add(set.splat(task.scale), set.load(share), set.splat(-task.shift));
             set.store(set.multiply(set.load(weights), exp2_lanes(set, x)), share);
         }
     }
@@ -90,10 +100,14 @@ fn shares_of_tile<S: Set, const R: usize, const C: usize>(
 
 /// Rows as [`shares`] takes them: as many side by side as a tile is high, `[group][stride][R]`, so that a step of its inner loop reads neighbours.
 #[inline(always)]
-pub(super) fn side_by_side<S: Set, const R: usize, const C: usize>(_: S, stride: usize, rows: &[f32]) -> Vec<f32> {
+pub(super) fn side_by_side<S: InstructionSet, const R: usize, const C: usize>(
+    _: S,
+    stride: usize,
+    rows: &[f32],
+) -> Vec<f32> {
     let whole = rows.len() / (R * stride) * (R * stride);
     let mut out = Vec::with_capacity(rows.len());
-    for (rows, height) in [(&rows[..whole], R), (&rows[whole..], ROWS_UNIT)] {
+    for (rows, height) in [(&rows[..whole], R), (&rows[whole..], ROW_ALIGNMENT)] {
         for group in rows.chunks_exact(height * stride) {
             (0..stride).for_each(|k| out.extend(group[k..].iter().step_by(stride)));
         }
@@ -102,7 +116,7 @@ pub(super) fn side_by_side<S: Set, const R: usize, const C: usize>(_: S, stride:
 }
 
 /// `rows` of `width` values as a left side of [`pull`] and [`push`], in blocks as shares are; the width is a multiple of 16.
-pub(crate) fn in_blocks(width: usize, rows: &[f32]) -> Vec<f32> {
+pub(crate) fn to_blocked_layout(width: usize, rows: &[f32]) -> Vec<f32> {
     let lines = rows.as_chunks::<LANES>().0;
     let mut out = Vec::with_capacity(rows.len());
     for block in 0..width / LANES {
@@ -113,7 +127,7 @@ pub(crate) fn in_blocks(width: usize, rows: &[f32]) -> Vec<f32> {
 
 /// Adds shares to the 16 sums of each row, which `halved` makes one.
 #[inline(always)]
-pub(super) fn add_shares<S: Set>(set: S, shares: &[f32], sums: &mut [f32]) {
+pub(super) fn add_shares<S: InstructionSet>(set: S, shares: &[f32], sums: &mut [f32]) {
     let sums = sums.as_chunks_mut::<LANES>().0;
     for block in shares.as_chunks::<LANES>().0.chunks_exact(sums.len()) {
         for (line, sum) in block.iter().zip(&mut *sums) {
@@ -124,14 +138,14 @@ pub(super) fn add_shares<S: Set>(set: S, shares: &[f32], sums: &mut [f32]) {
 
 /// `out += shares negatives`: for each row its sum of negatives, `[n][stride]`.
 #[inline(always)]
-pub(super) fn pull<S: Set, const R: usize, const C: usize>(
+pub(super) fn pull<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     stride: usize,
     shares: &[f32],
     negatives: &[f32],
     out: &mut [f32],
 ) {
-    if is_cut_by::<C>(stride) {
+    if is_multiple_of_tile::<C>(stride) {
         pull_by::<S, R, C>(set, stride, shares, negatives, out);
     } else {
         pull_by::<S, R, 2>(set, stride, shares, negatives, out);
@@ -139,12 +153,12 @@ pub(super) fn pull<S: Set, const R: usize, const C: usize>(
 }
 
 /// Whether rows are whole tiles of `C` vectors. Where they are not, pairs multiply fewer columns twice.
-fn is_cut_by<const C: usize>(stride: usize) -> bool {
+fn is_multiple_of_tile<const C: usize>(stride: usize) -> bool {
     (stride / LANES).is_multiple_of(C)
 }
 
 #[inline(always)]
-fn pull_by<S: Set, const R: usize, const C: usize>(
+fn pull_by<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     stride: usize,
     shares: &[f32],
@@ -158,15 +172,15 @@ fn pull_by<S: Set, const R: usize, const C: usize>(
     let (shares, negatives) = (shares.as_chunks::<LANES>().0, negatives.as_chunks::<LANES>().0);
     let (out, mut strips) = (out.as_chunks_mut::<LANES>().0, Vec::new());
     let whole = n / R * R;
-    for (shares, panel) in shares.chunks(PANEL * n).zip(negatives.chunks(PANEL * LANES * columns)) {
-        cut_in_strips::<C>(columns, panel, &mut strips);
+    for (shares, panel) in shares.chunks(PANEL_BLOCKS * n).zip(negatives.chunks(PANEL_BLOCKS * LANES * columns)) {
+        pack_strips::<C>(columns, panel, &mut strips);
         for (first, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(panel.len() / columns)) {
-            let place = Place::<C>::new(columns, first);
+            let place = TileColumns::<C>::new(columns, first);
             for row in (0..whole).step_by(R) {
                 pull_tile::<S, R, C>(set, (shares, n, row), strip, place, out);
             }
-            for row in (whole..n).step_by(ROWS_UNIT) {
-                pull_tile::<S, ROWS_UNIT, C>(set, (shares, n, row), strip, place, out);
+            for row in (whole..n).step_by(ROW_ALIGNMENT) {
+                pull_tile::<S, ROW_ALIGNMENT, C>(set, (shares, n, row), strip, place, out);
             }
         }
     }
@@ -174,11 +188,11 @@ fn pull_by<S: Set, const R: usize, const C: usize>(
 
 /// Adds up what one tile of rows, those from `row` on, pulls from the negatives in `strip`.
 #[inline(always)]
-fn pull_tile<S: Set, const R: usize, const C: usize>(
+fn pull_tile<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     (shares, n, row): (&[[f32; LANES]], usize, usize),
     strip: &[[[f32; LANES]; C]],
-    place: Place<C>,
+    place: TileColumns<C>,
     out: &mut [[f32; LANES]],
 ) {
     let out = &mut out[row * place.stride..];
@@ -198,14 +212,14 @@ fn pull_tile<S: Set, const R: usize, const C: usize>(
 }
 
 /// Leaves of a tree that are pushed at a time, at most.
-pub(crate) const LEAVES_MAX: usize = 16;
-const LEVELS: usize = LEAVES_MAX.ilog2() as usize + 1;
+pub(crate) const MAX_LEAVES: usize = 16;
+const TREE_LEVELS: usize = MAX_LEAVES.ilog2() as usize + 1;
 
 /// `out = shares^T rows`: for each negative its sum of rows, `[width][stride]`. The rows are those of the leaves of a complete subtree
 /// (`crate::tree`), each up to its end in `ends`: a sum of its own for each leaf that has rows, added up as the tree says. `goes_on`: a single leaf's
 /// sums go on from what is in `out`.
 #[inline(always)]
-pub(super) fn push<S: Set, const R: usize, const C: usize>(
+pub(super) fn push<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     stride: usize,
     shares: &[f32],
@@ -213,7 +227,7 @@ pub(super) fn push<S: Set, const R: usize, const C: usize>(
     leaves: (&[usize], bool),
     out: &mut [f32],
 ) {
-    if is_cut_by::<C>(stride) {
+    if is_multiple_of_tile::<C>(stride) {
         push_by::<S, R, C>(set, stride, shares, rows, leaves, out);
     } else {
         push_by::<S, R, 2>(set, stride, shares, rows, leaves, out);
@@ -221,7 +235,7 @@ pub(super) fn push<S: Set, const R: usize, const C: usize>(
 }
 
 #[inline(always)]
-fn push_by<S: Set, const R: usize, const C: usize>(
+fn push_by<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     stride: usize,
     shares: &[f32],
@@ -234,16 +248,17 @@ fn push_by<S: Set, const R: usize, const C: usize>(
         return;
     }
     let (shares, out, mut strips) = (shares.as_chunks::<LANES>().0, out.as_chunks_mut::<LANES>().0, Vec::new());
-    cut_in_strips::<C>(columns, rows.as_chunks::<LANES>().0, &mut strips);
-    let (mut sums, mut sums_of_rest) = (Sums::<S, R, C>::new(set), Sums::<S, REST_OF_BLOCK, C>::new(set));
+    pack_strips::<C>(columns, rows.as_chunks::<LANES>().0, &mut strips);
+    let (mut sums, mut sums_of_rest) =
+        (TileTreeSums::<S, R, C>::new(set), TileTreeSums::<S, REMAINDER_TILE_ROWS, C>::new(set));
     for (block, out) in shares.chunks_exact(n).zip(out.chunks_exact_mut(LANES * columns)) {
         for (first, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(n)) {
-            let place = Place::<C>::new(columns, first);
+            let place = TileColumns::<C>::new(columns, first);
             let whole = LANES / R * R;
             for at in (0..whole).step_by(R) {
                 push_tile(set, (block, at), strip, leaves, (place, &mut sums), out);
             }
-            for at in (whole..LANES).step_by(REST_OF_BLOCK) {
+            for at in (whole..LANES).step_by(REMAINDER_TILE_ROWS) {
                 push_tile(set, (block, at), strip, leaves, (place, &mut sums_of_rest), out);
             }
         }
@@ -252,17 +267,17 @@ fn push_by<S: Set, const R: usize, const C: usize>(
 
 /// The sums of one tile of negatives, those from `at` on in their block.
 #[inline(always)]
-fn push_tile<S: Set, const R: usize, const C: usize>(
+fn push_tile<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     (block, at): (&[[f32; LANES]], usize),
     strip: &[[[f32; LANES]; C]],
     (ends, goes_on): (&[usize], bool),
-    (place, sums): (Place<C>, &mut Sums<S, R, C>),
+    (place, sums): (TileColumns<C>, &mut TileTreeSums<S, R, C>),
     out: &mut [[f32; LANES]],
 ) {
     // Tiles end within the block anyway: there always is a chunk below, and this tells the compiler.
     let (at, out) = (at.min(LANES - R), &mut out[at * place.stride..]);
-    sums.there = [false; LEVELS];
+    sums.has_rows = [false; TREE_LEVELS];
     let mut first = 0;
     for (leaf, &end) in ends.iter().enumerate() {
         let mut tile = [[set.splat(0.0); C]; R];
@@ -277,29 +292,29 @@ fn push_tile<S: Set, const R: usize, const C: usize>(
         sums.add(set, leaf, tile, first < end);
         first = end;
     }
-    place.store(set, &sums.waiting[ends.len().ilog2() as usize], out);
+    place.store(set, &sums.pending[ends.len().ilog2() as usize], out);
 }
 
 /// Tiles of subtrees that wait for their right sibling, by level.
-struct Sums<S: Set, const R: usize, const C: usize> {
-    waiting: [Registers<S, R, C>; LEVELS],
+struct TileTreeSums<S: InstructionSet, const R: usize, const C: usize> {
+    pending: [RegisterTile<S, R, C>; TREE_LEVELS],
     /// Whether there was a leaf with rows.
-    there: [bool; LEVELS],
+    has_rows: [bool; TREE_LEVELS],
 }
 
-impl<S: Set, const R: usize, const C: usize> Sums<S, R, C> {
+impl<S: InstructionSet, const R: usize, const C: usize> TileTreeSums<S, R, C> {
     #[inline(always)]
     fn new(set: S) -> Self {
-        Self { waiting: [[[set.splat(0.0); C]; R]; LEVELS], there: [false; LEVELS] }
+        Self { pending: [[[set.splat(0.0); C]; R]; TREE_LEVELS], has_rows: [false; TREE_LEVELS] }
     }
 
     /// Adds the next leaf, as `tree::fold` does; a leaf without rows is left out.
     #[inline(always)]
-    fn add(&mut self, set: S, leaf: usize, mut tile: Registers<S, R, C>, mut there: bool) {
+    fn add(&mut self, set: S, leaf: usize, mut tile: RegisterTile<S, R, C>, mut there: bool) {
         let mut level = 0;
         while leaf >> level & 1 == 1 {
-            let left = &self.waiting[level];
-            match (self.there[level], there) {
+            let left = &self.pending[level];
+            match (self.has_rows[level], there) {
                 (true, true) => {
                     for r in 0..R {
                         for c in 0..C {
@@ -310,22 +325,22 @@ impl<S: Set, const R: usize, const C: usize> Sums<S, R, C> {
                 (true, false) => tile = *left,
                 (false, _) => {}
             }
-            there |= self.there[level];
+            there |= self.has_rows[level];
             level += 1;
         }
-        self.waiting[level] = tile;
-        self.there[level] = there;
+        self.pending[level] = tile;
+        self.has_rows[level] = there;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Kernel, softmax::negatives::Push, tree};
+    use crate::{TrainingKernel, reduction_tree, softmax::negatives::GradientPush};
 
     fn noise(n: usize, id: &str) -> Vec<f32> {
         let mut values = vec![0.0; n];
-        crate::init::fill(11, id, (n as f32).sqrt(), &mut values);
+        crate::init::fill_initial_row(11, id, (n as f32).sqrt(), &mut values);
         values
     }
 
@@ -340,18 +355,18 @@ mod tests {
                 blocks[(negative / 16 * stride + k) * 16 + negative % 16] = *value;
             }
             let weights: Vec<f32> = (0..width).map(|at| at as f32 / 7.0).collect();
-            let outcome = |kernel: Kernel| {
+            let outcome = |kernel: TrainingKernel| {
                 let (mut shares, mut pulled) = (vec![0.0; n * width], vec![1.0; n * stride]);
                 let mut pushed = vec![0.5; width * stride];
                 let (rows_of_task, blocks, weights) =
                     (&kernel.side_by_side(stride, &rows)[..], &blocks[..], &weights[..]);
-                let task = Shares { stride, rows: rows_of_task, blocks, weights, scale: 0.1, shift: 0.4 };
+                let task = ExpScoresTask { stride, rows: rows_of_task, blocks, weights, scale: 0.1, shift: 0.4 };
                 kernel.shares(&task, &mut shares);
                 kernel.pull(stride, &shares, &negatives, &mut pulled);
                 kernel.push(stride, &shares, &rows, (&[n], true), &mut pushed);
                 (shares, pulled, pushed)
             };
-            let ours = outcome(Kernel::detect());
+            let ours = outcome(TrainingKernel::detect());
             let share = |row: usize, negative: usize| {
                 let pairs = rows[row * stride..][..stride].iter().zip(&negatives[negative * stride..][..stride]);
                 let score: f64 = pairs.map(|(x, y)| f64::from(*x) * f64::from(*y)).sum();
@@ -369,7 +384,7 @@ mod tests {
             let bits = |(a, b, c): &(Vec<f32>, Vec<f32>, Vec<f32>)| -> Vec<u32> {
                 [a, b, c].into_iter().flatten().map(|value| value.to_bits()).collect()
             };
-            Kernel::available()
+            TrainingKernel::available()
                 .into_iter()
                 .for_each(|kernel| assert_eq!(bits(&outcome(kernel)), bits(&ours), "{}", kernel.name()));
         }
@@ -379,10 +394,10 @@ mod tests {
     fn a_leaf_that_is_pushed_in_blocks_goes_on_where_it_was() {
         let (n, width, stride) = (24, 32, 48);
         let (rows, shares) = (noise(n * stride, "rows"), noise(n * width, "shares"));
-        for kernel in Kernel::available() {
+        for kernel in TrainingKernel::available() {
             let mut out = vec![f32::NAN; width * stride];
             let mut push = |block: std::ops::Range<usize>, goes_on: bool| {
-                let shares = in_blocks(width, &shares[block.start * width..block.end * width]);
+                let shares = to_blocked_layout(width, &shares[block.start * width..block.end * width]);
                 let rows = &rows[block.start * stride..block.end * stride];
                 kernel.push(stride, &shares, rows, (&[block.len()], goes_on), &mut out);
                 out.clone()
@@ -402,15 +417,21 @@ mod tests {
             let leaf = |first: usize, end: usize| {
                 let mut out = vec![0.0; if first < end { width * stride } else { 0 }];
                 let (shares, rows) = (&shares[first * width..end * width], &rows[first * stride..end * stride]);
-                Kernel::detect().push(stride, &in_blocks(width, shares), rows, (&[end - first], false), &mut out);
-                Push { negatives: out, ..Push::default() }
+                TrainingKernel::detect().push(
+                    stride,
+                    &to_blocked_layout(width, shares),
+                    rows,
+                    (&[end - first], false),
+                    &mut out,
+                );
+                GradientPush { negatives: out, ..GradientPush::default() }
             };
             let firsts = [0].iter().chain(ends);
-            let leaves = tree::leaves(0, firsts.zip(ends).map(|(first, end)| leaf(*first, *end)));
-            let expected = tree::finish(ends.len() as u16, leaves).unwrap().negatives;
-            for kernel in Kernel::available() {
+            let leaves = reduction_tree::leaf_nodes(0, firsts.zip(ends).map(|(first, end)| leaf(*first, *end)));
+            let expected = reduction_tree::reduce_to_root(ends.len() as u16, leaves).unwrap().negatives;
+            for kernel in TrainingKernel::available() {
                 let mut out = vec![f32::NAN; expected.len()];
-                kernel.push(stride, &in_blocks(width, &shares), &rows, (ends, false), &mut out);
+                kernel.push(stride, &to_blocked_layout(width, &shares), &rows, (ends, false), &mut out);
                 assert_eq!(out, expected, "{ends:?} {}", kernel.name());
             }
         }

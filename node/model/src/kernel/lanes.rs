@@ -3,20 +3,20 @@
 //! A loop says which values share a vector, so the compiler cannot choose another direction; that is what made the same loops over plain
 //! arrays six times slower for AVX-512 (decision 0017).
 
-use super::fixed::Word;
+use super::factor_table::TableElement;
 
 /// Values of a vector: width of a tile, lanes of a dot product and the unit of strides.
 pub(super) const LANES: usize = 16;
 
 /// An instruction set that is there: whoever has a value may run it.
-pub(super) trait Set: Copy {
+pub(super) trait InstructionSet: Copy {
     /// A vector of [`LANES`] values.
     type Lanes: Copy;
 
     /// Says that `words` will be read soon.
     #[inline(always)]
     #[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "the one way to ask for memory ahead"))]
-    fn prefetch<W: Word>(self, words: &[W]) {
+    fn prefetch<W: TableElement>(self, words: &[W]) {
         #[cfg(target_arch = "x86_64")]
         for line in words.chunks(64 / size_of::<W>()) {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
@@ -30,24 +30,24 @@ pub(super) trait Set: Copy {
     fn splat(self, value: f32) -> Self::Lanes;
     fn load(self, from: &[f32; LANES]) -> Self::Lanes;
     /// Values of bfloat16 as [`crate::halves`] lays them out.
-    fn load_halves(self, from: &[u32; LANES / 2]) -> Self::Lanes;
+    fn load_bf16(self, from: &[u32; LANES / 2]) -> Self::Lanes;
     fn store(self, lanes: Self::Lanes, to: &mut [f32; LANES]);
     fn add(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     fn subtract(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     fn multiply(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     /// `left right + sum`, rounded once.
-    fn fused(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes;
+    fn mul_add(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes;
     /// The larger; `right` where one is not a number.
-    fn larger(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
+    fn max(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     /// The smaller; `right` where one is not a number.
-    fn smaller(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
+    fn min(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     /// `2^n` for the n in the low bits of each lane, -126 to 127.
     fn power_of_two(self, bits: Self::Lanes) -> Self::Lanes;
 }
 
 /// Plain arrays, compiled for whatever the caller is compiled for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Arrays;
+pub(super) struct PortableSimd;
 
 /// An array of `$value` for each `$lane`.
 macro_rules! each {
@@ -60,7 +60,7 @@ macro_rules! each {
     }};
 }
 
-impl Set for Arrays {
+impl InstructionSet for PortableSimd {
     type Lanes = [f32; LANES];
 
     #[inline(always)]
@@ -72,7 +72,7 @@ impl Set for Arrays {
         *from
     }
     #[inline(always)]
-    fn load_halves(self, from: &[u32; LANES / 2]) -> Self::Lanes {
+    fn load_bf16(self, from: &[u32; LANES / 2]) -> Self::Lanes {
         let mut out = [0f32; LANES];
         for lane in 0..LANES / 2 {
             out[lane] = f32::from_bits(from[lane] << 16);
@@ -97,15 +97,15 @@ impl Set for Arrays {
         each!(lane => left[lane] * right[lane])
     }
     #[inline(always)]
-    fn fused(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes {
+    fn mul_add(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes {
         each!(lane => left[lane].mul_add(right[lane], sum[lane]))
     }
     #[inline(always)]
-    fn larger(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
+    fn max(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
         each!(lane => if left[lane] > right[lane] { left[lane] } else { right[lane] })
     }
     #[inline(always)]
-    fn smaller(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
+    fn min(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
         each!(lane => if left[lane] < right[lane] { left[lane] } else { right[lane] })
     }
     #[inline(always)]

@@ -1,16 +1,16 @@
 //! Register tiles: what the products of `gemm` keep in registers while they sum up.
-use super::lanes::{LANES, Set};
+use super::lanes::{InstructionSet, LANES};
 
 /// `R` rows of `C` vectors side by side, so that a value that multiplies a row is read once for all of them.
-pub(super) type Registers<S, const R: usize, const C: usize> = [[<S as Set>::Lanes; C]; R];
+pub(super) type RegisterTile<S, const R: usize, const C: usize> = [[<S as InstructionSet>::Lanes; C]; R];
 
 /// `tile += left right^T`.
 #[inline(always)]
-pub(super) fn multiply<S: Set, const R: usize, const C: usize>(
+pub(super) fn multiply<S: InstructionSet, const R: usize, const C: usize>(
     set: S,
     left: &[f32; R],
     right: &[[f32; LANES]; C],
-    tile: &mut Registers<S, R, C>,
+    tile: &mut RegisterTile<S, R, C>,
 ) {
     // No closures here: they would be compiled for no instruction set.
     let mut line = [set.splat(0.0); C];
@@ -20,19 +20,19 @@ pub(super) fn multiply<S: Set, const R: usize, const C: usize>(
     for r in 0..R {
         let left = set.splat(left[r]);
         for c in 0..C {
-            tile[r][c] = set.fused(left, line[c], tile[r][c]);
+            tile[r][c] = set.mul_add(left, line[c], tile[r][c]);
         }
     }
 }
 
 /// The `C` columns of a tile in rows of `stride` vectors. Past the end of a row, the last column repeats.
 #[derive(Clone, Copy)]
-pub(super) struct Place<const C: usize> {
+pub(super) struct TileColumns<const C: usize> {
     pub(super) stride: usize,
     columns: [usize; C],
 }
 
-impl<const C: usize> Place<C> {
+impl<const C: usize> TileColumns<C> {
     /// The columns from `first` on.
     #[inline(always)]
     pub(super) fn new(stride: usize, first: usize) -> Self {
@@ -45,7 +45,12 @@ impl<const C: usize> Place<C> {
 
     /// The tile there, from the first of `rows` on.
     #[inline(always)]
-    pub(super) fn load<S: Set, const R: usize>(&self, set: S, rows: &[[f32; LANES]], tile: &mut Registers<S, R, C>) {
+    pub(super) fn load<S: InstructionSet, const R: usize>(
+        &self,
+        set: S,
+        rows: &[[f32; LANES]],
+        tile: &mut RegisterTile<S, R, C>,
+    ) {
         for r in 0..R {
             let row = &rows[r * self.stride..][..self.stride];
             for c in 0..C {
@@ -56,7 +61,12 @@ impl<const C: usize> Place<C> {
 
     /// Puts it there.
     #[inline(always)]
-    pub(super) fn store<S: Set, const R: usize>(&self, set: S, tile: &Registers<S, R, C>, rows: &mut [[f32; LANES]]) {
+    pub(super) fn store<S: InstructionSet, const R: usize>(
+        &self,
+        set: S,
+        tile: &RegisterTile<S, R, C>,
+        rows: &mut [[f32; LANES]],
+    ) {
         for r in 0..R {
             let row = &mut rows[r * self.stride..][..self.stride];
             for c in 0..C {
@@ -68,10 +78,10 @@ impl<const C: usize> Place<C> {
 
 /// Rows of `stride` vectors as `[C columns][row]`: however long rows are, a tile reads what is next to each other.
 #[inline(always)]
-pub(super) fn cut_in_strips<const C: usize>(stride: usize, rows: &[[f32; LANES]], out: &mut Vec<[[f32; LANES]; C]>) {
+pub(super) fn pack_strips<const C: usize>(stride: usize, rows: &[[f32; LANES]], out: &mut Vec<[[f32; LANES]; C]>) {
     out.clear();
     for first in (0..stride).step_by(C) {
-        let columns = Place::<C>::new(stride, first).columns;
+        let columns = TileColumns::<C>::new(stride, first).columns;
         for row in rows.chunks_exact(stride) {
             let mut strip = [[0.0; LANES]; C];
             for c in 0..C {

@@ -6,38 +6,38 @@
 
 mod linear;
 
-pub use linear::Linear;
+pub use linear::LinearRanker;
 
 use crate::arithmetic::{dot, exp};
-use crate::metrics::Metrics;
+use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
 /// Features of a candidate.
-pub const WIDTH: usize = 27;
+pub const FEATURE_COUNT: usize = 27;
 /// Splits on the way from a tree's root to each leaf.
-pub const DEPTH: usize = 4;
+pub const TREE_DEPTH: usize = 4;
 /// Inner nodes of a tree.
-pub const SPLITS: usize = (1 << DEPTH) - 1;
+pub const SPLITS_PER_TREE: usize = (1 << TREE_DEPTH) - 1;
 /// Rankers are compared by NDCG at this cut-off.
-const CUTOFF: usize = 20;
+const NDCG_CUTOFF: usize = 20;
 
 /// One finite number for each feature.
-pub type Features = [f32; WIDTH];
+pub type FeatureVector = [f32; FEATURE_COUNT];
 
 /// The candidates of one query, and those that the user went on to like.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Example {
+pub struct RankingExample {
     /// Liked items in the query's history.
-    pub history: u32,
-    pub candidates: Vec<Features>,
+    pub history_len: u32,
+    pub candidates: Vec<FeatureVector>,
     /// Places in `candidates`, each with the inverse of the chance that the user looked at it (Joachims, Swaminathan and
     /// Schnabel, *Unbiased learning-to-rank with biased feedback*, 2017).
     pub hits: Vec<(u32, f32)>,
     /// Items that the user went on to like, candidates or not.
-    pub truths: u32,
+    pub relevant_count: u32,
 }
 
-impl Example {
+impl RankingExample {
     /// The weight of its loss. The hits of one list are not independent, so four count as two.
     fn weight(&self) -> f64 {
         self.mean_weight() * (self.hits.len() as f64).sqrt()
@@ -66,11 +66,11 @@ impl Example {
 
     /// NDCG@20 of the candidates in the order of these scores.
     pub fn ndcg(&self, scores: &[f32]) -> f64 {
-        let best = crate::blend::merge((0..).zip(scores.iter().copied()).collect(), CUTOFF);
-        Metrics::of_hits(
+        let best = crate::blend::top_n((0..).zip(scores.iter().copied()).collect(), NDCG_CUTOFF);
+        RankingMetrics::from_hits(
             best.iter().map(|(at, _)| self.hits.iter().any(|(hit, _)| hit == at)),
-            self.truths as usize,
-            CUTOFF,
+            self.relevant_count as usize,
+            NDCG_CUTOFF,
         )
         .ndcg
     }
@@ -78,23 +78,23 @@ impl Example {
 
 /// A complete binary tree in heap order: the children of node `i` are `2i + 1` and `2i + 2`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Tree {
+pub struct RegressionTree {
     /// Feature and threshold; a value below the threshold goes to the first child.
-    pub splits: [(u8, f32); SPLITS],
+    pub splits: [(u8, f32); SPLITS_PER_TREE],
     /// The value of each node. Those of inner nodes serve explanations.
-    pub values: [f32; 2 * SPLITS + 1],
+    pub values: [f32; 2 * SPLITS_PER_TREE + 1],
 }
 
-impl Tree {
-    fn child(&self, node: usize, features: &Features) -> usize {
+impl RegressionTree {
+    fn child(&self, node: usize, features: &FeatureVector) -> usize {
         let (feature, threshold) = self.splits[node];
         2 * node + 1 + usize::from(features[usize::from(feature)] >= threshold)
     }
 
     /// Adds the value of each candidate's leaf to its score.
-    pub fn add_to(&self, scores: &mut [f32], candidates: &[Features]) {
+    pub fn add_to(&self, scores: &mut [f32], candidates: &[FeatureVector]) {
         for (score, features) in scores.iter_mut().zip(candidates) {
-            *score += self.values[(0..DEPTH).fold(0, |node, _| self.child(node, features))];
+            *score += self.values[(0..TREE_DEPTH).fold(0, |node, _| self.child(node, features))];
         }
     }
 }
@@ -102,32 +102,32 @@ impl Tree {
 /// A scoring function.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ranker {
-    pub linear: Linear,
-    pub trees: Vec<Tree>,
+    pub linear: LinearRanker,
+    pub trees: Vec<RegressionTree>,
 }
 
-impl From<Linear> for Ranker {
-    fn from(linear: Linear) -> Ranker {
+impl From<LinearRanker> for Ranker {
+    fn from(linear: LinearRanker) -> Ranker {
         Ranker { linear, trees: Vec::new() }
     }
 }
 
 impl Ranker {
     /// The scores of candidates for a history of this length.
-    pub fn scores(&self, history: u32, candidates: &[Features]) -> Vec<f32> {
-        let weights = self.linear.at(history);
+    pub fn scores(&self, history: u32, candidates: &[FeatureVector]) -> Vec<f32> {
+        let weights = self.linear.weights_for_history(history);
         let mut scores: Vec<f32> = candidates.iter().map(|features| dot(&weights, features)).collect();
         self.trees.iter().for_each(|tree| tree.add_to(&mut scores, candidates));
         scores
     }
 
     /// Each feature's part of a score. A tree credits each step of its path to the feature that decided it (Saabas, 2014).
-    pub fn contributions(&self, history: u32, features: &Features) -> Features {
-        let weights = self.linear.at(history);
-        let mut parts: Features = std::array::from_fn(|at| weights[at] * features[at]);
+    pub fn contributions(&self, history: u32, features: &FeatureVector) -> FeatureVector {
+        let weights = self.linear.weights_for_history(history);
+        let mut parts: FeatureVector = std::array::from_fn(|at| weights[at] * features[at]);
         for tree in &self.trees {
             let (mut node, mut credited) = (0, 0.0);
-            while node < SPLITS {
+            while node < SPLITS_PER_TREE {
                 let child = tree.child(node, features);
                 parts[usize::from(tree.splits[node].0)] += tree.values[child] - credited;
                 (node, credited) = (child, tree.values[child]);
@@ -140,6 +140,6 @@ impl Ranker {
     pub fn is_valid(&self) -> bool {
         let values = self.trees.iter().flat_map(|tree| &tree.values);
         values.chain(&self.linear.base).chain(&self.linear.early).all(|value| value.is_finite())
-            && self.trees.iter().flat_map(|tree| tree.splits).all(|(feature, _)| usize::from(feature) < WIDTH)
+            && self.trees.iter().flat_map(|tree| tree.splits).all(|(feature, _)| usize::from(feature) < FEATURE_COUNT)
     }
 }

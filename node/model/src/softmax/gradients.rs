@@ -1,24 +1,24 @@
 //! Sparse gradients: rows by item, each the sum over what a virtual worker, or a subtree of them, has of the item.
-use crate::{Error, parallel, shape, tree::Sum};
+use crate::{ModelError, check_shape, parallel, reduction_tree::TreeSum};
 
 /// Gradients of distinct items. Nothing and a row of zeros are not the same: what is not there is left out of a sum.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Gradients {
+pub struct SparseGradients {
     /// Items, ascending.
     items: Vec<u32>,
     /// A row for each item.
     rows: Vec<f32>,
 }
 
-impl Gradients {
+impl SparseGradients {
     /// Takes items and their rows of `dim` values each, as they come from another host.
     ///
     /// # Errors
-    /// [`Error::Shape`], [`Error::Value`] for items that do not ascend and rows that are not finite.
-    pub fn from_parts(dim: usize, items: Vec<u32>, rows: Vec<f32>) -> Result<Self, Error> {
-        shape("gradients", items.len() * dim, rows.len())?;
+    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for items that do not ascend and rows that are not finite.
+    pub fn from_parts(dim: usize, items: Vec<u32>, rows: Vec<f32>) -> Result<Self, ModelError> {
+        check_shape("gradients", items.len() * dim, rows.len())?;
         if items.windows(2).any(|pair| pair[0] >= pair[1]) || rows.iter().any(|value| !value.is_finite()) {
-            return Err(Error::Value { what: "gradients" });
+            return Err(ModelError::InvalidValue { subject: "gradients" });
         }
         Ok(Self { items, rows })
     }
@@ -42,15 +42,15 @@ impl Gradients {
     }
 
     /// The items with their rows, ascending.
-    fn each(&self) -> impl Iterator<Item = (u32, &[f32])> {
+    fn iter(&self) -> impl Iterator<Item = (u32, &[f32])> {
         let dim = self.rows.len() / self.items.len().max(1);
         self.items.iter().copied().zip(self.rows.chunks_exact(dim.max(1)))
     }
 
     /// The rows of the items that are called `number(item)` where they go; that must ascend with the items.
     #[must_use]
-    pub fn part(&self, number: impl Fn(u32) -> Option<u32>) -> Self {
-        let rows = self.each().filter_map(|(item, row)| Some((number(item)?, row)));
+    pub fn select_items(&self, number: impl Fn(u32) -> Option<u32>) -> Self {
+        let rows = self.iter().filter_map(|(item, row)| Some((number(item)?, row)));
         let (items, rows): (Vec<u32>, Vec<&[f32]>) = rows.unzip();
         Self { items, rows: rows.concat() }
     }
@@ -61,7 +61,7 @@ impl Gradients {
     }
 }
 
-impl Sum for Gradients {
+impl TreeSum for SparseGradients {
     fn add(&mut self, right: Self) {
         if self.items.is_empty() {
             *self = right;
@@ -93,11 +93,11 @@ impl Sum for Gradients {
 }
 
 /// A node's row for an item: the item, the node's first leaf, the node, the row.
-type Entry = (u32, u16, u16, u32);
+type NodeRowRef = (u32, u16, u16, u32);
 
-/// The gradients that nodes of [`crate::tree`] (with their first leaves; none within another; in any order) have together: what [`Sum`] makes of
+/// The gradients that nodes of [`crate::tree`] (with their first leaves; none within another; in any order) have together: what [`TreeSum`] makes of
 /// them level by level, with each row copied once. Threads take ranges of items.
-pub(super) fn along_tree(threads: usize, dim: usize, nodes: &[(u16, Gradients)]) -> Gradients {
+pub(super) fn reduce_along_tree(threads: usize, dim: usize, nodes: &[(u16, SparseGradients)]) -> SparseGradients {
     let last = nodes.iter().flat_map(|(_, sums)| &sums.items).max().map_or(0, |item| *item as usize);
     // Some more than threads, as items are not liked equally.
     let mut ranges = vec![Vec::new(); if threads > 1 { 8 * threads } else { 1 }];
@@ -106,7 +106,7 @@ pub(super) fn along_tree(threads: usize, dim: usize, nodes: &[(u16, Gradients)])
         let entries = sums.items.iter().zip(0u32..);
         entries.for_each(|(item, row)| ranges[*item as usize / width].push((*item, *first, node, row)));
     }
-    let ranges = parallel::map(threads, ranges, |mut entries: Vec<Entry>| {
+    let ranges = parallel::map(threads, ranges, |mut entries: Vec<NodeRowRef>| {
         entries.sort_unstable();
         let mut items: Vec<u32> = entries.iter().map(|entry| entry.0).collect();
         items.dedup();
@@ -120,38 +120,44 @@ pub(super) fn along_tree(threads: usize, dim: usize, nodes: &[(u16, Gradients)])
         (own, left) = left.split_at_mut(items.len() * dim);
         tasks.push((&entries[..], own));
     }
-    let row =
-        |(_, first, node, place): &Entry| (*first, &nodes[usize::from(*node)].1.rows[*place as usize * dim..][..dim]);
-    parallel::for_each(threads, tasks, Waiting::default, |waiting, (entries, rows): (&[Entry], &mut [f32])| {
-        for (of_item, sum) in entries.chunk_by(|left, right| left.0 == right.0).zip(rows.chunks_exact_mut(dim)) {
-            waiting.sum(of_item.iter().map(row), sum);
-        }
-    });
-    Gradients { items, rows }
+    let row = |(_, first, node, place): &NodeRowRef| {
+        (*first, &nodes[usize::from(*node)].1.rows[*place as usize * dim..][..dim])
+    };
+    parallel::for_each(
+        threads,
+        tasks,
+        PendingRows::default,
+        |waiting, (entries, rows): (&[NodeRowRef], &mut [f32])| {
+            for (of_item, sum) in entries.chunk_by(|left, right| left.0 == right.0).zip(rows.chunks_exact_mut(dim)) {
+                waiting.sum(of_item.iter().map(row), sum);
+            }
+        },
+    );
+    SparseGradients { items, rows }
 }
 
 /// Rows of one item that wait to be added up.
 #[derive(Default)]
-struct Waiting {
+struct PendingRows {
     /// The first leaf of each; the subtrees that join neighbours grow towards the front.
     leaves: Vec<u16>,
     rows: Vec<f32>,
 }
 
-impl Waiting {
+impl PendingRows {
     /// The sum of the rows of some nodes, ascending by first leaf. Of three neighbours the two are added first whose subtree is the smaller one.
     fn sum<'a>(&mut self, rows: impl Iterator<Item = (u16, &'a [f32])>, out: &mut [f32]) {
         for (leaf, row) in rows {
             while let [.., before, last] = self.leaves[..]
                 && before ^ last < last ^ leaf
             {
-                self.add(out.len());
+                self.merge_last_two(out.len());
             }
             self.leaves.push(leaf);
             self.rows.extend_from_slice(row);
         }
         while self.leaves.len() > 1 {
-            self.add(out.len());
+            self.merge_last_two(out.len());
         }
         out.copy_from_slice(&self.rows);
         self.leaves.clear();
@@ -159,7 +165,7 @@ impl Waiting {
     }
 
     /// Adds the last row to the one before it.
-    fn add(&mut self, dim: usize) {
+    fn merge_last_two(&mut self, dim: usize) {
         let last = self.rows.len() - dim;
         let (left, right) = self.rows.split_at_mut(last);
         left[last - dim..].iter_mut().zip(right).for_each(|(left, right)| *left += *right);
@@ -170,27 +176,27 @@ impl Waiting {
 
 /// Adds up gradients of items as they come.
 #[derive(Debug)]
-pub struct Accumulator {
+pub struct GradientAccumulator {
     dim: usize,
-    /// By item: where its row is, or [`NOWHERE`].
-    places: Vec<u32>,
+    /// By item: where its row is, or [`NO_ROW`].
+    row_indexes: Vec<u32>,
     /// In the order in which they came.
-    sums: Gradients,
+    sums: SparseGradients,
 }
 
-const NOWHERE: u32 = u32::MAX;
+const NO_ROW: u32 = u32::MAX;
 
-impl Accumulator {
+impl GradientAccumulator {
     /// For items below `items` and rows of `dim` values.
     #[must_use]
     pub fn new(dim: usize, items: usize) -> Self {
-        Self { dim, places: vec![NOWHERE; items], sums: Gradients::default() }
+        Self { dim, row_indexes: vec![NO_ROW; items], sums: SparseGradients::default() }
     }
 
     /// The sum of an item so far.
     pub fn row(&mut self, item: u32) -> &mut [f32] {
-        let place = &mut self.places[item as usize];
-        if *place == NOWHERE {
+        let place = &mut self.row_indexes[item as usize];
+        if *place == NO_ROW {
             *place = self.sums.items.len() as u32;
             self.sums.items.push(item);
             self.sums.rows.resize(self.sums.items.len() * self.dim, 0.0);
@@ -199,16 +205,16 @@ impl Accumulator {
     }
 
     /// All sums; starts anew.
-    pub fn take(&mut self) -> Gradients {
-        let sums = self.take_sums();
-        along_tree(1, self.dim, &[(0, sums)])
+    pub fn take(&mut self) -> SparseGradients {
+        let sums = self.take_unsorted();
+        reduce_along_tree(1, self.dim, &[(0, sums)])
     }
 
     /// The same as they came, for [`along_tree`].
-    pub(super) fn take_sums(&mut self) -> Gradients {
+    pub(super) fn take_unsorted(&mut self) -> SparseGradients {
         let rows = Vec::with_capacity(self.sums.rows.len());
-        let sums = std::mem::replace(&mut self.sums, Gradients { items: Vec::new(), rows });
-        sums.items.iter().for_each(|item| self.places[*item as usize] = NOWHERE);
+        let sums = std::mem::replace(&mut self.sums, SparseGradients { items: Vec::new(), rows });
+        sums.items.iter().for_each(|item| self.row_indexes[*item as usize] = NO_ROW);
         sums
     }
 }
@@ -216,7 +222,7 @@ impl Accumulator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::{self, Node};
+    use crate::reduction_tree::{self, ReductionNode};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
@@ -226,7 +232,7 @@ mod tests {
             left in prop::collection::btree_map(0u32..20, -9i8..9, 0..15), right in prop::collection::btree_map(0u32..20, -9i8..9, 0..15),
             extra in prop::collection::vec((0u32..20, -9i8..9), 0..9),
         ) {
-            let mut sums = Accumulator::new(2, 20);
+            let mut sums = GradientAccumulator::new(2, 20);
             let mut of = |pairs: &mut dyn Iterator<Item = (u32, i8)>| {
                 pairs.for_each(|(item, value)| sums.row(item).iter_mut().for_each(|sum| *sum += f32::from(value)));
                 sums.take()
@@ -239,7 +245,7 @@ mod tests {
             }
             let rows: Vec<f32> = expected.values().flat_map(|value| [*value; 2]).collect();
             let items: Vec<u32> = expected.into_keys().collect();
-            prop_assert_eq!(Gradients::from_parts(2, items, rows).unwrap(), sum);
+            prop_assert_eq!(SparseGradients::from_parts(2, items, rows).unwrap(), sum);
         }
     }
 
@@ -248,31 +254,31 @@ mod tests {
         fn a_tree_of_leaves_is_what_adding_level_by_level_gives(
             leaves in prop::collection::btree_map(0u16..32, prop::collection::vec((0u32..9, -1e6f32..1e6), 0..12), 0..20),
         ) {
-            let mut sums = Accumulator::new(2, 9);
+            let mut sums = GradientAccumulator::new(2, 9);
             let mut of = |pairs: &[(u32, f32)]| {
                 pairs.iter().for_each(|(item, value)| sums.row(*item).iter_mut().for_each(|sum| *sum += *value / 3.0));
-                sums.take_sums()
+                sums.take_unsorted()
             };
-            let all: Vec<(u16, Gradients)> = leaves.iter().map(|(leaf, pairs)| (*leaf, of(pairs))).collect();
+            let all: Vec<(u16, SparseGradients)> = leaves.iter().map(|(leaf, pairs)| (*leaf, of(pairs))).collect();
             let nodes = (0u16..32).map(|index| {
                 let own = all.iter().find(|(leaf, _)| *leaf == index).map(|(_, sums)| sums.clone());
-                Node { level: 0, index, value: along_tree(2, 2, &[(0, own.unwrap_or_default())]) }
+                ReductionNode { level: 0, index, value: reduce_along_tree(2, 2, &[(0, own.unwrap_or_default())]) }
             });
             let nodes: Vec<_> = nodes.collect();
             // The same from the roots of two hosts, with nodes of several levels.
             let (left, right): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(|node| (5..18).contains(&node.index));
-            let roots = tree::fold(left).into_iter().chain(tree::fold(right));
+            let roots = reduction_tree::merge_siblings(left).into_iter().chain(reduction_tree::merge_siblings(right));
             let roots: Vec<_> = roots.map(|root| (root.index << root.level, root.value)).collect();
-            let expected = tree::finish(32, nodes).unwrap();
-            prop_assert_eq!(along_tree(2, 2, &roots), expected.clone());
-            prop_assert_eq!(along_tree(2, 2, &all), expected);
+            let expected = reduction_tree::reduce_to_root(32, nodes).unwrap();
+            prop_assert_eq!(reduce_along_tree(2, 2, &roots), expected.clone());
+            prop_assert_eq!(reduce_along_tree(2, 2, &all), expected);
         }
     }
 
     #[test]
     fn gradients_that_do_not_fit_are_refused() {
-        assert!(Gradients::from_parts(2, vec![1, 1], vec![0.0; 4]).is_err());
-        assert!(Gradients::from_parts(2, vec![1, 2], vec![0.0; 3]).is_err());
-        assert!(Gradients::from_parts(1, vec![1], vec![f32::INFINITY]).is_err());
+        assert!(SparseGradients::from_parts(2, vec![1, 1], vec![0.0; 4]).is_err());
+        assert!(SparseGradients::from_parts(2, vec![1, 2], vec![0.0; 3]).is_err());
+        assert!(SparseGradients::from_parts(1, vec![1], vec![f32::INFINITY]).is_err());
     }
 }

@@ -14,7 +14,7 @@
 //! all items that the user has not, whichever q. That both sides are unit vectors is what Wu et al., *On the effectiveness of sampled softmax
 //! loss for item recommendation* (TOIS 2024), find best, too.
 //!
-//! **BPR** ([`Loss::Bpr`]; Rendle et al., *BPR: Bayesian personalized ranking from implicit feedback*, UAI 2009) tells t from each negative by
+//! **BPR** ([`LossKind::Bpr`]; Rendle et al., *BPR: Bayesian personalized ranking from implicit feedback*, UAI 2009) tells t from each negative by
 //! itself instead, `sum_j m_j / M ln(1 + e_j / e_t)` with `m_j = n_j / (S q_j)` and M their sum: the mean over all items that the user has not.
 //! Sharing negatives makes it three matrix products as well. It is there for comparison; softmax is the better loss (decision 0018).
 //!
@@ -25,12 +25,12 @@
 //!
 //! 1. *Once a job.* Owners tell everybody two numbers of each virtual worker of items ([`sample::mass`]), user hosts how many positives they have. All
 //!    know then the number of steps an epoch ([`plan::steps`]) and how many negatives each virtual worker of items draws in each step
-//!    ([`sample::Masses::counts`]); the owner alone knows which ([`sample::Draw::draw`]).
+//!    ([`sample::VirtualWorkerSampler::counts`]); the owner alone knows which ([`sample::NegativeSampler::draw`]).
 //! 2. *Each epoch* a virtual worker of users puts its users in a random order and parts them among the steps ([`plan::batches`]), in
 //!    proportion: a small one has small parts, or empty ones, and the number of steps is everybody's.
 //! 3. *Each step* a user host pulls the rows of the items in its batches' histories and, from every owner, the negatives with their weights
-//!    ([`negatives::Negatives`], the same for all virtual workers). Each of its virtual workers computes a [`negatives::Push`], which are added up along
-//!    [`crate::tree`] as far as the host has whole subtrees ([`step::Step::pushes`]). It sends each owner that owner's rows of the roots.
+//!    ([`negatives::Negatives`], the same for all virtual workers). Each of its virtual workers computes a [`negatives::GradientPush`], which are added up along
+//!    [`crate::tree`] as far as the host has whole subtrees ([`step::SoftmaxStep::pushes`]). It sends each owner that owner's rows of the roots.
 //! 4. An owner waits for all 64 leaves, [finishes](crate::tree::finish) the tree and [applies](adagrad::Table::apply) the sum once.
 //!
 //! **The bytes do not depend on the hosting.** The sum of one item is a tree over virtual workers, in which a worker without that item is left out
@@ -42,30 +42,30 @@
 //! (one root where a host has all, at most 2 log2 64 for a contiguous range). Larger batches have fewer distinct rows per positive; see decision 0018.
 pub mod adagrad;
 pub mod gradients;
-mod judge;
+mod loss;
+pub mod negative_sampling;
 pub mod negatives;
 pub mod plan;
 pub mod random;
 mod rows;
-pub mod sample;
 pub mod step;
 pub mod user;
 
 use crate::{
-    Error, Kernel,
+    ModelError, TrainingKernel,
     arithmetic::{ln, power},
     init,
-    settings::DIM_MAX,
+    settings::MAX_DIM,
 };
 use serde::{Deserialize, Serialize};
 
 /// Virtual workers of users, and of items.
-pub const VWORKERS: u16 = 64;
+pub const VIRTUAL_WORKERS: u16 = 64;
 
 /// Settings of sampled softmax.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Settings {
+pub struct SoftmaxHyperparameters {
     /// Dimension of the vectors, 1..=512.
     pub dim: u16,
     /// Passes over all positives, 1..=1000.
@@ -90,7 +90,7 @@ pub struct Settings {
 
 /// The loss that separates a user's items from negatives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Loss {
+pub enum LossKind {
     /// An item against all negatives at once.
     #[default]
     Softmax,
@@ -98,7 +98,7 @@ pub enum Loss {
     Bpr,
 }
 
-impl Default for Settings {
+impl Default for SoftmaxHyperparameters {
     /// Chosen on held-out training data (decision 0018): gowalla prefers a temperature of .07, citeulike and MovieLens .1. The negatives go with the
     /// batch: a quarter of it.
     fn default() -> Self {
@@ -117,14 +117,14 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl SoftmaxHyperparameters {
     /// Checks every range.
     ///
     /// # Errors
-    /// [`Error::Setting`] with the first setting that is out of range.
-    pub fn validate(&self) -> Result<(), Error> {
+    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    pub fn validate(&self) -> Result<(), ModelError> {
         let checks = [
-            ("dim", (1..=DIM_MAX).contains(&self.dim), "1 to 512"),
+            ("dim", (1..=MAX_DIM).contains(&self.dim), "1 to 512"),
             ("epochs", (1..=1000).contains(&self.epochs), "1 to 1000"),
             ("batch", (64..=1 << 24).contains(&self.batch), "64 to 16,777,216"),
             ("negatives", (16..=65_536).contains(&self.negatives), "16 to 65,536"),
@@ -136,14 +136,14 @@ impl Settings {
             ("uniform_share", (0.01..=1.0).contains(&self.uniform_share), "0.01 to 1"),
         ];
         match checks.into_iter().find(|(_, is_valid, _)| !is_valid) {
-            Some((name, _, reason)) => Err(Error::Setting { name, reason }),
+            Some((name, _, reason)) => Err(ModelError::InvalidSetting { name, reason }),
             None => Ok(()),
         }
     }
 
     /// Length of a row's first step if it came in this step of the job (epochs count from 0).
     #[must_use]
-    pub fn rate(&self, steps: u32, epoch: u32, step: u32) -> f32 {
+    pub fn learning_rate_at_step(&self, steps: u32, epoch: u32, step: u32) -> f32 {
         let (done, all) =
             (f64::from(epoch) * f64::from(steps) + f64::from(step), f64::from(self.epochs) * f64::from(steps));
         (f64::from(self.learning_rate) * (1.0 - done / all.max(1.0)).max(0.0)) as f32
@@ -153,26 +153,26 @@ impl Settings {
 /// An item's popularity prior: `(positives + 1)^exponent`. It enters a score as a bias, the temperature times its
 /// logarithm. Unit vectors alone capture too little of an item's overall popularity (decision 0018).
 #[must_use]
-pub fn odds(exponent: f32, positives: u32) -> f32 {
+pub fn popularity_prior(exponent: f32, positives: u32) -> f32 {
     power(f64::from(positives) + 1.0, f64::from(exponent)) as f32
 }
 
 /// Rows of items with what their odds add to a cosine, the bias, behind each: a user has a 1 there, so that a score is an inner product still.
 #[must_use]
-pub fn biased(settings: &Settings, rows: &[f32], odds: impl IntoIterator<Item = f32>) -> Vec<f32> {
+pub fn append_biases(settings: &SoftmaxHyperparameters, rows: &[f32], odds: impl IntoIterator<Item = f32>) -> Vec<f32> {
     let bias = |odds: f32| (f64::from(settings.temperature) * ln(f64::from(odds))) as f32;
     let each = rows.chunks_exact(usize::from(settings.dim)).zip(odds);
     each.flat_map(|(row, odds)| row.iter().copied().chain([bias(odds)])).collect()
 }
 
 /// An item's first row: a random direction, a function of (seed, id).
-pub fn first_row(kernel: Kernel, seed: u64, id: &str, row: &mut [f32]) {
-    init::fill(seed, id, 1.0, row);
-    normalise(kernel, row);
+pub fn initial_row(kernel: TrainingKernel, seed: u64, id: &str, row: &mut [f32]) {
+    init::fill_initial_row(seed, id, 1.0, row);
+    normalize(kernel, row);
 }
 
 /// Makes `row` a unit vector and returns what it was multiplied by; zero stays zero.
-pub(crate) fn normalise(kernel: Kernel, row: &mut [f32]) -> f32 {
+pub(crate) fn normalize(kernel: TrainingKernel, row: &mut [f32]) -> f32 {
     let length = kernel.dot(row, row).sqrt();
     // A sum of opposite rows has no direction; a length that small is rounding.
     let inverse = if length > 1e-6 { 1.0 / length } else { 0.0 };

@@ -1,18 +1,17 @@
 //! The negatives of a step, and what is pushed: gradients of them and of the items in histories.
 use super::{
-    VWORKERS,
-    gradients::{Gradients, along_tree},
+    VIRTUAL_WORKERS,
+    gradients::{SparseGradients, reduce_along_tree},
 };
 use crate::{
-    Error,
+    ModelError, check_shape,
     kernel::stride,
-    shape,
-    tree::{self, Node, Sum},
+    reduction_tree::{self, ReductionNode, TreeSum},
 };
 
 /// The negatives of a step, the same for all virtual workers.
 #[derive(Debug)]
-pub struct Negatives {
+pub struct SampledNegatives {
     pub(super) dim: usize,
     /// In ascending order.
     pub(super) items: Vec<u32>,
@@ -22,18 +21,18 @@ pub struct Negatives {
     pub(super) weights: Vec<f32>,
 }
 
-impl Negatives {
-    /// `drawn`: items (rows of `table`, each `dim` values), ascending, with the weights that [`super::sample::Draw::draw`] gave them.
+impl SampledNegatives {
+    /// `drawn`: items (rows of `table`, each `dim` values), ascending, with the weights that [`super::sample::NegativeSampler::draw`] gave them.
     ///
     /// # Errors
-    /// [`Error::Value`] for items that do not ascend or are not in the table, and weights that are not above 0.
-    pub fn new(dim: usize, drawn: &[(u32, f32)], table: &[f32]) -> Result<Self, Error> {
+    /// [`ModelError::InvalidValue`] for items that do not ascend or are not in the table, and weights that are not above 0.
+    pub fn new(dim: usize, drawn: &[(u32, f32)], table: &[f32]) -> Result<Self, ModelError> {
         let is_item = |item: u32| (item as usize) < table.len() / dim.max(1);
         if drawn.windows(2).any(|pair| pair[0].0 >= pair[1].0) || !drawn.iter().all(|(item, _)| is_item(*item)) {
-            return Err(Error::Value { what: "negatives" });
+            return Err(ModelError::InvalidValue { subject: "negatives" });
         }
         if !drawn.iter().all(|(_, weight)| weight.is_finite() && *weight > 0.0) {
-            return Err(Error::Value { what: "weights of negatives" });
+            return Err(ModelError::InvalidValue { subject: "weights of negatives" });
         }
         let (stride, width) = (stride(dim), drawn.len().next_multiple_of(16));
         let mut rows = Vec::with_capacity(width * stride);
@@ -67,17 +66,17 @@ impl Negatives {
     /// Converts the summed push of all virtual workers into item gradients.
     ///
     /// # Errors
-    /// [`Error::Shape`] for a push of other negatives.
-    pub fn gradients(&self, sum: Push) -> Result<Gradients, Error> {
-        sum.gradients(self.dim, &self.items)
+    /// [`ModelError::ShapeMismatch`] for a push of other negatives.
+    pub fn gradients(&self, sum: GradientPush) -> Result<SparseGradients, ModelError> {
+        sum.into_gradients(self.dim, &self.items)
     }
 }
 
 /// The gradients and loss of a virtual worker, or of a subtree of them.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Push {
+pub struct GradientPush {
     /// Of the items in the batch's histories.
-    pub targets: Gradients,
+    pub targets: SparseGradients,
     /// Of the negatives, in their order, each `dim` values padded with zeros to a multiple of 16; empty where there was no user.
     pub negatives: Vec<f32>,
     /// Sum of the losses of targets, and of their weights: of all, by BPR of those in one row of 64.
@@ -86,29 +85,29 @@ pub struct Push {
     pub dense: Vec<f64>,
 }
 
-impl Push {
+impl GradientPush {
     /// Whether it is one of so many negatives, with rows of `dim` values: it has a row for each of them, or none.
     #[must_use]
-    pub fn fits(&self, dim: usize, negatives: usize) -> bool {
+    pub fn has_shape(&self, dim: usize, negatives: usize) -> bool {
         self.negatives.is_empty() || self.negatives.len() == negatives * stride(dim)
     }
 
     /// Sums the hosts' subtree roots into the push of all virtual workers. Gradients have `dim` values.
     ///
     /// # Errors
-    /// [`Error::Tree`] when `roots` do not cover every virtual worker exactly once.
-    pub fn finish(dim: usize, mut roots: Vec<Node<Push>>) -> Result<Push, Error> {
+    /// [`ModelError::Tree`] when `roots` do not cover every virtual worker exactly once.
+    pub fn reduce_roots(dim: usize, mut roots: Vec<ReductionNode<GradientPush>>) -> Result<GradientPush, ModelError> {
         let taken = roots.iter_mut().map(|root| (root.level, root.index, std::mem::take(&mut root.value.targets)));
         let targets: Vec<_> = taken.collect();
         // Only roots that fit together have a first leaf each.
-        let sum = tree::finish(VWORKERS, roots)?;
-        let targets: Vec<(u16, Gradients)> =
+        let sum = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, roots)?;
+        let targets: Vec<(u16, SparseGradients)> =
             targets.into_iter().map(|(level, index, targets)| (index << level, targets)).collect();
-        Ok(Push { targets: along_tree(1, dim, &targets), ..sum })
+        Ok(GradientPush { targets: reduce_along_tree(1, dim, &targets), ..sum })
     }
 
     /// `self = self + right`; gives the memory of whichever gradients of negatives are needed no more.
-    pub(super) fn absorb(&mut self, mut right: Self) -> Vec<f32> {
+    pub(super) fn merge(&mut self, mut right: Self) -> Vec<f32> {
         self.targets.add(right.targets);
         if self.negatives.is_empty() {
             std::mem::swap(&mut self.negatives, &mut right.negatives);
@@ -123,26 +122,26 @@ impl Push {
     /// Converts the summed push of all virtual workers into item gradients. `negatives` must be ascending.
     ///
     /// # Errors
-    /// [`Error::Shape`] for a push of other negatives.
-    pub fn gradients(self, dim: usize, negatives: &[u32]) -> Result<Gradients, Error> {
+    /// [`ModelError::ShapeMismatch`] for a push of other negatives.
+    pub fn into_gradients(self, dim: usize, negatives: &[u32]) -> Result<SparseGradients, ModelError> {
         let mut gradients = self.targets;
         if self.negatives.is_empty() {
             return Ok(gradients);
         }
-        shape("gradients of negatives", negatives.len() * stride(dim), self.negatives.len())?;
+        check_shape("gradients of negatives", negatives.len() * stride(dim), self.negatives.len())?;
         let rows = if dim == stride(dim) {
             self.negatives
         } else {
             let rows: Vec<&[f32]> = self.negatives.chunks_exact(stride(dim)).map(|row| &row[..dim]).collect();
             rows.concat()
         };
-        gradients.add(Gradients::from_parts(dim, negatives.to_vec(), rows)?);
+        gradients.add(SparseGradients::from_parts(dim, negatives.to_vec(), rows)?);
         Ok(gradients)
     }
 }
 
-impl Sum for Push {
+impl TreeSum for GradientPush {
     fn add(&mut self, right: Self) {
-        self.absorb(right);
+        self.merge(right);
     }
 }

@@ -4,7 +4,7 @@ use blake3::OutputReader;
 /// The purpose of a random stream. The discriminant is part of its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Purpose {
+pub enum RandomPurpose {
     /// Order of a virtual worker's users in an epoch.
     Order = 0,
     /// Parts of the histories of a step.
@@ -17,16 +17,16 @@ pub enum Purpose {
 
 /// One stream of random numbers: blake3's extendable output.
 #[derive(Debug)]
-pub struct Random {
+pub struct RandomStream {
     output: OutputReader,
     bytes: [u8; 64],
     used: usize,
 }
 
-impl Random {
+impl RandomStream {
     /// Opens a stream.
     #[must_use]
-    pub fn new(seed: u64, purpose: Purpose, epoch: u32, step: u32, vworker: u16) -> Self {
+    pub fn new(seed: u64, purpose: RandomPurpose, epoch: u32, step: u32, vworker: u16) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("docent 2026 sampled softmax random numbers v1");
         hasher.update(&seed.to_le_bytes()).update(&[purpose as u8]);
         hasher.update(&epoch.to_le_bytes()).update(&step.to_le_bytes()).update(&vworker.to_le_bytes());
@@ -34,7 +34,7 @@ impl Random {
     }
 
     /// 32 random bits.
-    pub fn bits(&mut self) -> u32 {
+    pub fn next_u32(&mut self) -> u32 {
         if self.used == self.bytes.len() {
             self.output.fill(&mut self.bytes);
             self.used = 0;
@@ -48,7 +48,7 @@ impl Random {
     /// A number below `n` (above 0). Its probability is off by at most `n / 2^32` of itself: multiply and shift, without rejection,
     /// so that a draw always takes one number of the stream.
     pub fn below(&mut self, n: u32) -> u32 {
-        ((u64::from(self.bits()) * u64::from(n)) >> 32) as u32
+        ((u64::from(self.next_u32()) * u64::from(n)) >> 32) as u32
     }
 
     /// Puts `values` in random order (Fisher and Yates).
@@ -65,13 +65,13 @@ mod tests {
 
     #[test]
     fn a_stream_is_its_own_and_frozen() {
-        let first = |purpose, epoch, step, vworker| Random::new(7, purpose, epoch, step, vworker).bits();
+        let first = |purpose, epoch, step, vworker| RandomStream::new(7, purpose, epoch, step, vworker).next_u32();
         let streams = [
-            first(Purpose::Order, 0, 0, 0),
-            first(Purpose::Folds, 0, 0, 0),
-            first(Purpose::Folds, 1, 0, 0),
-            first(Purpose::Folds, 0, 1, 0),
-            first(Purpose::Folds, 0, 0, 1),
+            first(RandomPurpose::Order, 0, 0, 0),
+            first(RandomPurpose::Folds, 0, 0, 0),
+            first(RandomPurpose::Folds, 1, 0, 0),
+            first(RandomPurpose::Folds, 0, 1, 0),
+            first(RandomPurpose::Folds, 0, 0, 1),
         ];
         assert_eq!(streams, FROZEN);
     }
@@ -83,7 +83,7 @@ mod tests {
         let mut counts = [[0u32; 4]; 4];
         for step in 0..8000 {
             let mut values = [0, 1, 2, 3];
-            Random::new(1, Purpose::Order, 0, step, 0).shuffle(&mut values);
+            RandomStream::new(1, RandomPurpose::Order, 0, step, 0).shuffle(&mut values);
             values.iter().enumerate().for_each(|(at, value)| counts[at][*value] += 1);
         }
         // 2000 each, standard deviation 39.

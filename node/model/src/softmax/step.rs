@@ -4,13 +4,13 @@
 //! (scores, gradients of users, gradients of negatives); the third adds up the leaves of the run while their sums are in registers and the first-level
 //! cache, as a gradient of all negatives is too large to be written and read for each virtual worker. What is left, targets and histories, is sparse.
 use super::{
-    Loss, Settings, VWORKERS,
-    gradients::{Accumulator, Gradients, along_tree},
-    negatives::{Negatives, Push},
-    rows::{Leaf, Rows},
+    LossKind, SoftmaxHyperparameters, VIRTUAL_WORKERS,
+    gradients::{GradientAccumulator, SparseGradients, reduce_along_tree},
+    negatives::{GradientPush, SampledNegatives},
+    rows::{TrainingRows, VirtualWorkerRows},
 };
-use crate::kernel::{COLUMNS_UNIT, LEAVES_MAX, ROWS_UNIT, Shares, halved, stride};
-use crate::{Adjacency, Error, Kernel, parallel, shape, tower::Mlp, tree};
+use crate::kernel::{COLUMN_ALIGNMENT, ExpScoresTask, MAX_LEAVES, ROW_ALIGNMENT, horizontal_sum, stride};
+use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, reduction_tree, tower::Mlp};
 use std::{
     borrow::Cow,
     ops::Range,
@@ -18,109 +18,112 @@ use std::{
 };
 
 /// Shares of a run, at most: 16 MiB. A virtual worker with more is a run by itself, in blocks of rows.
-const SHARES_OF_RUN: usize = 1 << 22;
+const MAX_SCORES_PER_RUN: usize = 1 << 22;
 
 /// Shares that are computed at a time: 256 KiB, still in the second-level cache when they are added up.
-const SHARES_OF_PANEL: usize = 1 << 16;
+const SCORES_PER_PANEL: usize = 1 << 16;
 
 /// Identifies one step of one virtual worker.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Key {
+pub(crate) struct StepKey {
     pub(crate) epoch: u32,
     pub(crate) step: u32,
-    pub(crate) vworker: u16,
+    pub(crate) virtual_worker: u16,
 }
 
 /// A virtual worker's part of a step.
 #[derive(Debug, Clone, Copy)]
-pub struct Batch<'a> {
+pub struct UserBatch<'a> {
     /// Must be below 64.
-    pub vworker: u16,
+    pub virtual_worker: u16,
     /// By user: items, as rows of the step's table, with confidences.
-    pub histories: &'a Adjacency,
+    pub histories: &'a AdjacencyMatrix,
     /// The users of the step, as rows of the histories.
     pub users: &'a [u32],
 }
 
 /// The inputs of a step.
 #[derive(Debug)]
-pub struct Step<'a> {
-    pub(super) settings: &'a Settings,
-    pub(super) kernel: Kernel,
+pub struct SoftmaxStep<'a> {
+    pub(super) settings: &'a SoftmaxHyperparameters,
+    pub(super) kernel: TrainingKernel,
     table: &'a [f32],
-    pub(super) negatives: &'a Negatives,
+    pub(super) negatives: &'a SampledNegatives,
     /// Of the negatives, and what a target counts, by row of the table; 1 where there is none.
     pub(super) weights: Cow<'a, [f32]>,
-    pub(super) odds: Option<&'a [f32]>,
-    pub(super) loss: Loss,
+    pub(super) priors: Option<&'a [f32]>,
+    pub(super) loss: LossKind,
     pub(super) tower: Option<&'a Mlp>,
     pub(super) stride: usize,
-    room: Option<&'a Room>,
+    buffers: Option<&'a ScratchBuffers>,
 }
 
 /// Gradients of targets by virtual worker.
-type Targets = Vec<(u16, Gradients)>;
+type TargetGradients = Vec<(u16, SparseGradients)>;
 
 /// Memory that one run leaves for the next, and a step for the one after it: megabytes that the system would else clear page by page.
 #[derive(Debug, Default)]
-pub struct Room {
-    shares: Pool,
-    gradients: Pool,
+pub struct ScratchBuffers {
+    exp_scores: BufferPool,
+    gradients: BufferPool,
 }
 
 #[derive(Debug, Default)]
-struct Pool(Mutex<Vec<Vec<f32>>>);
+struct BufferPool(Mutex<Vec<Vec<f32>>>);
 
 /// Sums the pushes of runs as they arrive. This bounds the gradient buffers for negatives by the tree's depth and the
 /// thread count.
-struct Roots<'a> {
+struct SubtreeReducer<'a> {
     /// Roots whose siblings are still to come.
-    waiting: Mutex<Vec<tree::Node<Push>>>,
-    room: &'a Room,
+    pending: Mutex<Vec<reduction_tree::ReductionNode<GradientPush>>>,
+    buffers: &'a ScratchBuffers,
 }
 
 /// Memory of a thread, used again and again.
-struct Scratch<'a> {
-    sums: Accumulator,
-    shares: Vec<f32>,
-    room: &'a Room,
+struct ThreadScratch<'a> {
+    sums: GradientAccumulator,
+    exp_scores: Vec<f32>,
+    buffers: &'a ScratchBuffers,
 }
 
-impl Pool {
+impl BufferPool {
     fn take(&self) -> Vec<f32> {
-        self.left().pop().unwrap_or_default()
+        self.lock().pop().unwrap_or_default()
     }
 
-    fn leave(&self, memory: Vec<f32>) {
-        self.left().push(memory);
+    fn put_back(&self, memory: Vec<f32>) {
+        self.lock().push(memory);
     }
 
-    fn left(&self) -> MutexGuard<'_, Vec<Vec<f32>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Vec<f32>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Scratch<'_> {
+impl Drop for ThreadScratch<'_> {
     fn drop(&mut self) {
-        self.room.shares.leave(std::mem::take(&mut self.shares));
+        self.buffers.exp_scores.put_back(std::mem::take(&mut self.exp_scores));
     }
 }
 
-impl Roots<'_> {
+impl SubtreeReducer<'_> {
     /// Adds a node to its sibling, if that is there, and the sum to its own: what [`tree::fold`] gives, whoever comes first.
-    fn push(&self, node: tree::Node<Push>) {
+    fn push(&self, node: reduction_tree::ReductionNode<GradientPush>) {
         let mut next = Some(node);
         while let Some(node) = next {
-            next = self.paired(node).map(|(mut left, right)| {
-                self.room.gradients.leave(left.value.absorb(right.value));
-                tree::Node { level: left.level + 1, index: left.index / 2, value: left.value }
+            next = self.pair_with_sibling(node).map(|(mut left, right)| {
+                self.buffers.gradients.put_back(left.value.merge(right.value));
+                reduction_tree::ReductionNode { level: left.level + 1, index: left.index / 2, value: left.value }
             });
         }
     }
 
     /// The node and its sibling, in their order; none where the node has to wait for it.
-    fn paired(&self, node: tree::Node<Push>) -> Option<(tree::Node<Push>, tree::Node<Push>)> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    fn pair_with_sibling(
+        &self,
+        node: reduction_tree::ReductionNode<GradientPush>,
+    ) -> Option<(reduction_tree::ReductionNode<GradientPush>, reduction_tree::ReductionNode<GradientPush>)> {
+        let mut waiting = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         let place = waiting.iter().position(|other| other.level == node.level && other.index == node.index ^ 1);
         let Some(place) = place else {
             waiting.push(node);
@@ -131,114 +134,118 @@ impl Roots<'_> {
     }
 
     /// The roots, by their first leaf.
-    fn into_nodes(self) -> Vec<tree::Node<Push>> {
-        tree::fold(self.waiting.into_inner().unwrap_or_else(PoisonError::into_inner))
+    fn into_nodes(self) -> Vec<reduction_tree::ReductionNode<GradientPush>> {
+        reduction_tree::merge_siblings(self.pending.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl<'a> Step<'a> {
+impl<'a> SoftmaxStep<'a> {
     /// `table`: rows of items, `dim` values each.
     ///
     /// # Errors
-    /// [`Error::Setting`], [`Error::Shape`].
+    /// [`ModelError::InvalidSetting`], [`ModelError::ShapeMismatch`].
     pub fn new(
-        settings: &'a Settings,
-        kernel: Kernel,
+        settings: &'a SoftmaxHyperparameters,
+        kernel: TrainingKernel,
         table: &'a [f32],
-        negatives: &'a Negatives,
-    ) -> Result<Self, Error> {
+        negatives: &'a SampledNegatives,
+    ) -> Result<Self, ModelError> {
         settings.validate()?;
         let dim = usize::from(settings.dim);
-        shape("item rows", table.len() / dim * dim, table.len())?;
-        shape("rows of negatives", dim, negatives.dim)?;
+        check_shape("item rows", table.len() / dim * dim, table.len())?;
+        check_shape("rows of negatives", dim, negatives.dim)?;
         let weights = Cow::Borrowed(&negatives.weights[..]);
-        let (loss, stride) = (Loss::Softmax, stride(dim));
-        Ok(Self { settings, kernel, table, negatives, weights, odds: None, loss, tower: None, stride, room: None })
+        let (loss, stride) = (LossKind::Softmax, stride(dim));
+        Ok(Self { settings, kernel, table, negatives, weights, priors: None, loss, tower: None, stride, buffers: None })
     }
 
     /// Every item counts so many times more than by its row ([`super::odds`]), by row of the table: as a negative and as a target.
     ///
     /// # Errors
-    /// [`Error::Shape`] for another number of rows, [`Error::Value`] for odds that are not finite and above 0.
-    pub fn with_odds(self, odds: &'a [f32]) -> Result<Self, Error> {
-        shape("odds of items", self.items(), odds.len())?;
+    /// [`ModelError::ShapeMismatch`] for another number of rows, [`ModelError::InvalidValue`] for odds that are not finite and above 0.
+    pub fn with_priors(self, odds: &'a [f32]) -> Result<Self, ModelError> {
+        check_shape("odds of items", self.item_count(), odds.len())?;
         if !odds.iter().all(|odds| odds.is_finite() && *odds > 0.0) {
-            return Err(Error::Value { what: "odds of items" });
+            return Err(ModelError::InvalidValue { subject: "odds of items" });
         }
         let mut weights = self.negatives.weights.clone();
         weights.iter_mut().zip(&self.negatives.items).for_each(|(weight, item)| *weight *= odds[*item as usize]);
-        Ok(Self { weights: weights.into(), odds: Some(odds), ..self })
+        Ok(Self { weights: weights.into(), priors: Some(odds), ..self })
     }
 
     /// Sets the loss to minimise; the default is softmax.
     #[must_use]
-    pub fn with_loss(self, loss: Loss) -> Self {
+    pub fn with_loss(self, loss: LossKind) -> Self {
         Self { loss, ..self }
     }
 
     /// Users are what `tower` makes of the direction of their histories.
     ///
     /// # Errors
-    /// [`Error::Shape`] for a tower of another dimension.
-    pub fn with_tower(self, tower: Option<&'a Mlp>) -> Result<Self, Error> {
+    /// [`ModelError::ShapeMismatch`] for a tower of another dimension.
+    pub fn with_tower(self, tower: Option<&'a Mlp>) -> Result<Self, ModelError> {
         let dim = usize::from(self.settings.dim);
-        shape("inputs of the users' tower", dim, tower.map_or(dim, Mlp::dim))?;
+        check_shape("inputs of the users' tower", dim, tower.map_or(dim, Mlp::dim))?;
         Ok(Self { tower, ..self })
     }
 
     /// Takes its memory from `room`, and leaves it there.
     #[must_use]
-    pub fn in_room(self, room: &'a Room) -> Self {
-        Self { room: Some(room), ..self }
+    pub fn with_buffers(self, room: &'a ScratchBuffers) -> Self {
+        Self { buffers: Some(room), ..self }
     }
 
     /// Losses and gradients of the batches of step `step` of epoch `epoch`, both from 0: the roots of what the virtual workers, ascending, are of the
     /// tree.
     ///
     /// # Errors
-    /// [`Error::Value`] for virtual workers that do not ascend or are not below 64, and for items that are not in the table.
-    pub fn pushes(
+    /// [`ModelError::InvalidValue`] for virtual workers that do not ascend or are not below 64, and for items that are not in the table.
+    pub fn compute_gradients(
         &self,
         threads: usize,
         (epoch, step): (u32, u32),
-        batches: &[Batch<'_>],
-    ) -> Result<Vec<tree::Node<Push>>, Error> {
-        let is_one = batches.iter().all(|batch| batch.vworker < VWORKERS);
-        if !is_one || batches.windows(2).any(|pair| pair[0].vworker >= pair[1].vworker) {
-            return Err(Error::Value { what: "virtual workers" });
+        batches: &[UserBatch<'_>],
+    ) -> Result<Vec<reduction_tree::ReductionNode<GradientPush>>, ModelError> {
+        let is_one = batches.iter().all(|batch| batch.virtual_worker < VIRTUAL_WORKERS);
+        if !is_one || batches.windows(2).any(|pair| pair[0].virtual_worker >= pair[1].virtual_worker) {
+            return Err(ModelError::InvalidValue { subject: "virtual workers" });
         }
-        let is_item = |column: u32| (column as usize) < self.items();
-        if !batches.iter().filter_map(|batch| batch.histories.column_max()).all(is_item) {
-            return Err(Error::Value { what: "columns" });
+        let is_item = |column: u32| (column as usize) < self.item_count();
+        if !batches.iter().filter_map(|batch| batch.histories.max_column()).all(is_item) {
+            return Err(ModelError::InvalidValue { subject: "columns" });
         }
-        let (runs, dim) = (self.runs(threads, batches), usize::from(self.settings.dim));
-        let own = Room::default();
-        let room = self.room.unwrap_or(&own);
-        let roots = Roots { waiting: Mutex::default(), room };
-        let mut targets: Vec<Targets> = runs.iter().map(|_| Targets::new()).collect();
+        let (runs, dim) = (self.split_into_runs(threads, batches), usize::from(self.settings.dim));
+        let own = ScratchBuffers::default();
+        let room = self.buffers.unwrap_or(&own);
+        let roots = SubtreeReducer { pending: Mutex::default(), buffers: room };
+        let mut targets: Vec<TargetGradients> = runs.iter().map(|_| TargetGradients::new()).collect();
         parallel::for_each(
             threads,
             targets.iter_mut().zip(runs).collect(),
-            || Scratch { sums: Accumulator::new(dim, self.items()), shares: room.shares.take(), room },
-            |scratch, (targets, run): (&mut Targets, Range<usize>)| {
+            || ThreadScratch {
+                sums: GradientAccumulator::new(dim, self.item_count()),
+                exp_scores: room.exp_scores.take(),
+                buffers: room,
+            },
+            |scratch, (targets, run): (&mut TargetGradients, Range<usize>)| {
                 let nodes;
-                (nodes, *targets) = self.run(scratch, (epoch, step), &batches[run]);
+                (nodes, *targets) = self.compute_run(scratch, (epoch, step), &batches[run]);
                 nodes.into_iter().for_each(|node| roots.push(node));
             },
         );
-        let (mut roots, targets) = (roots.into_nodes(), targets.into_iter().flatten().collect::<Targets>());
+        let (mut roots, targets) = (roots.into_nodes(), targets.into_iter().flatten().collect::<TargetGradients>());
         for root in &mut roots {
             let is_before = |end: u16| targets.partition_point(|(vworker, _)| *vworker < end);
             let (first, last) = (root.index << root.level, (root.index + 1) << root.level);
-            root.value.targets = along_tree(threads, dim, &targets[is_before(first)..is_before(last)]);
+            root.value.targets = reduce_along_tree(threads, dim, &targets[is_before(first)..is_before(last)]);
         }
         Ok(roots)
     }
 
     /// Floating point operations of the three matrix products of [`Self::pushes`]: what is left of a step is sparse.
     #[must_use]
-    pub fn operations(&self, batches: &[Batch<'_>]) -> f64 {
-        let rows: usize = batches.iter().map(|batch| self.rows_of(batch)).sum();
+    pub fn flop_count(&self, batches: &[UserBatch<'_>]) -> f64 {
+        let rows: usize = batches.iter().map(|batch| self.row_count(batch)).sum();
         6.0 * rows as f64 * f64::from(self.settings.dim) * self.negatives.len() as f64
     }
 
@@ -247,7 +254,7 @@ impl<'a> Step<'a> {
         std::f32::consts::LOG2_E / self.settings.temperature
     }
 
-    fn items(&self) -> usize {
+    fn item_count(&self) -> usize {
         self.table.len() / usize::from(self.settings.dim)
     }
 
@@ -257,16 +264,16 @@ impl<'a> Step<'a> {
     }
 
     /// Cuts the batches into runs, two or more for each thread: subtrees whose shares fit, or single virtual workers.
-    fn runs(&self, threads: usize, batches: &[Batch<'_>]) -> Vec<Range<usize>> {
-        let longest = (batches.len() / (2 * threads.max(1))).clamp(1, LEAVES_MAX);
-        let rows: Vec<usize> = batches.iter().map(|batch| self.rows_of(batch)).collect();
+    fn split_into_runs(&self, threads: usize, batches: &[UserBatch<'_>]) -> Vec<Range<usize>> {
+        let longest = (batches.len() / (2 * threads.max(1))).clamp(1, MAX_LEAVES);
+        let rows: Vec<usize> = batches.iter().map(|batch| self.row_count(batch)).collect();
         let width = self.weights.len();
         let fits = |run: &Range<usize>| {
-            let first = usize::from(batches[run.start].vworker);
+            let first = usize::from(batches[run.start].virtual_worker);
             // Towers pad every leaf.
-            let rows = rows[run.clone()].iter().map(|rows| rows.next_multiple_of(ROWS_UNIT)).sum::<usize>();
-            let last = batches.get(run.end - 1).map(|last| usize::from(last.vworker));
-            first.is_multiple_of(run.len()) && last == Some(first + run.len() - 1) && rows * width <= SHARES_OF_RUN
+            let rows = rows[run.clone()].iter().map(|rows| rows.next_multiple_of(ROW_ALIGNMENT)).sum::<usize>();
+            let last = batches.get(run.end - 1).map(|last| usize::from(last.virtual_worker));
+            first.is_multiple_of(run.len()) && last == Some(first + run.len() - 1) && rows * width <= MAX_SCORES_PER_RUN
         };
         let (mut runs, mut first) = (Vec::new(), 0);
         while first < batches.len() {
@@ -281,22 +288,22 @@ impl<'a> Step<'a> {
     }
 
     /// Computes a run's push: a single tree node, since a run is a subtree, with the targets returned separately.
-    fn run(
+    fn compute_run(
         &self,
-        scratch: &mut Scratch<'_>,
+        scratch: &mut ThreadScratch<'_>,
         (epoch, step): (u32, u32),
-        batches: &[Batch<'_>],
-    ) -> (Vec<tree::Node<Push>>, Targets) {
-        let mut rows = self.gather(epoch, step, batches);
+        batches: &[UserBatch<'_>],
+    ) -> (Vec<reduction_tree::ReductionNode<GradientPush>>, TargetGradients) {
+        let mut rows = self.gather_rows(epoch, step, batches);
         let inputs = std::mem::take(&mut rows.x);
         let climbed = self.tower.map(|tower| (tower, tower.forward(self.kernel, inputs.clone())));
         let told = climbed.as_ref().map_or(&inputs, |(_, pass)| &pass.outputs);
-        let (negatives, mut pulls) = self.tell(&mut rows, told, scratch);
+        let (negatives, mut pulls) = self.contrast_with_negatives(&mut rows, told, scratch);
         let mut targets = Vec::with_capacity(batches.len());
-        let leaf = |(batch, leaf): (&Batch<'_>, &Leaf)| {
-            let node = |value| tree::Node { level: 0, index: batch.vworker, value };
+        let leaf = |(batch, leaf): (&UserBatch<'_>, &VirtualWorkerRows)| {
+            let node = |value| reduction_tree::ReductionNode { level: 0, index: batch.virtual_worker, value };
             if leaf.rows.is_empty() {
-                return node(Push::default());
+                return node(GradientPush::default());
             }
             self.scatter_targets(&rows, leaf, told, &mut scratch.sums);
             let mut dense = Vec::new();
@@ -306,10 +313,10 @@ impl<'a> Step<'a> {
                 tower.backward(self.kernel, pass, leaf.rows.start, pulls, &mut dense);
             }
             self.scatter_histories(&rows, leaf, (&inputs, &pulls), &mut scratch.sums);
-            targets.push((batch.vworker, scratch.sums.take_sums()));
-            node(Push { loss: leaf.loss, dense, ..Push::default() })
+            targets.push((batch.virtual_worker, scratch.sums.take_unsorted()));
+            node(GradientPush { loss: leaf.loss, dense, ..GradientPush::default() })
         };
-        let mut nodes = tree::fold(batches.iter().zip(&rows.leaves).map(leaf).collect());
+        let mut nodes = reduction_tree::merge_siblings(batches.iter().zip(&rows.leaves).map(leaf).collect());
         if let Some(root) = nodes.first_mut() {
             root.value.negatives = negatives;
         }
@@ -317,16 +324,22 @@ impl<'a> Step<'a> {
     }
 
     /// Tells the rows of a run (`told`) from the negatives: the run's gradients of negatives, none where there is no row, and those of the rows.
-    fn tell(&self, rows: &mut Rows, told: &[f32], scratch: &mut Scratch<'_>) -> (Vec<f32>, Vec<f32>) {
+    fn contrast_with_negatives(
+        &self,
+        rows: &mut TrainingRows,
+        told: &[f32],
+        scratch: &mut ThreadScratch<'_>,
+    ) -> (Vec<f32>, Vec<f32>) {
         let (stride, n, width) = (self.stride, rows.len(), self.weights.len());
         if n == 0 {
             return (Vec::new(), Vec::new());
         }
-        let is_whole = rows.leaves.len() > 1 || n * width <= SHARES_OF_RUN;
-        let of_block = if is_whole { n } else { (SHARES_OF_RUN / width).max(ROWS_UNIT) / ROWS_UNIT * ROWS_UNIT };
-        let shares = &mut scratch.shares;
+        let is_whole = rows.leaves.len() > 1 || n * width <= MAX_SCORES_PER_RUN;
+        let of_block =
+            if is_whole { n } else { (MAX_SCORES_PER_RUN / width).max(ROW_ALIGNMENT) / ROW_ALIGNMENT * ROW_ALIGNMENT };
+        let shares = &mut scratch.exp_scores;
         shares.resize(shares.len().max(of_block * width), 0.0);
-        let (mut negatives, mut pulls) = (scratch.room.gradients.take(), vec![0.0; n * stride]);
+        let (mut negatives, mut pulls) = (scratch.buffers.gradients.take(), vec![0.0; n * stride]);
         // Whatever an earlier run left there is overwritten.
         negatives.resize(width * stride, 0.0);
         let mut toward = vec![0.0; n * stride];
@@ -335,8 +348,8 @@ impl<'a> Step<'a> {
             let block = first..n.min(first + of_block);
             let place = block.start * stride..block.end * stride;
             let (x, shares) = (&told[place.clone()], &mut shares[..block.len() * width]);
-            let sums = self.shares(rows, &block, x, shares);
-            let factors = self.judge(rows, (block.clone(), told), (&sums, shares), &mut toward[place.clone()]);
+            let sums = self.exp_scores(rows, &block, x, shares);
+            let factors = self.compute_loss(rows, (block.clone(), told), (&sums, shares), &mut toward[place.clone()]);
             let pulls = &mut pulls[place];
             self.kernel.pull(stride, shares, &self.negatives.rows, pulls);
             // A factor goes to what its row pulls and to what it pushes, as its shares are many.
@@ -353,26 +366,26 @@ impl<'a> Step<'a> {
     }
 
     /// Shares of a block of rows (`x`) with the negatives, 0 for those that are in the row's history; gives each row's sum.
-    fn shares(&self, rows: &Rows, block: &Range<usize>, x: &[f32], shares: &mut [f32]) -> Vec<f32> {
+    fn exp_scores(&self, rows: &TrainingRows, block: &Range<usize>, x: &[f32], shares: &mut [f32]) -> Vec<f32> {
         let (n, stride) = (block.len(), self.stride);
         let mut masked = Vec::new();
         for (at, row) in block.clone().enumerate() {
-            let columns = rows.places(row).0.map_or(&[][..], |user| &rows.users[user].masked);
+            let columns = rows.user_and_targets(row).0.map_or(&[][..], |user| &rows.users[user].masked_negatives);
             masked.extend(columns.iter().map(|column| (column / 16 * n + at) * 16 + column % 16));
         }
         masked.sort_unstable();
         let (scale, x) = (self.scale(), self.kernel.side_by_side(stride, x));
-        let panel = (SHARES_OF_PANEL / n / COLUMNS_UNIT).max(1) * COLUMNS_UNIT;
+        let panel = (SCORES_PER_PANEL / n / COLUMN_ALIGNMENT).max(1) * COLUMN_ALIGNMENT;
         let panels = self.negatives.blocks.chunks(panel * stride).zip(self.weights.chunks(panel));
         let (mut sums, mut first, mut masked) = (vec![0.0; n * 16], 0, &masked[..]);
         for (shares, (blocks, weights)) in shares.chunks_mut(panel * n).zip(panels) {
-            self.kernel.shares(&Shares { stride, rows: &x, blocks, weights, scale, shift: scale }, shares);
+            self.kernel.shares(&ExpScoresTask { stride, rows: &x, blocks, weights, scale, shift: scale }, shares);
             let here;
             (here, masked) = masked.split_at(masked.partition_point(|place| *place < first + shares.len()));
             here.iter().for_each(|place| shares[place - first] = 0.0);
             self.kernel.add_shares(shares, &mut sums);
             first += shares.len();
         }
-        sums.as_chunks().0.iter().map(|lanes| halved(*lanes)).collect()
+        sums.as_chunks().0.iter().map(|lanes| horizontal_sum(*lanes)).collect()
     }
 }

@@ -1,20 +1,22 @@
 //! A step against the formula in f64, and the same bytes however it is hosted.
 use super::{
-    Loss, Settings, VWORKERS,
-    adagrad::Table,
-    first_row,
-    negatives::{Negatives, Push},
-    odds, plan,
-    sample::{Draw, Masses, mass},
-    step::{Batch, Key, Room, Step},
+    LossKind, SoftmaxHyperparameters, VIRTUAL_WORKERS,
+    adagrad::AdagradTable,
+    initial_row,
+    negative_sampling::{NegativeSampler, VirtualWorkerSampler, sampling_mass},
+    negatives::{GradientPush, SampledNegatives},
+    plan, popularity_prior,
+    step::{ScratchBuffers, SoftmaxStep, StepKey, UserBatch},
 };
-use crate::{Adjacency, Error, Kernel, kernel::stride, tree};
+use crate::{AdjacencyMatrix, ModelError, TrainingKernel, kernel::stride, reduction_tree};
 use proptest::prelude::*;
 use std::ops::Range;
 
 pub(crate) fn rows(dim: usize, items: usize) -> Vec<f32> {
     let mut rows = vec![0.0; dim * items];
-    rows.chunks_mut(dim).enumerate().for_each(|(item, row)| first_row(Kernel::detect(), 5, &item.to_string(), row));
+    rows.chunks_mut(dim)
+        .enumerate()
+        .for_each(|(item, row)| initial_row(TrainingKernel::detect(), 5, &item.to_string(), row));
     rows
 }
 
@@ -26,7 +28,7 @@ pub(crate) fn loss(
     history: &[(u32, f32)],
     parts: &[Vec<usize>],
     negatives: &[(u32, f32)],
-    (tau, odds, told): (f64, &dyn Fn(u32) -> f64, Loss),
+    (tau, odds, told): (f64, &dyn Fn(u32) -> f64, LossKind),
 ) -> f64 {
     let row = |item: u32| &table[item as usize * dim..][..dim];
     let mut sum = 0.0;
@@ -48,7 +50,7 @@ pub(crate) fn loss(
         let masses: f64 = pairs().map(|(_, m)| m).sum::<f64>().max(f64::MIN_POSITIVE);
         for at in part {
             let (item, weight) = history[*at];
-            if told == Loss::Bpr {
+            if told == LossKind::Bpr {
                 sum += f64::from(weight)
                     * pairs().map(|(other, m)| m / masses * (1.0 + other / e(item)).ln()).sum::<f64>();
                 continue;
@@ -60,10 +62,16 @@ pub(crate) fn loss(
 }
 
 /// The parts that a step cuts a lone user's history into.
-pub(crate) fn parts(settings: &Settings, key: Key, length: usize) -> Vec<Vec<usize>> {
+pub(crate) fn parts(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
     let mut order: Vec<usize> = (0..length).collect();
-    super::random::Random::new(settings.seed, super::random::Purpose::Folds, key.epoch, key.step, key.vworker)
-        .shuffle(&mut order);
+    super::random::RandomStream::new(
+        settings.seed,
+        super::random::RandomPurpose::Folds,
+        key.epoch,
+        key.step,
+        key.virtual_worker,
+    )
+    .shuffle(&mut order);
     let folds = usize::from(settings.folds).min(length);
     (0..folds).map(|fold| order.iter().skip(fold).step_by(folds).copied().collect()).collect()
 }
@@ -75,19 +83,19 @@ proptest! {
         dim in 2u16..40, folds in 2u16..6,
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..9),
         negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..25), exponent in prop::sample::select(vec![0.0f32, 0.5]),
-        told in prop::sample::select(vec![Loss::Softmax, Loss::Bpr]),
+        told in prop::sample::select(vec![LossKind::Softmax, LossKind::Bpr]),
     ) {
-        let settings = Settings { dim, folds, temperature: 0.3, ..Settings::default() };
+        let settings = SoftmaxHyperparameters { dim, folds, temperature: 0.3, ..SoftmaxHyperparameters::default() };
         let d = usize::from(dim);
         let table = rows(d, 30);
         let (history, drawn): (Vec<_>, Vec<_>) = (history.into_iter().collect(), negatives.into_iter().collect());
-        let mut histories = Adjacency::new();
+        let mut histories = AdjacencyMatrix::new();
         histories.push_row(history.clone());
-        let negatives = Negatives::new(d, &drawn, &table).unwrap();
-        let odds: Vec<f32> = (0..30).map(|item| odds(exponent, item * item)).collect();
-        let step = Step::new(&settings, Kernel::detect(), &table, &negatives).unwrap().with_odds(&odds).unwrap();
+        let negatives = SampledNegatives::new(d, &drawn, &table).unwrap();
+        let odds: Vec<f32> = (0..30).map(|item| popularity_prior(exponent, item * item)).collect();
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_priors(&odds).unwrap();
         let step = step.with_loss(told);
-        let key = Key { epoch: 3, step: 4, vworker: 5 };
+        let key = StepKey { epoch: 3, step: 4, virtual_worker: 5 };
         let push = push(&step, key, &histories, &[0]);
 
         let parts = parts(&settings, key, history.len());
@@ -96,7 +104,7 @@ proptest! {
         let of_parts = |table: &[f64], parts: &[Vec<usize>]| loss(&|x| x, d, table, &history, parts, &drawn, (0.3, &of, told));
         let at = |table: &[f64]| of_parts(table, &parts);
         // By BPR the first row's is told.
-        let parts_told = if told == Loss::Bpr { &parts[..1] } else { &parts[..] };
+        let parts_told = if told == LossKind::Bpr { &parts[..1] } else { &parts[..] };
         let exactly = of_parts(&exact, parts_told);
         prop_assert!((push.loss[0] - exactly).abs() < 1e-4 * exactly.abs().max(1.0), "{} {exactly}", push.loss[0]);
         let weights: f64 = parts_told.iter().flatten().map(|at| f64::from(history[*at].1)).sum();
@@ -121,27 +129,33 @@ proptest! {
 pub(crate) const ITEMS: usize = 200;
 
 /// Users of 64 virtual workers, some of them without any.
-pub(crate) fn world() -> (Vec<Adjacency>, Vec<Vec<u32>>) {
+pub(crate) fn world() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
     let worker = |vworker: u32| {
-        let mut histories = Adjacency::new();
+        let mut histories = AdjacencyMatrix::new();
         for user in 0..vworker % 5 {
             let items = (0..ITEMS as u32).filter(|item| (item * 7 + user * 13 + vworker * 5).is_multiple_of(17 + user));
             histories.push_row(items.map(|item| (item, 1.0)));
         }
         histories
     };
-    let workers: Vec<Adjacency> = (0..u32::from(VWORKERS)).map(worker).collect();
+    let workers: Vec<AdjacencyMatrix> = (0..u32::from(VIRTUAL_WORKERS)).map(worker).collect();
     let mut positives = vec![0u32; ITEMS];
     for histories in &workers {
-        (0..histories.rows())
+        (0..histories.row_count())
             .for_each(|user| histories.row(user).0.iter().for_each(|item| positives[*item as usize] += 1));
     }
-    (workers, positives.chunks(ITEMS.div_ceil(usize::from(VWORKERS))).map(<[u32]>::to_vec).collect())
+    (workers, positives.chunks(ITEMS.div_ceil(usize::from(VIRTUAL_WORKERS))).map(<[u32]>::to_vec).collect())
 }
 
 /// Two epochs, where virtual worker w of users is on host `hosts[w]` and the items are on `owners` hosts.
-fn train(kernel: Kernel, threads: usize, hosts: &[usize], owners: usize, loss: Loss) -> Result<Table, Error> {
-    let settings = Settings {
+fn train(
+    kernel: TrainingKernel,
+    threads: usize,
+    hosts: &[usize],
+    owners: usize,
+    loss: LossKind,
+) -> Result<AdagradTable, ModelError> {
+    let settings = SoftmaxHyperparameters {
         dim: 20,
         epochs: 2,
         batch: 300,
@@ -155,61 +169,61 @@ fn train(kernel: Kernel, threads: usize, hosts: &[usize], owners: usize, loss: L
     };
     let dim = usize::from(settings.dim);
     let (workers, positives) = world();
-    let masses: Vec<_> = positives.iter().map(|counts| mass(&settings, counts)).collect();
-    let masses = Masses::new(&settings, &masses)?;
+    let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings, counts)).collect();
+    let masses = VirtualWorkerSampler::new(&settings, &masses)?;
     let length = ITEMS.div_ceil(owners);
     let tables = rows(dim, ITEMS);
-    let mut tables: Vec<Table> =
-        tables.chunks(length * dim).map(|rows| Table::new(dim, rows.to_vec())).collect::<Result<_, _>>()?;
-    let steps = plan::steps(&settings, workers.iter().map(|histories| histories.entries() as u64).sum());
+    let mut tables: Vec<AdagradTable> =
+        tables.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec())).collect::<Result<_, _>>()?;
+    let steps = plan::steps_per_epoch(&settings, workers.iter().map(|histories| histories.entry_count() as u64).sum());
     assert!(steps > 3);
-    let room = Room::default();
+    let room = ScratchBuffers::default();
     for (epoch, at) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
         let all: Vec<f32> = tables.iter().flat_map(|table| table.rows()).copied().collect();
         let drawn = drawn(&masses, &positives, epoch, at)?;
-        let negatives = Negatives::new(dim, &drawn, &all)?;
+        let negatives = SampledNegatives::new(dim, &drawn, &all)?;
         let mut roots = Vec::new();
         for host in 0..4 {
-            let own: Vec<u16> = (0..VWORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
+            let own: Vec<u16> = (0..VIRTUAL_WORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
             let users = users_of(&settings, &workers, &own, (epoch, at, steps));
-            let step = Step::new(&settings, kernel, &all, &negatives)?.with_loss(loss).in_room(&room);
-            roots.extend(step.pushes(threads, (epoch, at), &batches(&workers, &own, &users))?);
+            let step = SoftmaxStep::new(&settings, kernel, &all, &negatives)?.with_loss(loss).with_buffers(&room);
+            roots.extend(step.compute_gradients(threads, (epoch, at), &batches(&workers, &own, &users))?);
         }
         for (table, first) in tables.iter_mut().zip((0..).step_by(length)) {
             let items = first..first + length as u32;
-            let part_of = |root: &tree::Node<Push>| tree::Node {
+            let part_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
                 value: part(&negatives, &root.value, |item| items.contains(&item).then(|| item - first)),
                 ..*root
             };
             let own = drawn.iter().map(|(item, _)| *item).filter(|item| items.contains(item));
             let own: Vec<u32> = own.map(|item| item - first).collect();
-            let sum = Push::finish(dim, roots.iter().map(part_of).collect())?;
-            let gradients = sum.gradients(dim, &own)?;
-            table.apply(kernel, settings.rate(steps, epoch, at), &gradients)?;
+            let sum = GradientPush::reduce_roots(dim, roots.iter().map(part_of).collect())?;
+            let gradients = sum.into_gradients(dim, &own)?;
+            table.apply(kernel, settings.learning_rate_at_step(steps, epoch, at), &gradients)?;
         }
     }
-    let whole = |of: fn(&Table) -> &[f32]| tables.iter().flat_map(of).copied().collect();
-    Table::from_parts(dim, whole(Table::rows), whole(Table::squares))
+    let whole = |of: fn(&AdagradTable) -> &[f32]| tables.iter().flat_map(of).copied().collect();
+    AdagradTable::from_parts(dim, whole(AdagradTable::rows), whole(AdagradTable::squared_gradient_sums))
 }
 
 /// The users of a step of these virtual workers.
 pub(crate) fn users_of(
-    settings: &Settings,
-    workers: &[Adjacency],
+    settings: &SoftmaxHyperparameters,
+    workers: &[AdjacencyMatrix],
     own: &[u16],
     (epoch, step, steps): (u32, u32, u32),
 ) -> Vec<Vec<u32>> {
     let of = |vworker: &u16| {
         let histories = &workers[usize::from(*vworker)];
-        let sizes: Vec<u32> = (0..histories.rows()).map(|user| histories.row(user).0.len() as u32).collect();
-        plan::batches(settings, epoch, *vworker, &sizes, steps).swap_remove(step as usize)
+        let sizes: Vec<u32> = (0..histories.row_count()).map(|user| histories.row(user).0.len() as u32).collect();
+        plan::assign_batches(settings, epoch, *vworker, &sizes, steps).swap_remove(step as usize)
     };
     own.iter().map(of).collect()
 }
 
-pub(crate) fn batches<'a>(workers: &'a [Adjacency], own: &[u16], users: &'a [Vec<u32>]) -> Vec<Batch<'a>> {
-    let of = |(vworker, users): (&u16, &'a Vec<u32>)| Batch {
-        vworker: *vworker,
+pub(crate) fn batches<'a>(workers: &'a [AdjacencyMatrix], own: &[u16], users: &'a [Vec<u32>]) -> Vec<UserBatch<'a>> {
+    let of = |(vworker, users): (&u16, &'a Vec<u32>)| UserBatch {
+        virtual_worker: *vworker,
         histories: &workers[usize::from(*vworker)],
         users,
     };
@@ -217,32 +231,47 @@ pub(crate) fn batches<'a>(workers: &'a [Adjacency], own: &[u16], users: &'a [Vec
 }
 
 /// Computes the push of one virtual worker.
-pub(crate) fn push(step: &Step<'_>, key: Key, histories: &Adjacency, users: &[u32]) -> Push {
-    let batch = Batch { vworker: key.vworker, histories, users };
-    step.pushes(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
+pub(crate) fn push(step: &SoftmaxStep<'_>, key: StepKey, histories: &AdjacencyMatrix, users: &[u32]) -> GradientPush {
+    let batch = UserBatch { virtual_worker: key.virtual_worker, histories, users };
+    step.compute_gradients(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
 }
 
 /// An owner's part of a push: that of the items that it calls `number(item)`.
-pub(crate) fn part(negatives: &Negatives, push: &Push, number: impl Fn(u32) -> Option<u32>) -> Push {
+pub(crate) fn part(
+    negatives: &SampledNegatives,
+    push: &GradientPush,
+    number: impl Fn(u32) -> Option<u32>,
+) -> GradientPush {
     let rows = push.negatives.chunks_exact(stride(negatives.dim));
     let own = negatives.items().iter().zip(rows).filter(|(item, _)| number(**item).is_some());
     let rows: Vec<&[f32]> = own.map(|(_, row)| row).collect();
-    Push { targets: push.targets.part(number), negatives: rows.concat(), loss: push.loss, ..Push::default() }
+    GradientPush {
+        targets: push.targets.select_items(number),
+        negatives: rows.concat(),
+        loss: push.loss,
+        ..GradientPush::default()
+    }
 }
 
 /// The negatives of a step over all virtual workers of items.
-pub(crate) fn drawn(masses: &Masses, positives: &[Vec<u32>], epoch: u32, step: u32) -> Result<Vec<(u32, f32)>, Error> {
+pub(crate) fn drawn(
+    masses: &VirtualWorkerSampler,
+    positives: &[Vec<u32>],
+    epoch: u32,
+    step: u32,
+) -> Result<Vec<(u32, f32)>, ModelError> {
     let (mut drawn, mut first) = (Vec::new(), 0);
-    for ((vworker, positives), count) in (0u16..).zip(positives).zip(masses.counts(epoch, step)) {
-        let own = Draw::new(masses, vworker, positives)?.draw(epoch, step, count);
+    for ((vworker, positives), count) in (0u16..).zip(positives).zip(masses.sample_counts(epoch, step)) {
+        let own = NegativeSampler::new(masses, vworker, positives)?.sample(epoch, step, count);
         drawn.extend(own.into_iter().map(|(item, weight)| (first + item, weight)));
         first += positives.len() as u32;
     }
     Ok(drawn)
 }
 
-fn hash(table: &Table) -> String {
-    let bytes: Vec<u8> = table.rows().iter().chain(table.squares()).flat_map(|value| value.to_le_bytes()).collect();
+fn hash(table: &AdagradTable) -> String {
+    let bytes: Vec<u8> =
+        table.rows().iter().chain(table.squared_gradient_sums()).flat_map(|value| value.to_le_bytes()).collect();
     blake3::hash(&bytes).to_hex()[..16].to_owned()
 }
 
@@ -253,49 +282,59 @@ fn the_bytes_are_the_same_on_any_hosts_threads_and_instruction_sets() {
     }
 }
 
-fn equal_everywhere(loss: Loss, frozen: &str) {
-    let one_host = train(Kernel::detect(), 1, &[0; 64], 1, loss).unwrap();
+fn equal_everywhere(loss: LossKind, frozen: &str) {
+    let one_host = train(TrainingKernel::detect(), 1, &[0; 64], 1, loss).unwrap();
     assert!(one_host.rows().iter().all(|value| value.is_finite()));
     assert_eq!(hash(&one_host), frozen);
     let halves: Vec<usize> = (0..64).map(|vworker| vworker / 32).collect();
     let thirds: Vec<usize> = (0..64).map(|vworker| vworker / 22).collect();
     let scattered: Vec<usize> = (0..64).map(|vworker| vworker * 7 % 4).collect();
     for (threads, hosts) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
-        assert_eq!(hash(&train(Kernel::detect(), threads, &hosts, threads + 1, loss).unwrap()), frozen, "{hosts:?}");
+        assert_eq!(
+            hash(&train(TrainingKernel::detect(), threads, &hosts, threads + 1, loss).unwrap()),
+            frozen,
+            "{hosts:?}"
+        );
     }
-    for kernel in Kernel::available() {
+    for kernel in TrainingKernel::available() {
         assert_eq!(hash(&train(kernel, 2, &[0; 64], 1, loss).unwrap()), frozen, "{}", kernel.name());
     }
 }
 
-const FROZEN: [(Loss, &str); 2] = [(Loss::Softmax, "837b23fa80156d0e"), (Loss::Bpr, "df2889e0c3e97206")];
+const FROZEN: [(LossKind, &str); 2] = [(LossKind::Softmax, "837b23fa80156d0e"), (LossKind::Bpr, "df2889e0c3e97206")];
 
 #[test]
 fn training_lowers_the_loss_and_histories_find_what_goes_with_them() {
     // Two worlds of items; every user has items of one.
-    let settings = Settings { dim: 16, epochs: 8, negatives: 32, learning_rate: 0.5, ..Settings::default() };
-    let mut histories = Adjacency::new();
+    let settings = SoftmaxHyperparameters {
+        dim: 16,
+        epochs: 8,
+        negatives: 32,
+        learning_rate: 0.5,
+        ..SoftmaxHyperparameters::default()
+    };
+    let mut histories = AdjacencyMatrix::new();
     for user in 0..60u32 {
         histories.push_row((0..20).filter(|item| (item * 3 + user) % 4 != 0).map(|item| (item + user % 2 * 20, 1.0)));
     }
-    let mut table = Table::new(16, rows(16, 40)).unwrap();
-    let masses = Masses::new(&settings, &[mass(&settings, &[22; 40])]).unwrap();
-    let draw = Draw::new(&masses, 0, &[22; 40]).unwrap();
+    let mut table = AdagradTable::new(16, rows(16, 40)).unwrap();
+    let masses = VirtualWorkerSampler::new(&settings, &[sampling_mass(&settings, &[22; 40])]).unwrap();
+    let draw = NegativeSampler::new(&masses, 0, &[22; 40]).unwrap();
     let users: Vec<u32> = (0..60).collect();
     let mut losses = Vec::new();
     for epoch in 0..8 {
-        let negatives = Negatives::new(16, &draw.draw(epoch, 0, 32), table.rows()).unwrap();
-        let step = Step::new(&settings, Kernel::detect(), table.rows(), &negatives).unwrap();
-        let push = push(&step, Key { epoch, step: 0, vworker: 0 }, &histories, &users);
+        let negatives = SampledNegatives::new(16, &draw.sample(epoch, 0, 32), table.rows()).unwrap();
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), table.rows(), &negatives).unwrap();
+        let push = push(&step, StepKey { epoch, step: 0, virtual_worker: 0 }, &histories, &users);
         losses.push(push.loss[0] / push.loss[1]);
         let gradients = negatives.gradients(push).unwrap();
-        table.apply(Kernel::detect(), settings.rate(1, epoch, 0), &gradients).unwrap();
+        table.apply(TrainingKernel::detect(), settings.learning_rate_at_step(1, epoch, 0), &gradients).unwrap();
     }
     assert!(losses[7] < losses[0] - 1.0, "{losses:?}");
     let row = |item: usize| &table.rows()[item * 16..][..16];
     let mean = |from: Range<usize>, to: Range<usize>| {
         let cosines = from.clone().flat_map(|left| to.clone().map(move |right| (left, right)));
-        cosines.map(|(left, right)| Kernel::detect().dot(row(left), row(right))).sum::<f32>() / 400.0
+        cosines.map(|(left, right)| TrainingKernel::detect().dot(row(left), row(right))).sum::<f32>() / 400.0
     };
     let (alike, apart) = (mean(0..20, 0..20), mean(0..20, 20..40));
     assert!(alike > apart + 0.3, "{alike} {apart}");
@@ -303,26 +342,26 @@ fn training_lowers_the_loss_and_histories_find_what_goes_with_them() {
 
 #[test]
 fn users_with_one_item_or_none_push_nothing() {
-    let mut histories = Adjacency::new();
+    let mut histories = AdjacencyMatrix::new();
     histories.push_row([(1, 1.0)]);
     histories.push_row([]);
-    let (settings, table) = (Settings { dim: 3, ..Settings::default() }, rows(3, 4));
-    let negatives = Negatives::new(3, &[(0, 1.0)], &table).unwrap();
-    let step = Step::new(&settings, Kernel::detect(), &table, &negatives).unwrap();
-    let push = push(&step, Key { epoch: 0, step: 0, vworker: 0 }, &histories, &[0, 1]);
-    assert_eq!(push, Push::default());
+    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
+    let negatives = SampledNegatives::new(3, &[(0, 1.0)], &table).unwrap();
+    let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
+    let push = push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0, 1]);
+    assert_eq!(push, GradientPush::default());
     assert_eq!(negatives.gradients(push).unwrap().items(), [0u32; 0]);
 }
 
 #[test]
 fn a_user_with_every_negative_pushes_nothing_that_is_no_number() {
-    let mut histories = Adjacency::new();
+    let mut histories = AdjacencyMatrix::new();
     histories.push_row([(0, 2.0), (2, 2.0), (3, 2.0)]);
-    let (settings, table) = (Settings { dim: 3, ..Settings::default() }, rows(3, 4));
-    let negatives = Negatives::new(3, &[(0, 0.1), (3, 0.1)], &table).unwrap();
-    for loss in [Loss::Softmax, Loss::Bpr] {
-        let step = Step::new(&settings, Kernel::detect(), &table, &negatives).unwrap().with_loss(loss);
-        let push = push(&step, Key { epoch: 0, step: 0, vworker: 0 }, &histories, &[0]);
+    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
+    let negatives = SampledNegatives::new(3, &[(0, 0.1), (3, 0.1)], &table).unwrap();
+    for loss in [LossKind::Softmax, LossKind::Bpr] {
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_loss(loss);
+        let push = push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0]);
         assert!(push.loss[0].is_finite(), "{loss:?}");
         let gradients = negatives.gradients(push).unwrap();
         assert!(gradients.rows().iter().all(|value| *value == 0.0), "{loss:?}: {gradients:?}");
@@ -331,26 +370,32 @@ fn a_user_with_every_negative_pushes_nothing_that_is_no_number() {
 
 #[test]
 fn input_that_does_not_fit_is_refused() {
-    let (settings, table) = (Settings { dim: 3, ..Settings::default() }, rows(3, 4));
+    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
     for drawn in [[(1, 1.0), (1, 1.0)], [(2, 1.0), (1, 1.0)], [(1, 1.0), (4, 1.0)], [(1, 1.0), (2, f32::NAN)]] {
-        assert!(Negatives::new(3, &drawn, &table).is_err(), "{drawn:?}");
+        assert!(SampledNegatives::new(3, &drawn, &table).is_err(), "{drawn:?}");
     }
-    let mut histories = Adjacency::new();
+    let mut histories = AdjacencyMatrix::new();
     histories.push_row([(1, 1.0), (4, 1.0)]);
-    let negatives = Negatives::new(3, &[(0, 1.0)], &table).unwrap();
-    let step = Step::new(&settings, Kernel::detect(), &table, &negatives).unwrap();
-    let batch = |vworker| Batch { vworker, histories: &histories, users: &[] };
-    assert!(matches!(step.pushes(1, (0, 0), &[batch(0)]), Err(Error::Value { what: "columns" })));
+    let negatives = SampledNegatives::new(3, &[(0, 1.0)], &table).unwrap();
+    let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
+    let batch = |vworker| UserBatch { virtual_worker: vworker, histories: &histories, users: &[] };
+    assert!(matches!(
+        step.compute_gradients(1, (0, 0), &[batch(0)]),
+        Err(ModelError::InvalidValue { subject: "columns" })
+    ));
     for wrong in [&[batch(1), batch(1)][..], &[batch(64)]] {
-        assert!(matches!(step.pushes(1, (0, 0), wrong), Err(Error::Value { what: "virtual workers" })));
+        assert!(matches!(
+            step.compute_gradients(1, (0, 0), wrong),
+            Err(ModelError::InvalidValue { subject: "virtual workers" })
+        ));
     }
     for odds in [&[1.0; 3][..], &[1.0, 1.0, 0.0, 1.0], &[1.0, f32::NAN, 1.0, 1.0]] {
-        let step = Step::new(&settings, Kernel::detect(), &table, &negatives).unwrap();
-        assert!(step.with_odds(odds).is_err(), "{odds:?}");
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
+        assert!(step.with_priors(odds).is_err(), "{odds:?}");
     }
-    let bad = Settings { temperature: f32::NAN, ..settings };
-    assert!(matches!(bad.validate(), Err(Error::Setting { name: "temperature", .. })));
-    let bad = Settings { folds: 1, ..settings };
-    assert!(matches!(bad.validate(), Err(Error::Setting { name: "folds", .. })));
-    assert_eq!(Settings::default().validate(), Ok(()));
+    let bad = SoftmaxHyperparameters { temperature: f32::NAN, ..settings };
+    assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "temperature", .. })));
+    let bad = SoftmaxHyperparameters { folds: 1, ..settings };
+    assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "folds", .. })));
+    assert_eq!(SoftmaxHyperparameters::default().validate(), Ok(()));
 }

@@ -1,13 +1,13 @@
 //! A user's vector at read time, and what its history adds to a score.
-use super::normalise;
-use crate::{Error, Kernel, shape};
+use super::normalize;
+use crate::{ModelError, TrainingKernel, check_shape};
 
 /// The direction of the sum of a history: row (`dim` values) and confidence of each positive, one entry per item, in an order that is the
 /// same everywhere (by slot and id), for the same bytes. An empty history gives the zero vector.
 ///
 /// # Errors
-/// [`Error::Shape`] and [`Error::Value`] for rows and confidences that are not usable.
-pub fn vector(kernel: Kernel, dim: usize, history: &[(&[f32], f32)]) -> Result<Vec<f32>, Error> {
+/// [`ModelError::ShapeMismatch`] and [`ModelError::InvalidValue`] for rows and confidences that are not usable.
+pub fn vector(kernel: TrainingKernel, dim: usize, history: &[(&[f32], f32)]) -> Result<Vec<f32>, ModelError> {
     Ok(direction(kernel, dim, history)?.0)
 }
 
@@ -16,22 +16,22 @@ pub fn vector(kernel: Kernel, dim: usize, history: &[(&[f32], f32)]) -> Result<V
 ///
 /// # Errors
 /// As [`vector`].
-pub fn contributions(kernel: Kernel, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, Error> {
+pub fn contributions(kernel: TrainingKernel, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, ModelError> {
     let (_, inverse) = direction(kernel, item.len(), history)?;
     Ok(history.iter().map(|(row, confidence)| inverse * confidence * kernel.dot(item, row)).collect())
 }
 
 /// The vector, and what it was multiplied by to be one of length 1.
-fn direction(kernel: Kernel, dim: usize, history: &[(&[f32], f32)]) -> Result<(Vec<f32>, f32), Error> {
+fn direction(kernel: TrainingKernel, dim: usize, history: &[(&[f32], f32)]) -> Result<(Vec<f32>, f32), ModelError> {
     let mut sum = vec![0.0; dim];
     for (row, confidence) in history {
-        shape("item row", dim, row.len())?;
+        check_shape("item row", dim, row.len())?;
         if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
-            return Err(Error::Value { what: "history" });
+            return Err(ModelError::InvalidValue { subject: "history" });
         }
         kernel.add_scaled(&mut sum, *confidence, row);
     }
-    let inverse = normalise(kernel, &mut sum);
+    let inverse = normalize(kernel, &mut sum);
     Ok((sum, inverse))
 }
 
@@ -41,11 +41,11 @@ mod tests {
 
     #[test]
     fn reasons_sum_to_the_score() {
-        let kernel = Kernel::detect();
+        let kernel = TrainingKernel::detect();
         let rows: Vec<Vec<f32>> = (0..5)
             .map(|at| {
                 let mut row = vec![0.0; 19];
-                crate::softmax::first_row(kernel, 3, &at.to_string(), &mut row);
+                crate::softmax::initial_row(kernel, 3, &at.to_string(), &mut row);
                 row
             })
             .collect();

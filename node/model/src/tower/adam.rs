@@ -1,14 +1,14 @@
 //! Adam (Kingma and Ba, ICLR 2015, algorithm 1) for the dense weights.
-use crate::{Error, shape};
+use crate::{ModelError, check_shape};
 use serde::{Deserialize, Serialize};
 
 /// Decay of the moments, and what keeps quotients finite: the paper's.
-const DECAYS: [f32; 2] = [0.9, 0.999];
+const BETAS: [f32; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
 /// Weights and their moments.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Adam {
+pub struct AdamOptimizer {
     weights: Vec<f32>,
     /// By weight: the decayed means of its gradients and of their squares.
     moments: [Vec<f32>; 2],
@@ -16,7 +16,7 @@ pub struct Adam {
     powers: [f64; 2],
 }
 
-impl Adam {
+impl AdamOptimizer {
     /// Takes weights, without any history.
     #[must_use]
     pub fn new(weights: Vec<f32>) -> Self {
@@ -31,24 +31,24 @@ impl Adam {
     /// Applies a step's gradient once. An empty one, as a step without users has it, changes nothing.
     ///
     /// # Errors
-    /// [`Error::Shape`], [`Error::Value`] for a gradient that is not finite.
-    pub fn apply(&mut self, rate: f32, gradient: &[f64]) -> Result<(), Error> {
+    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for a gradient that is not finite.
+    pub fn apply(&mut self, rate: f32, gradient: &[f64]) -> Result<(), ModelError> {
         if gradient.is_empty() {
             return Ok(());
         }
-        shape("gradient of dense weights", self.weights.len(), gradient.len())?;
+        check_shape("gradient of dense weights", self.weights.len(), gradient.len())?;
         // Those of a checkpoint may be of anything.
-        self.moments.iter().try_for_each(|moments| shape("moments", self.weights.len(), moments.len()))?;
+        self.moments.iter().try_for_each(|moments| check_shape("moments", self.weights.len(), moments.len()))?;
         if gradient.iter().any(|value| !(*value as f32).is_finite()) {
-            return Err(Error::Value { what: "gradient of dense weights" });
+            return Err(ModelError::InvalidValue { subject: "gradient of dense weights" });
         }
-        self.powers = [self.powers[0] * f64::from(DECAYS[0]), self.powers[1] * f64::from(DECAYS[1])];
+        self.powers = [self.powers[0] * f64::from(BETAS[0]), self.powers[1] * f64::from(BETAS[1])];
         let [unbias, unbias_squares] = self.powers.map(|power| (1.0 / (1.0 - power)) as f32);
         let [means, squares] = &mut self.moments;
         for (((weight, mean), square), value) in self.weights.iter_mut().zip(means).zip(squares).zip(gradient) {
             let value = *value as f32;
-            *mean = DECAYS[0] * *mean + (1.0 - DECAYS[0]) * value;
-            *square = DECAYS[1] * *square + (1.0 - DECAYS[1]) * (value * value);
+            *mean = BETAS[0] * *mean + (1.0 - BETAS[0]) * value;
+            *square = BETAS[1] * *square + (1.0 - BETAS[1]) * (value * value);
             // A square beyond 32 bits leaves its weight where it is, for good.
             *weight -= rate * (*mean * unbias) / ((*square * unbias_squares).sqrt() + EPSILON);
         }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn steps_are_those_of_the_formula() {
-        let mut adam = Adam::new(vec![1.0, 2.0, 3.0]);
+        let mut adam = AdamOptimizer::new(vec![1.0, 2.0, 3.0]);
         adam.apply(0.1, &[4.0, -0.001, 0.0]).unwrap();
         // The first step has the length of the rate, whatever the gradient, and what has none stays.
         for (weight, expected) in adam.weights().iter().zip([0.9, 2.1, 3.0]) {

@@ -1,19 +1,19 @@
 //! The item tower, from an owner's rows and their features to the vectors that are scored, and back.
-use super::mlp::{Mlp, Pass, padded, toward_sphere, unpadded};
+use super::mlp::{ForwardPass, Mlp, backprop_normalization, pad_rows, unpad_rows};
 use crate::{
-    Adjacency, Error, Kernel, parallel, shape,
+    AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel,
     softmax::{
-        gradients::{Accumulator, Gradients},
-        normalise,
+        gradients::{GradientAccumulator, SparseGradients},
+        normalize,
     },
 };
 
 /// Items taken at a time. Part of the result where gradients are summed: within it in f32, beyond in f64.
-const ITEMS_AT_ONCE: usize = 1024;
+const ITEMS_PER_CHUNK: usize = 1024;
 
 /// The item tower with the rows of features.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Tower {
+pub struct ItemTower {
     dim: usize,
     mlp: Option<Mlp>,
     features: Vec<f32>,
@@ -21,30 +21,30 @@ pub struct Tower {
 
 /// The tower's input: item rows (`dim` values each) and each item's features.
 #[derive(Debug, Clone, Copy)]
-pub struct Rows<'a> {
+pub struct ItemTowerInput<'a> {
     /// Unit vectors.
     pub rows: &'a [f32],
     /// Columns are features, each once; confidences are not read.
-    pub bags: &'a Adjacency,
+    pub feature_bags: &'a AdjacencyMatrix,
 }
 
 /// Gradients of what an item tower was made of.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Back {
+pub struct InputGradients {
     /// Gradients of the item rows.
-    pub rows: Gradients,
+    pub rows: SparseGradients,
     /// By the tower's weights, then by the features' rows.
     pub dense: Vec<f64>,
 }
 
-impl Tower {
+impl ItemTower {
     /// A tower over rows of `dim` values; none leaves them as they are. `features`: a row of `dim` values each.
     ///
     /// # Errors
-    /// [`Error::Shape`].
-    pub fn new(dim: usize, mlp: Option<Mlp>, features: Vec<f32>) -> Result<Self, Error> {
-        shape("rows of features", features.len() / dim.max(1) * dim, features.len())?;
-        shape("inputs of the items' tower", dim, mlp.as_ref().map_or(dim, Mlp::dim))?;
+    /// [`ModelError::ShapeMismatch`].
+    pub fn new(dim: usize, mlp: Option<Mlp>, features: Vec<f32>) -> Result<Self, ModelError> {
+        check_shape("rows of features", features.len() / dim.max(1) * dim, features.len())?;
+        check_shape("inputs of the items' tower", dim, mlp.as_ref().map_or(dim, Mlp::dim))?;
         Ok(Self { dim, mlp, features })
     }
 
@@ -58,18 +58,24 @@ impl Tower {
     /// Unit vectors of these items, `dim` values each. None depends on what is asked for beside it.
     ///
     /// # Errors
-    /// [`Error::Value`] for items and features that are not there.
-    pub fn outputs(&self, kernel: Kernel, threads: usize, of: Rows<'_>, items: &[u32]) -> Result<Vec<f32>, Error> {
+    /// [`ModelError::InvalidValue`] for items and features that are not there.
+    pub fn outputs(
+        &self,
+        kernel: TrainingKernel,
+        threads: usize,
+        of: ItemTowerInput<'_>,
+        items: &[u32],
+    ) -> Result<Vec<f32>, ModelError> {
         self.check(of, items)?;
         let mut outputs = vec![0.0; items.len() * self.dim];
-        let chunks = outputs.chunks_mut(ITEMS_AT_ONCE * self.dim).zip(items.chunks(ITEMS_AT_ONCE));
+        let chunks = outputs.chunks_mut(ITEMS_PER_CHUNK * self.dim).zip(items.chunks(ITEMS_PER_CHUNK));
         parallel::for_each(
             threads,
             chunks.collect(),
             || (),
             |(), (outputs, items): (&mut [f32], &[u32])| {
                 let (inputs, _) = self.inputs(kernel, of, items);
-                outputs.copy_from_slice(&self.climb(kernel, inputs));
+                outputs.copy_from_slice(&self.forward(kernel, inputs));
             },
         );
         Ok(outputs)
@@ -78,33 +84,38 @@ impl Tower {
     /// Takes the gradients by the outputs of one virtual worker's items back to what they were made of.
     ///
     /// # Errors
-    /// [`Error::Shape`], [`Error::Value`] for items and features that are not there.
-    pub fn gradients(&self, kernel: Kernel, of: Rows<'_>, gradients: &Gradients) -> Result<Back, Error> {
+    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for items and features that are not there.
+    pub fn gradients(
+        &self,
+        kernel: TrainingKernel,
+        of: ItemTowerInput<'_>,
+        gradients: &SparseGradients,
+    ) -> Result<InputGradients, ModelError> {
         let (dim, items) = (self.dim, gradients.items());
-        shape("gradients", items.len() * dim, gradients.rows().len())?;
+        check_shape("gradients", items.len() * dim, gradients.rows().len())?;
         self.check(of, items)?;
-        let mut back = Back { dense: vec![0.0; self.len()], ..Back::default() };
+        let mut back = InputGradients { dense: vec![0.0; self.len()], ..InputGradients::default() };
         let (of_mlp, of_features) = back.dense.split_at_mut(self.mlp.as_ref().map_or(0, Mlp::len));
         let mut rows = Vec::with_capacity(gradients.rows().len());
-        let mut sums = Accumulator::new(dim, self.features.len() / dim);
-        for (items, gradients) in items.chunks(ITEMS_AT_ONCE).zip(gradients.rows().chunks(ITEMS_AT_ONCE * dim)) {
+        let mut sums = GradientAccumulator::new(dim, self.features.len() / dim);
+        for (items, gradients) in items.chunks(ITEMS_PER_CHUNK).zip(gradients.rows().chunks(ITEMS_PER_CHUNK * dim)) {
             let (inputs, inverses) = self.inputs(kernel, of, items);
             let mut by_inputs = match &self.mlp {
                 Some(mlp) => {
-                    let pass: Pass = mlp.forward(kernel, padded(dim, &inputs));
-                    let mut back = padded(dim, gradients);
+                    let pass: ForwardPass = mlp.forward(kernel, pad_rows(dim, &inputs));
+                    let mut back = pad_rows(dim, gradients);
                     mlp.backward(kernel, &pass, 0, &mut back, of_mlp);
-                    unpadded(dim, items.len(), &back)
+                    unpad_rows(dim, items.len(), &back)
                 }
                 None => gradients.to_vec(),
             };
             let each = by_inputs.chunks_exact_mut(dim).zip(inputs.chunks_exact(dim)).zip(items.iter().zip(inverses));
             for ((gradient, input), (item, inverse)) in each {
-                let features = of.bags.row(*item as usize).0;
+                let features = of.feature_bags.row(*item as usize).0;
                 if let Some(inverse) = inverse {
-                    toward_sphere(kernel, gradient, input, inverse);
+                    backprop_normalization(kernel, gradient, input, inverse);
                 }
-                let share = share(features);
+                let share = feature_weight(features);
                 features.iter().for_each(|feature| kernel.add_scaled(sums.row(*feature), share, gradient));
             }
             rows.extend(by_inputs);
@@ -114,12 +125,12 @@ impl Tower {
                 to.iter_mut().zip(row).for_each(|(sum, value)| *sum += f64::from(*value));
             }
         }
-        back.rows = Gradients::from_parts(dim, items.to_vec(), rows)?;
+        back.rows = SparseGradients::from_parts(dim, items.to_vec(), rows)?;
         Ok(back)
     }
 
     /// Applies the layers, if any, to `inputs`.
-    fn climb(&self, kernel: Kernel, inputs: Vec<f32>) -> Vec<f32> {
+    fn forward(&self, kernel: TrainingKernel, inputs: Vec<f32>) -> Vec<f32> {
         match &self.mlp {
             Some(mlp) => mlp.apply(kernel, &inputs),
             None => inputs,
@@ -127,35 +138,39 @@ impl Tower {
     }
 
     /// The layers' input, `dim` values per item, and the inverse norm of each input that had to be normalised.
-    fn inputs(&self, kernel: Kernel, of: Rows<'_>, items: &[u32]) -> (Vec<f32>, Vec<Option<f32>>) {
+    fn inputs(&self, kernel: TrainingKernel, of: ItemTowerInput<'_>, items: &[u32]) -> (Vec<f32>, Vec<Option<f32>>) {
         let (mut inputs, mut inverses) = (Vec::with_capacity(items.len() * self.dim), Vec::with_capacity(items.len()));
         for item in items {
             inputs.extend_from_slice(&of.rows[*item as usize * self.dim..][..self.dim]);
-            let features = of.bags.row(*item as usize).0;
+            let features = of.feature_bags.row(*item as usize).0;
             let first = inputs.len() - self.dim;
             let input = &mut inputs[first..];
             for feature in features {
-                kernel.add_scaled(input, share(features), &self.features[*feature as usize * self.dim..][..self.dim]);
+                kernel.add_scaled(
+                    input,
+                    feature_weight(features),
+                    &self.features[*feature as usize * self.dim..][..self.dim],
+                );
             }
-            inverses.push((!features.is_empty()).then(|| normalise(kernel, input)));
+            inverses.push((!features.is_empty()).then(|| normalize(kernel, input)));
         }
         (inputs, inverses)
     }
 
-    fn check(&self, of: Rows<'_>, items: &[u32]) -> Result<(), Error> {
+    fn check(&self, of: ItemTowerInput<'_>, items: &[u32]) -> Result<(), ModelError> {
         let (rows, features) = (of.rows.len() / self.dim, self.features.len() / self.dim);
-        shape("bags of features", rows, of.bags.rows())?;
+        check_shape("bags of features", rows, of.feature_bags.row_count())?;
         if items.iter().any(|item| *item as usize >= rows) {
-            return Err(Error::Value { what: "items of a tower" });
+            return Err(ModelError::InvalidValue { subject: "items of a tower" });
         }
-        if of.bags.column_max().is_some_and(|feature| feature as usize >= features) {
-            return Err(Error::Value { what: "features of items" });
+        if of.feature_bags.max_column().is_some_and(|feature| feature as usize >= features) {
+            return Err(ModelError::InvalidValue { subject: "features of items" });
         }
         Ok(())
     }
 }
 
 /// The weight of each feature in the mean.
-fn share(features: &[u32]) -> f32 {
+fn feature_weight(features: &[u32]) -> f32 {
     1.0 / features.len().max(1) as f32
 }

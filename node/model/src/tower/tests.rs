@@ -1,38 +1,37 @@
 //! Gradients against differences of the loss in f64, and the same bytes however a job is hosted.
 use super::{
-    Dense, Mlp, Settings,
-    adam::Adam,
-    items::{Back, Rows, Tower},
+    DenseWeights, Mlp, TowerHyperparameters,
+    adam::AdamOptimizer,
+    items::{InputGradients, ItemTower, ItemTowerInput},
     mlp, user,
 };
 use crate::{
-    Adjacency, Error, Kernel, softmax,
+    AdjacencyMatrix, ModelError, TrainingKernel, reduction_tree, softmax,
     softmax::{
-        VWORKERS,
-        adagrad::Table,
-        gradients::Gradients,
-        negatives::{Negatives, Push},
+        VIRTUAL_WORKERS,
+        adagrad::AdagradTable,
+        gradients::SparseGradients,
+        negative_sampling::{VirtualWorkerSampler, sampling_mass},
+        negatives::{GradientPush, SampledNegatives},
         plan,
-        sample::{Masses, mass},
-        step::{Key, Step},
+        step::{SoftmaxStep, StepKey},
         tests::{ITEMS, batches, drawn, loss, part, parts, push, rows, users_of, world},
     },
-    tree,
 };
 use proptest::prelude::*;
 
 /// Weights of towers that are no longer the identity.
-fn stirred(settings: &Settings, features: usize) -> Dense {
-    let mut weights = Dense::first(settings, features).unwrap().to_vec();
+fn stirred(settings: &TowerHyperparameters, features: usize) -> DenseWeights {
+    let mut weights = DenseWeights::initial(settings, features).unwrap().to_vec();
     let mut noise = vec![0.0; weights.len()];
-    crate::init::fill(3, "stirred", 0.2 * (weights.len() as f32).sqrt(), &mut noise);
+    crate::init::fill_initial_row(3, "stirred", 0.2 * (weights.len() as f32).sqrt(), &mut noise);
     weights.iter_mut().zip(noise).for_each(|(weight, noise)| *weight += noise);
-    Dense::from_vec(settings, features, &weights).unwrap()
+    DenseWeights::from_vec(settings, features, &weights).unwrap()
 }
 
 /// Two features of each third item, one of the others, none of every fifth.
-fn bags(items: usize, features: u32) -> Adjacency {
-    let mut bags = Adjacency::new();
+fn bags(items: usize, features: u32) -> AdjacencyMatrix {
+    let mut bags = AdjacencyMatrix::new();
     for item in 0..items as u32 {
         let some = [item % features, (item + 1) % features];
         let count = if item.is_multiple_of(5) { 0 } else { 1 + usize::from(item.is_multiple_of(3)) };
@@ -71,13 +70,13 @@ struct Exact {
 }
 
 impl Exact {
-    fn new(rows: &[f32], dense: &Dense) -> Self {
+    fn new(rows: &[f32], dense: &DenseWeights) -> Self {
         let exact = |values: &[f32]| values.iter().map(|value| f64::from(*value)).collect();
         Self { rows: exact(rows), dense: [exact(&dense.users), exact(&dense.items), exact(&dense.features)] }
     }
 
     /// The item tower's outputs.
-    fn table(&self, dim: usize, bags: &Adjacency) -> Vec<f64> {
+    fn table(&self, dim: usize, bags: &AdjacencyMatrix) -> Vec<f64> {
         let output = |(item, row): (usize, &[f64])| {
             let mut input = row.to_vec();
             let features = bags.row(item).0;
@@ -108,26 +107,26 @@ proptest! {
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..7),
         negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..15),
     ) {
-        let base = softmax::Settings { dim, folds, temperature: 0.3, ..softmax::Settings::default() };
+        let base = softmax::SoftmaxHyperparameters { dim, folds, temperature: 0.3, ..softmax::SoftmaxHyperparameters::default() };
         let hidden = |bit: u8| if towers & bit == 0 { 0 } else { 16 };
-        let settings = Settings { base, user_hidden: hidden(1), item_hidden: hidden(2), ..Settings::default() };
-        let (d, kernel, bags) = (usize::from(dim), Kernel::detect(), bags(30, 4));
+        let settings = TowerHyperparameters { base, user_hidden: hidden(1), item_hidden: hidden(2), ..TowerHyperparameters::default() };
+        let (d, kernel, bags) = (usize::from(dim), TrainingKernel::detect(), bags(30, 4));
         let (rows, dense) = (rows(d, 30), stirred(&settings, 4));
         let (users, items) = (dense.user_tower(&settings).unwrap(), dense.item_tower(&settings).unwrap());
-        let of = Rows { rows: &rows, bags: &bags };
+        let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
         let table = items.outputs(kernel, 2, of, &(0..30).collect::<Vec<_>>()).unwrap();
 
         let (history, drawn): (Vec<_>, Vec<_>) = (history.into_iter().collect(), negatives.into_iter().collect());
-        let mut histories = Adjacency::new();
+        let mut histories = AdjacencyMatrix::new();
         histories.push_row(history.clone());
-        let negatives = Negatives::new(d, &drawn, &table).unwrap();
-        let step = Step::new(&base, kernel, &table, &negatives).unwrap().with_tower(users.as_ref()).unwrap();
-        let key = Key { epoch: 3, step: 4, vworker: 5 };
+        let negatives = SampledNegatives::new(d, &drawn, &table).unwrap();
+        let step = SoftmaxStep::new(&base, kernel, &table, &negatives).unwrap().with_tower(users.as_ref()).unwrap();
+        let key = StepKey { epoch: 3, step: 4, virtual_worker: 5 };
         let push = push(&step, key, &histories, &[0]);
         let parts = parts(&base, key, history.len());
         let at = |exact: &Exact| {
             let user = |x: Vec<f64>| climb(d, &exact.dense[0], &x);
-            loss(&user, d, &exact.table(d, &bags), &history, &parts, &drawn, (0.3, &|_| 1.0, softmax::Loss::Softmax))
+            loss(&user, d, &exact.table(d, &bags), &history, &parts, &drawn, (0.3, &|_| 1.0, softmax::LossKind::Softmax))
         };
         let exact = Exact::new(&rows, &dense);
         prop_assert!((push.loss[0] - at(&exact)).abs() < 1e-4 * at(&exact).abs().max(1.0), "{} {}", push.loss[0], at(&exact));
@@ -141,7 +140,7 @@ proptest! {
             (moved(1e-6) - moved(-1e-6)) / 2e-6
         };
         let of_users = push.dense.clone();
-        let Back { rows: of_rows, dense: of_items } = items.gradients(kernel, of, &negatives.gradients(push).unwrap()).unwrap();
+        let InputGradients { rows: of_rows, dense: of_items } = items.gradients(kernel, of, &negatives.gradients(push).unwrap()).unwrap();
         let pairs: Vec<_> = of_users.iter().enumerate().map(|(k, value)| (*value, difference(&|e| &mut e.dense[0][k]))).collect();
         agree(&pairs)?;
         let (of_mlp, of_features) = of_items.split_at(dense.items.len());
@@ -159,8 +158,8 @@ proptest! {
     }
 }
 
-fn settings() -> Settings {
-    let base = softmax::Settings {
+fn settings() -> TowerHyperparameters {
+    let base = softmax::SoftmaxHyperparameters {
         dim: 20,
         epochs: 2,
         batch: 300,
@@ -172,29 +171,44 @@ fn settings() -> Settings {
         uniform_share: 0.5,
         seed: 6,
     };
-    Settings { base, user_hidden: 32, item_hidden: 16, dense_rate: 0.01 }
+    TowerHyperparameters { base, user_hidden: 32, item_hidden: 16, dense_learning_rate: 0.01 }
 }
 
 /// The trainable state of a job.
 struct Job {
-    tables: Vec<Table>,
-    users: Adam,
-    items: Adam,
+    tables: Vec<AdagradTable>,
+    users: AdamOptimizer,
+    items: AdamOptimizer,
 }
 
 impl Job {
     /// Of all items, owner after owner.
-    fn outputs(&self, kernel: Kernel, threads: usize, tower: &Tower, bags: &[Adjacency]) -> Result<Vec<f32>, Error> {
+    fn outputs(
+        &self,
+        kernel: TrainingKernel,
+        threads: usize,
+        tower: &ItemTower,
+        bags: &[AdjacencyMatrix],
+    ) -> Result<Vec<f32>, ModelError> {
         let mut all = Vec::new();
         for (table, bags) in self.tables.iter().zip(bags) {
-            let places: Vec<u32> = (0..bags.rows() as u32).collect();
-            all.extend(tower.outputs(kernel, threads, Rows { rows: table.rows(), bags }, &places)?);
+            let places: Vec<u32> = (0..bags.row_count() as u32).collect();
+            all.extend(tower.outputs(
+                kernel,
+                threads,
+                ItemTowerInput { rows: table.rows(), feature_bags: bags },
+                &places,
+            )?);
         }
         Ok(all)
     }
 
     fn hash(&self) -> String {
-        let tables = self.tables.iter().flat_map(Table::rows).chain(self.tables.iter().flat_map(Table::squares));
+        let tables = self
+            .tables
+            .iter()
+            .flat_map(AdagradTable::rows)
+            .chain(self.tables.iter().flat_map(AdagradTable::squared_gradient_sums));
         let dense = self.users.weights().iter().chain(self.items.weights());
         let bytes: Vec<u8> = tables.chain(dense).flat_map(|value| value.to_le_bytes()).collect();
         blake3::hash(&bytes).to_hex()[..16].to_owned()
@@ -204,84 +218,87 @@ impl Job {
 const FEATURES: usize = 7;
 
 /// Two epochs, where virtual worker w of users is on host `hosts[w]` and the items are on `owners` hosts.
-fn train(kernel: Kernel, threads: usize, hosts: &[usize], owners: usize) -> Result<Job, Error> {
+fn train(kernel: TrainingKernel, threads: usize, hosts: &[usize], owners: usize) -> Result<Job, ModelError> {
     let settings = settings();
     let dim = usize::from(settings.base.dim);
     let (workers, positives) = world();
-    let masses: Vec<_> = positives.iter().map(|counts| mass(&settings.base, counts)).collect();
-    let masses = Masses::new(&settings.base, &masses)?;
+    let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings.base, counts)).collect();
+    let masses = VirtualWorkerSampler::new(&settings.base, &masses)?;
     // Whole virtual workers of items to each owner.
     let (of_vworker, of_owner) = (positives[0].len(), positives.len().div_ceil(owners));
     let length = of_owner * of_vworker;
     let first = rows(dim, ITEMS);
-    let tables = first.chunks(length * dim).map(|rows| Table::new(dim, rows.to_vec()));
-    let bags: Vec<Adjacency> = bags_of(length);
-    let Dense { users, items, features } = Dense::first(&settings, FEATURES)?;
+    let tables = first.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec()));
+    let bags: Vec<AdjacencyMatrix> = bags_of(length);
+    let DenseWeights { users, items, features } = DenseWeights::initial(&settings, FEATURES)?;
     let mut job = Job {
         tables: tables.collect::<Result<_, _>>()?,
-        users: Adam::new(users),
-        items: Adam::new([items, features].concat()),
+        users: AdamOptimizer::new(users),
+        items: AdamOptimizer::new([items, features].concat()),
     };
-    let steps = plan::steps(&settings.base, workers.iter().map(|histories| histories.entries() as u64).sum());
+    let steps =
+        plan::steps_per_epoch(&settings.base, workers.iter().map(|histories| histories.entry_count() as u64).sum());
     for (epoch, step) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
         let dense = [job.users.weights(), job.items.weights()].concat();
-        let dense = Dense::from_vec(&settings, FEATURES, &dense)?;
+        let dense = DenseWeights::from_vec(&settings, FEATURES, &dense)?;
         let (user_tower, item_tower) = (dense.user_tower(&settings)?, dense.item_tower(&settings)?);
         let all = job.outputs(kernel, threads, &item_tower, &bags)?;
         let drawn = drawn(&masses, &positives, epoch, step)?;
-        let negatives = Negatives::new(dim, &drawn, &all)?;
+        let negatives = SampledNegatives::new(dim, &drawn, &all)?;
         let mut roots = Vec::new();
         for host in 0..4 {
-            let own: Vec<u16> = (0..VWORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
+            let own: Vec<u16> = (0..VIRTUAL_WORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
             let users = users_of(&settings.base, &workers, &own, (epoch, step, steps));
-            let of = Step::new(&settings.base, kernel, &all, &negatives)?.with_tower(user_tower.as_ref())?;
-            roots.extend(of.pushes(threads, (epoch, step), &batches(&workers, &own, &users))?);
+            let of = SoftmaxStep::new(&settings.base, kernel, &all, &negatives)?.with_tower(user_tower.as_ref())?;
+            roots.extend(of.compute_gradients(threads, (epoch, step), &batches(&workers, &own, &users))?);
         }
-        let dense_of = |root: &tree::Node<Push>| tree::Node {
+        let dense_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
             level: root.level,
             index: root.index,
             value: root.value.dense.clone(),
         };
-        let of_users = tree::finish(VWORKERS, roots.iter().map(dense_of).collect())?;
+        let of_users = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, roots.iter().map(dense_of).collect())?;
         let mut leaves = Vec::new();
         for (owner, (table, bags)) in job.tables.iter_mut().zip(&bags).enumerate() {
             let first = (owner * length) as u32;
             let items = first..first + length as u32;
             let number = |item: u32| items.contains(&item).then(|| item - first);
-            let part_of =
-                |root: &tree::Node<Push>| tree::Node { value: part(&negatives, &root.value, number), ..*root };
+            let part_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
+                value: part(&negatives, &root.value, number),
+                ..*root
+            };
             let own: Vec<u32> = drawn.iter().filter_map(|(item, _)| number(*item)).collect();
-            let sum = tree::finish(VWORKERS, roots.iter().map(part_of).collect())?;
-            let gradients = sum.gradients(dim, &own)?;
-            let rate = settings.base.rate(steps, epoch, step);
+            let sum = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, roots.iter().map(part_of).collect())?;
+            let gradients = sum.into_gradients(dim, &own)?;
+            let rate = settings.base.learning_rate_at_step(steps, epoch, step);
             let backs = back(kernel, &item_tower, (table, bags), &gradients, (of_vworker, rate))?;
             let backs = backs.into_iter().chain(std::iter::repeat(Vec::new()));
             let own = (0..of_owner).zip(backs).map(|(at, value)| ((owner * of_owner + at) as u16, value));
-            let own = own.map(|(index, value)| tree::Node { level: 0, index, value });
-            leaves.extend(tree::fold(own.collect()));
+            let own = own.map(|(index, value)| reduction_tree::ReductionNode { level: 0, index, value });
+            leaves.extend(reduction_tree::merge_siblings(own.collect()));
         }
-        let rest = (owners * of_owner) as u16..VWORKERS;
-        leaves.extend(rest.map(|index| tree::Node { level: 0, index, value: Vec::new() }));
-        let rate = settings.dense_rate(steps, epoch, step);
+        let rest = (owners * of_owner) as u16..VIRTUAL_WORKERS;
+        leaves.extend(rest.map(|index| reduction_tree::ReductionNode { level: 0, index, value: Vec::new() }));
+        let rate = settings.dense_learning_rate(steps, epoch, step);
         job.users.apply(rate, &of_users)?;
-        job.items.apply(rate, &tree::finish(VWORKERS, leaves)?)?;
+        job.items.apply(rate, &reduction_tree::reduce_to_root(VIRTUAL_WORKERS, leaves)?)?;
     }
     Ok(job)
 }
 
 /// Applies an owner's gradients, virtual worker by virtual worker of `length` items, and gives the dense ones of each.
 fn back(
-    kernel: Kernel,
-    tower: &Tower,
-    (table, bags): (&mut Table, &Adjacency),
-    gradients: &Gradients,
+    kernel: TrainingKernel,
+    tower: &ItemTower,
+    (table, bags): (&mut AdagradTable, &AdjacencyMatrix),
+    gradients: &SparseGradients,
     (length, rate): (usize, f32),
-) -> Result<Vec<Vec<f64>>, Error> {
-    let vworkers = bags.rows().div_ceil(length) as u32;
+) -> Result<Vec<Vec<f64>>, ModelError> {
+    let vworkers = bags.row_count().div_ceil(length) as u32;
     let mut dense = Vec::new();
     for own in (0..vworkers).map(|vworker| vworker * length as u32..(vworker + 1) * length as u32) {
-        let part = gradients.part(|item| own.contains(&item).then_some(item));
-        let back = tower.gradients(kernel, Rows { rows: table.rows(), bags }, &part)?;
+        let part = gradients.select_items(|item| own.contains(&item).then_some(item));
+        let back = tower.gradients(kernel, ItemTowerInput { rows: table.rows(), feature_bags: bags }, &part)?;
         table.apply(kernel, rate, &back.rows)?;
         dense.push(back.dense);
     }
@@ -289,10 +306,10 @@ fn back(
 }
 
 /// Bags of all items, for owners of `length` items each.
-fn bags_of(length: usize) -> Vec<Adjacency> {
+fn bags_of(length: usize) -> Vec<AdjacencyMatrix> {
     let all = bags(ITEMS, FEATURES as u32);
     let of_owner = |first: usize| {
-        let mut own = Adjacency::new();
+        let mut own = AdjacencyMatrix::new();
         (first..ITEMS.min(first + length)).for_each(|item| own.push_row(all.row(item).0.iter().map(|f| (*f, 1.0))));
         own
     };
@@ -301,9 +318,9 @@ fn bags_of(length: usize) -> Vec<Adjacency> {
 
 #[test]
 fn the_bytes_are_the_same_on_any_hosts_threads_and_instruction_sets() {
-    let one_host = train(Kernel::detect(), 1, &[0; 64], 1).unwrap();
+    let one_host = train(TrainingKernel::detect(), 1, &[0; 64], 1).unwrap();
     assert!(one_host.tables[0].rows().iter().chain(one_host.items.weights()).all(|value| value.is_finite()));
-    let first = Dense::first(&settings(), FEATURES).unwrap();
+    let first = DenseWeights::initial(&settings(), FEATURES).unwrap();
     assert_ne!(one_host.users.weights(), first.users, "the user tower learns");
     assert_ne!(one_host.items.weights()[..first.items.len()], first.items, "the item tower learns");
     assert!(one_host.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "features learn");
@@ -312,9 +329,9 @@ fn the_bytes_are_the_same_on_any_hosts_threads_and_instruction_sets() {
     let thirds: Vec<usize> = (0..64).map(|vworker| vworker / 22).collect();
     let scattered: Vec<usize> = (0..64).map(|vworker| vworker * 7 % 4).collect();
     for (threads, hosts) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
-        assert_eq!(train(Kernel::detect(), threads, &hosts, threads + 1).unwrap().hash(), FROZEN, "{hosts:?}");
+        assert_eq!(train(TrainingKernel::detect(), threads, &hosts, threads + 1).unwrap().hash(), FROZEN, "{hosts:?}");
     }
-    for kernel in Kernel::available() {
+    for kernel in TrainingKernel::available() {
         assert_eq!(train(kernel, 2, &[0; 64], 1).unwrap().hash(), FROZEN, "{}", kernel.name());
     }
 }
@@ -323,23 +340,23 @@ const FROZEN: &str = "ed716e07e0ed9e4a";
 
 #[test]
 fn towers_begin_as_the_identity() {
-    let (settings, kernel, dim) = (settings(), Kernel::detect(), 20);
-    let (dense, rows, bags) = (Dense::first(&settings, 4).unwrap(), rows(dim, 30), bags(30, 4));
-    let of = Rows { rows: &rows, bags: &bags };
+    let (settings, kernel, dim) = (settings(), TrainingKernel::detect(), 20);
+    let (dense, rows, bags) = (DenseWeights::initial(&settings, 4).unwrap(), rows(dim, 30), bags(30, 4));
+    let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
     let outputs = dense.item_tower(&settings).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
     let expected = [&rows[7 * dim..8 * dim], &rows[3 * dim..4 * dim]].concat();
     assert!(outputs.iter().zip(&expected).all(|(ours, row)| (ours - row).abs() < 1e-6));
-    let none = Settings { item_hidden: 0, user_hidden: 0, ..settings };
-    let dense = Dense::first(&none, 0).unwrap();
+    let none = TowerHyperparameters { item_hidden: 0, user_hidden: 0, ..settings };
+    let dense = DenseWeights::initial(&none, 0).unwrap();
     let featureless = bags_without(30);
-    let of = Rows { rows: &rows, bags: &featureless };
+    let of = ItemTowerInput { rows: &rows, feature_bags: &featureless };
     let outputs = dense.item_tower(&none).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
     assert_eq!(outputs, expected, "without layers and features, to the bit");
     assert_eq!(dense.user_tower(&none).unwrap(), None);
 }
 
-fn bags_without(items: usize) -> Adjacency {
-    let mut bags = Adjacency::new();
+fn bags_without(items: usize) -> AdjacencyMatrix {
+    let mut bags = AdjacencyMatrix::new();
     (0..items).for_each(|_| bags.push_row([]));
     bags
 }
@@ -347,7 +364,7 @@ fn bags_without(items: usize) -> Adjacency {
 #[test]
 fn reasons_sum_to_the_score_less_what_the_biases_give() {
     let settings = settings();
-    let (kernel, dim, rows) = (Kernel::detect(), 20, rows(20, 6));
+    let (kernel, dim, rows) = (TrainingKernel::detect(), 20, rows(20, 6));
     let mut dense = stirred(&settings, 0);
     let (first, hidden) = (dim * 32, 32);
     dense.users[first..first + hidden].fill(0.0);
@@ -367,28 +384,38 @@ fn reasons_sum_to_the_score_less_what_the_biases_give() {
 fn input_that_does_not_fit_is_refused() {
     let settings = settings();
     let dense = stirred(&settings, 3);
-    assert!(Dense::from_vec(&settings, 2, &dense.to_vec()).is_err());
-    assert!(Dense::from_vec(&settings, usize::MAX, &dense.to_vec()).is_err());
-    assert!(Dense::from_vec(&settings, 0, &vec![f32::NAN; mlp::len(20, 32) + mlp::len(20, 16)]).is_err());
-    assert!(Dense::first(&settings, super::FEATURES_MAX + 1).is_err());
-    assert!(Mlp::new(20, 5, &vec![0.0; mlp::len(20, 5)]).is_err());
+    assert!(DenseWeights::from_vec(&settings, 2, &dense.to_vec()).is_err());
+    assert!(DenseWeights::from_vec(&settings, usize::MAX, &dense.to_vec()).is_err());
+    assert!(
+        DenseWeights::from_vec(&settings, 0, &vec![f32::NAN; mlp::weight_count(20, 32) + mlp::weight_count(20, 16)])
+            .is_err()
+    );
+    assert!(DenseWeights::initial(&settings, super::MAX_FEATURES + 1).is_err());
+    assert!(Mlp::new(20, 5, &vec![0.0; mlp::weight_count(20, 5)]).is_err());
     let (tower, rows) = (dense.item_tower(&settings).unwrap(), rows(20, 4));
-    let kernel = Kernel::detect();
-    let outputs = |bags: &Adjacency, item| tower.outputs(kernel, 1, Rows { rows: &rows, bags }, &[item]);
+    let kernel = TrainingKernel::detect();
+    let outputs = |bags: &AdjacencyMatrix, item| {
+        tower.outputs(kernel, 1, ItemTowerInput { rows: &rows, feature_bags: bags }, &[item])
+    };
     assert!(outputs(&bags(4, 3), 1).is_ok());
     assert!(outputs(&bags_without(4), 4).is_err());
     assert!(outputs(&bags_without(3), 1).is_err());
     let mut unknown = bags_without(3);
     unknown.push_row([(3, 1.0)]);
     assert!(outputs(&unknown, 1).is_err());
-    let gradients = Gradients::from_parts(20, vec![4], vec![0.0; 20]).unwrap();
-    assert!(tower.gradients(kernel, Rows { rows: &rows, bags: &bags_without(4) }, &gradients).is_err());
+    let gradients = SparseGradients::from_parts(20, vec![4], vec![0.0; 20]).unwrap();
+    assert!(
+        tower.gradients(kernel, ItemTowerInput { rows: &rows, feature_bags: &bags_without(4) }, &gradients).is_err()
+    );
     for (name, bad) in [
-        ("user_hidden", Settings { user_hidden: 8, ..settings }),
-        ("item_hidden", Settings { item_hidden: 528, ..settings }),
-        ("dense_rate", Settings { dense_rate: f32::NAN, ..settings }),
+        ("user_hidden", TowerHyperparameters { user_hidden: 8, ..settings }),
+        ("item_hidden", TowerHyperparameters { item_hidden: 528, ..settings }),
+        ("dense_learning_rate", TowerHyperparameters { dense_learning_rate: f32::NAN, ..settings }),
     ] {
-        assert!(matches!(bad.validate(), Err(Error::Setting { name: found, .. }) if found == name), "{name}");
+        assert!(
+            matches!(bad.validate(), Err(ModelError::InvalidSetting { name: found, .. }) if found == name),
+            "{name}"
+        );
     }
-    assert_eq!(Settings::default().validate(), Ok(()));
+    assert_eq!(TowerHyperparameters::default().validate(), Ok(()));
 }

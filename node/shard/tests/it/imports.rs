@@ -1,11 +1,11 @@
 //! Partial updates by imports, and undoing them.
 
 use crate::support::{apply_items, apply_users, item_id, item_shard, tenant, user_id, user_shard};
-use docent_shard::MemView;
+use docent_shard::InMemoryView;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{ItemUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use docent_types::item::{ItemChange, ItemState};
-use docent_types::limits::ATTRIBUTES_MAX;
+use docent_types::limits::MAX_ATTRIBUTES;
 use docent_types::user::{Consent, User};
 use docent_types::{SLOTS, SlotRange};
 use std::collections::BTreeMap;
@@ -27,12 +27,12 @@ fn describe(attributes: &BTreeMap<String, String>) -> String {
 }
 
 fn too_many_with_one_more() -> String {
-    (0..ATTRIBUTES_MAX).map(|number| format!("x{number}=1 ")).collect()
+    (0..MAX_ATTRIBUTES).map(|number| format!("x{number}=1 ")).collect()
 }
 
 /// An item shard in which all commands concern one item.
 #[derive(Default)]
-struct OneItem(MemView);
+struct OneItem(InMemoryView);
 
 impl OneItem {
     fn apply(&mut self, command: ItemCommand) -> ItemOutcome {
@@ -141,14 +141,14 @@ fn an_undo_deletes_created_items_and_only_a_real_deletion_keeps_them_out() {
     shard.import(1, MERGE, &["a=1"]);
     assert_eq!(shard.undo(1), [0, 1, 0, 0]);
     assert_eq!(shard.state(), None);
-    assert!(shard.import(2, MERGE, &["a=2"]).left_out.is_empty());
+    assert!(shard.import(2, MERGE, &["a=2"]).skipped.is_empty());
 
     shard.apply(ItemCommand::Delete { tenant: tenant(), item_id: item_id(1) });
     assert_eq!(shard.undo(2), [0, 0, 0, 0]);
-    assert_eq!(shard.import(3, MERGE, &["a=3"]).left_out, [0]);
+    assert_eq!(shard.import(3, MERGE, &["a=3"]).skipped, [0]);
     shard.import(4, UpdateOptions { restore_deleted: true, ..MERGE }, &["a=4"]);
     assert_eq!(shard.undo(4), [0, 1, 0, 0]);
-    assert_eq!(shard.import(5, MERGE, &["a=5"]).left_out, [0]);
+    assert_eq!(shard.import(5, MERGE, &["a=5"]).skipped, [0]);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn an_undo_reports_items_whose_earlier_values_are_no_longer_kept() {
 
 #[test]
 fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let opted_out = Consent { train: false, ..Consent::default() };
     let import = |options, line: &str| {
         let mut update = UserUpdate {
@@ -200,7 +200,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
         }
         UserCommand::ImportUpdates { tenant: tenant(), updates: vec![update], options }
     };
-    let user = |state: &MemView| user_shard().user(state, &tenant(), &user_id(0)).unwrap();
+    let user = |state: &InMemoryView| user_shard().user(state, &tenant(), &user_id(0)).unwrap();
 
     let commands = [
         UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent: opted_out },
@@ -218,7 +218,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
 
     let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 1 };
     let outcomes = apply_users(&mut state, 6, &[erase, import(MERGE, "age=33")], 1);
-    assert!(matches!(&outcomes[1].0, UserOutcome::Updated(outcome) if outcome.left_out == [0]));
+    assert!(matches!(&outcomes[1].0, UserOutcome::Updated(outcome) if outcome.skipped == [0]));
     assert_eq!(user(&state), None);
 }
 
@@ -228,5 +228,5 @@ fn small_updates_of_a_large_item_do_not_hold_the_shard() {
     let large: String = (0..60).map(|number| format!("x{number}={} ", "v".repeat(2_000))).collect();
     shard.import(1, MERGE, &[&large]);
     let stop = shard.import(2, MERGE, &["stock=1"; 1_000]).rejected.remove(0);
-    assert!(stop.index < 50 && stop.error.kind == docent_types::Kind::Overloaded, "{stop:?}");
+    assert!(stop.index < 50 && stop.error.kind == docent_types::ErrorKind::Overloaded, "{stop:?}");
 }

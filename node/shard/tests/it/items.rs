@@ -1,7 +1,7 @@
 //! Item shards: stubs, metadata, take-down, deletion.
 
-use crate::support::{ALL, apply_items, item_id, item_shard, tenant};
-use docent_shard::{Effects, MemView, item};
+use crate::support::{ALL_SLOTS, apply_items, item_id, item_shard, tenant};
+use docent_shard::{ApplyEffects, InMemoryView, item};
 use docent_types::ItemId;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
@@ -23,10 +23,10 @@ fn titled(item_id: ItemId, title: Option<String>) -> Item {
 /// A minimal reference model of an item shard.
 fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemOutcome {
     match command {
-        ItemCommand::Ensure { item_ids, .. } => {
+        ItemCommand::CreateStubs { item_ids, .. } => {
             item_ids.into_iter().for_each(|item_id| _ = items.entry(item_id).or_default());
         }
-        ItemCommand::EnsureDeleted { item_ids, .. } => {
+        ItemCommand::CreateTombstones { item_ids, .. } => {
             let deleted = || ModelItem { is_deleted: true, ..ModelItem::default() };
             item_ids.into_iter().for_each(|item_id| _ = items.entry(item_id).or_insert_with(deleted));
         }
@@ -48,7 +48,7 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
                 known.is_taken_down |= is_taken_down;
             }
             if !left_out.is_empty() {
-                return ItemOutcome::LeftOut(left_out);
+                return ItemOutcome::Skipped(left_out);
             }
         }
         ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match items.get_mut(&item_id) {
@@ -68,15 +68,15 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
                 }
             }
             if !left_out.is_empty() {
-                return ItemOutcome::LeftOut(left_out);
+                return ItemOutcome::Skipped(left_out);
             }
         }
         ItemCommand::ImportUpdates { .. } | ItemCommand::UndoImport { .. } => {
             unreachable!("imports.rs has their tests")
         }
         ItemCommand::Digest => {}
-        ItemCommand::Once { command, .. } => return model(items, *command),
-        ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::If { .. } => {
+        ItemCommand::Idempotent { command, .. } => return model(items, *command),
+        ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::IfRevision { .. } => {
             unreachable!("restore.rs and users.rs have their tests")
         }
     }
@@ -86,9 +86,10 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
 fn any_command() -> impl Strategy<Value = ItemCommand> {
     let id = || any::<u8>().prop_map(item_id);
     prop_oneof![
-        proptest::collection::vec(id(), 0..4).prop_map(|item_ids| ItemCommand::Ensure { tenant: tenant(), item_ids }),
+        proptest::collection::vec(id(), 0..4)
+            .prop_map(|item_ids| ItemCommand::CreateStubs { tenant: tenant(), item_ids }),
         proptest::collection::vec(id(), 0..2)
-            .prop_map(|item_ids| ItemCommand::EnsureDeleted { tenant: tenant(), item_ids }),
+            .prop_map(|item_ids| ItemCommand::CreateTombstones { tenant: tenant(), item_ids }),
         proptest::collection::vec((id(), proptest::option::of("[ab]{1,2}")), 0..4).prop_map(|items| {
             let items = items.into_iter().map(|(item_id, title)| titled(item_id, title)).collect();
             ItemCommand::Put { tenant: tenant(), items }
@@ -113,9 +114,9 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
     ]
 }
 
-fn all(state: &MemView) -> BTreeMap<ItemId, ItemState> {
+fn all(state: &InMemoryView) -> BTreeMap<ItemId, ItemState> {
     let mut found = BTreeMap::new();
-    let visited = item::items(state, &tenant(), ALL, &mut |item| {
+    let visited = item::scan_items(state, &tenant(), ALL_SLOTS, &mut |item| {
         found.insert(item.item.item_id.clone(), item);
         Ok(ControlFlow::Continue(()))
     });
@@ -124,7 +125,7 @@ fn all(state: &MemView) -> BTreeMap<ItemId, ItemState> {
 }
 
 /// Follows effects as a node's index and popularity list do.
-fn follow(items: &mut BTreeMap<ItemId, ItemState>, effects: Effects) {
+fn follow(items: &mut BTreeMap<ItemId, ItemState>, effects: ApplyEffects) {
     items.extend(effects.items_upserted.into_iter().map(|item| (item.item.item_id.clone(), item)));
     effects.items_deleted.iter().for_each(|item_id| _ = items.remove(item_id));
     effects.items_taken_down.iter().for_each(|item_id| items.get_mut(item_id).unwrap().is_taken_down = true);
@@ -138,7 +139,7 @@ proptest! {
     fn an_item_shard_is_its_naive_model(commands in proptest::collection::vec(any_command(), 1..30), together in 1usize..6) {
         let mut expected = BTreeMap::new();
         let outcomes: Vec<ItemOutcome> = commands.iter().map(|c| model(&mut expected, c.clone())).collect();
-        let (mut state, mut whole) = (MemView::default(), MemView::default());
+        let (mut state, mut whole) = (InMemoryView::default(), InMemoryView::default());
         let done = apply_items(&mut state, &commands, together);
         apply_items(&mut whole, &commands, commands.len());
         prop_assert_eq!(&state, &whole);
@@ -179,15 +180,15 @@ fn delete() -> ItemCommand {
 
 #[test]
 fn neither_events_nor_an_import_bring_a_deleted_item_back() {
-    let mut state = MemView::default();
-    let ensure = ItemCommand::Ensure { tenant: tenant(), item_ids: vec![item_id(1)] };
+    let mut state = InMemoryView::default();
+    let ensure = ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(1)] };
     let commands = [put("a"), delete(), ensure, import("b", false)];
     let done = apply_items(&mut state, &commands, 2);
-    assert_eq!(done[3].0, ItemOutcome::LeftOut(vec![0]));
+    assert_eq!(done[3].0, ItemOutcome::Skipped(vec![0]));
     assert!(done[2..].iter().all(|(_, effects)| effects.items_upserted.is_empty()));
     assert_eq!(all(&state), BTreeMap::new());
     let mut deleted = Vec::new();
-    item::deleted(&state, &tenant(), ALL, &mut |id| deleted.push(id)).unwrap();
+    item::scan_deleted_items(&state, &tenant(), ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
     for back in [put("c"), import("d", true)] {
         let done = apply_items(&mut state, &[back, delete()], 1);
@@ -197,7 +198,7 @@ fn neither_events_nor_an_import_bring_a_deleted_item_back() {
 
 #[test]
 fn a_change_leaves_the_rest_alone_and_is_refused_whole() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let attributes = |price: Option<&str>| BTreeMap::from([("price".to_owned(), price.map(str::to_owned))]);
     let change = |change| (item_id(1), change);
     let priced = change(ItemChange { attributes: attributes(Some("9.90")), ..ItemChange::default() });
@@ -213,7 +214,7 @@ fn a_change_leaves_the_rest_alone_and_is_refused_whole() {
 
 #[test]
 fn a_deletion_does_not_lift_a_take_down() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let done = apply_items(&mut state, &[put("a"), take_down(), delete(), take_down(), put("b")], 1);
     assert_eq!(done[3].0, ItemOutcome::NotFound);
     assert!(all(&state)[&item_id(1)].is_taken_down);
@@ -221,7 +222,7 @@ fn a_deletion_does_not_lift_a_take_down() {
 
 #[test]
 fn new_metadata_leaves_a_take_down_alone() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let done = apply_items(&mut state, &[put("a"), take_down(), put("b")], 1);
     let expected = ItemState { item: titled(item_id(1), Some("b".into())), is_taken_down: true, events: 0 };
     assert_eq!(all(&state)[&item_id(1)], expected);
@@ -230,10 +231,10 @@ fn new_metadata_leaves_a_take_down_alone() {
 
 #[test]
 fn a_late_copy_of_a_take_down_does_not_undo_a_later_restore() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let once = |write, is_taken_down| {
         let command = ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down };
-        ItemCommand::Once { write, command: Box::new(command) }
+        ItemCommand::Idempotent { idempotency_key: write, command: Box::new(command) }
     };
     let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };
     let done = apply_items(&mut state, &[put, once(1, true), once(2, false), once(1, true)], 4);
@@ -243,7 +244,7 @@ fn a_late_copy_of_a_take_down_does_not_undo_a_later_restore() {
 
 #[test]
 fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let retitle = |title: String| (item_id(1), ItemChange { title: Some(Some(title)), ..ItemChange::default() });
     let changes = vec![retitle("x".repeat(3_000)), retitle("b".to_owned())];
     let done = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
@@ -253,10 +254,10 @@ fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
 
 #[test]
 fn a_change_of_too_many_large_items_changes_nothing_and_says_how_many_fit() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let id = |number: usize| ItemId::new(format!("large{number}")).unwrap();
     let large = |number| Item { description: Some("x".repeat(16_000)), ..Item::stub(id(number)) };
-    let count = item::CHANGED_BYTES_MAX / 16_000 + 10;
+    let count = item::MAX_CHANGED_BYTES / 16_000 + 10;
     let retitle = |count: usize| {
         let change = ItemChange { title: Some(Some("new".to_owned())), ..ItemChange::default() };
         ItemCommand::Change { tenant: tenant(), changes: (0..count).map(|at| (id(at), change.clone())).collect() }

@@ -6,7 +6,7 @@ mod imports;
 mod items;
 mod merges;
 mod model;
+mod recommendation_store;
 mod restore;
-mod served;
 mod support;
 mod users;

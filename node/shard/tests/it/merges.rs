@@ -3,39 +3,39 @@
 use crate::model::erase;
 use crate::support::{apply_users, event, hasher, tenant, user_id, user_shard};
 use docent_placement::SlotHasher;
-use docent_shard::{MemView, Tx, UserShard};
+use docent_shard::{InMemoryView, Transaction, UserShard};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
-use docent_types::limits::{ATTRIBUTES_MAX, BLOCKS_MAX, IMPORTED_ERASURE_KEYS_MAX};
+use docent_types::limits::{MAX_ATTRIBUTES, MAX_BLOCKS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeCounts, MergeLink, MergeStep};
-use docent_types::user::{Consent, Profile, User};
-use docent_types::{ItemId, Kind};
+use docent_types::user::{Consent, User, UserProfile};
+use docent_types::{ErrorKind, ItemId};
 
 const VISITOR: u8 = 0;
 const ACCOUNT: u8 = 1;
 const NO_COLLECTION: Consent = Consent { collect: false, recommend: true, train: true };
 
-fn apply(state: &mut MemView, command: UserCommand) -> UserOutcome {
+fn apply(state: &mut InMemoryView, command: UserCommand) -> UserOutcome {
     apply_users(state, 1, &[command], 1).remove(0).0
 }
 
-fn step(state: &mut MemView, step: MergeStep) -> UserOutcome {
+fn step(state: &mut InMemoryView, step: MergeStep) -> UserOutcome {
     let link = MergeLink { visitor: user_id(VISITOR), account: user_id(ACCOUNT), merge_id: 7 };
     apply(state, UserCommand::Merge { tenant: tenant(), link, step })
 }
 
-fn user(state: &MemView, user: u8) -> Option<User> {
+fn user(state: &InMemoryView, user: u8) -> Option<User> {
     user_shard().user(state, &tenant(), &user_id(user)).unwrap()
 }
 
-fn freeze_and_adopt(state: &mut MemView) -> UserOutcome {
+fn freeze_and_adopt(state: &mut InMemoryView) -> UserOutcome {
     assert_eq!(step(state, MergeStep::Freeze), UserOutcome::Done);
     let profile = user(state, VISITOR);
-    step(state, MergeStep::Adopt { profile })
+    step(state, MergeStep::AcceptVisitor { profile })
 }
 
 /// Merges the visitor with one event of time 5.
-fn merge(state: &mut MemView) -> MergeCounts {
+fn merge(state: &mut InMemoryView) -> MergeCounts {
     assert_eq!(freeze_and_adopt(state), UserOutcome::Done);
     let events = vec![event(ACCOUNT, 1, 1, 0, None, 5)];
     let UserOutcome::Copied(progress) = step(state, MergeStep::CopyEvents { after: None, events, next: None }) else {
@@ -49,7 +49,7 @@ fn only_the_accounts_opt_out_or_erasure_drops_a_visitors_events() {
     let opt_out = |user| UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent: NO_COLLECTION };
     for (before, kept) in [(opt_out(VISITOR), 1), (opt_out(ACCOUNT), 0), (erase(ACCOUNT, 5), 0), (erase(ACCOUNT, 4), 1)]
     {
-        let mut state = MemView::default();
+        let mut state = InMemoryView::default();
         apply(&mut state, before.clone());
         let counts = merge(&mut state);
         assert_eq!((counts.events, counts.not_collected), (kept, 1 - kept), "after {before:?}");
@@ -61,31 +61,31 @@ fn only_the_accounts_opt_out_or_erasure_drops_a_visitors_events() {
 fn attributes_that_do_not_fit_are_counted() {
     let profile = |user: u8, count: usize| {
         let attributes = (0..count).map(|number| (format!("{user}-{number}"), String::new())).collect();
-        Profile { user_id: user_id(user), attributes }
+        UserProfile { user_id: user_id(user), attributes }
     };
-    let mut state = MemView::default();
-    let profiles = vec![profile(VISITOR, 3), profile(ACCOUNT, ATTRIBUTES_MAX - 1)];
+    let mut state = InMemoryView::default();
+    let profiles = vec![profile(VISITOR, 3), profile(ACCOUNT, MAX_ATTRIBUTES - 1)];
     apply(&mut state, UserCommand::PutProfiles { tenant: tenant(), profiles });
     assert_eq!(merge(&mut state).attributes_dropped, 2);
-    assert_eq!(user(&state, ACCOUNT).unwrap().attributes.len(), ATTRIBUTES_MAX);
+    assert_eq!(user(&state, ACCOUNT).unwrap().attributes.len(), MAX_ATTRIBUTES);
 }
 
 #[test]
 fn a_merge_that_would_drop_a_block_is_refused_and_changes_nobody() {
-    let mut state = MemView::default();
-    for (user, count) in [(VISITOR, 1), (ACCOUNT, BLOCKS_MAX)] {
+    let mut state = InMemoryView::default();
+    for (user, count) in [(VISITOR, 1), (ACCOUNT, MAX_BLOCKS)] {
         let blocks = (0..count).map(|number| ItemId::new(format!("{user}-{number}")).unwrap()).collect();
         apply(&mut state, UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks });
     }
     let before = [user(&state, VISITOR), user(&state, ACCOUNT)];
-    assert!(matches!(freeze_and_adopt(&mut state), UserOutcome::Rejected(error) if error.kind == Kind::Conflict));
+    assert!(matches!(freeze_and_adopt(&mut state), UserOutcome::Rejected(error) if error.kind == ErrorKind::Conflict));
     step(&mut state, MergeStep::Abort);
     assert_eq!([user(&state, VISITOR), user(&state, ACCOUNT)], before);
-    assert!(docent_shard::merge::activity(&state).unwrap().pending.is_empty());
+    assert!(docent_shard::merge::read_merge_activity(&state).unwrap().pending.is_empty());
 }
 
 fn exported_mark() -> ErasureMark {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     apply(
         &mut state,
         UserCommand::Append { tenant: tenant(), events: vec![event(0, 1, 1, 0, None, 1)], received_ms: 1 },
@@ -102,8 +102,8 @@ fn an_imported_mark_holds_under_another_placement_key() {
     assert_ne!(mark.hash_key, hasher().key(), "an export must not contain the placement key");
 
     let other_cluster = UserShard::new(SlotHasher::new(&[9; 16]));
-    let empty = MemView::default();
-    let mut tx = Tx::new(&empty);
+    let empty = InMemoryView::default();
+    let mut tx = Transaction::new(&empty);
     other_cluster.apply(&mut tx, 1, UserCommand::ImportErasures { tenant: tenant(), marks: vec![mark] }).unwrap();
     let old = event(0, 2, 1, 0, None, 5);
     let repeated = event(0, 1, 1, 0, None, 6);
@@ -119,8 +119,8 @@ fn an_imported_mark_holds_under_another_placement_key() {
 #[test]
 fn marks_from_too_many_clusters_are_refused_as_a_whole() {
     let mark = exported_mark();
-    let marks = (0..=IMPORTED_ERASURE_KEYS_MAX as u8).map(|byte| ErasureMark { hash_key: [byte; 16], ..mark.clone() });
-    let mut state = MemView::default();
+    let marks = (0..=MAX_IMPORTED_ERASURE_KEYS as u8).map(|byte| ErasureMark { hash_key: [byte; 16], ..mark.clone() });
+    let mut state = InMemoryView::default();
     let outcome = apply(&mut state, UserCommand::ImportErasures { tenant: tenant(), marks: marks.collect() });
     assert!(matches!(outcome, UserOutcome::Rejected(_)) && state.is_empty(), "{outcome:?}");
 }

@@ -1,11 +1,11 @@
 //! A user shard said as simply as possible, and random commands for it.
 
 use crate::support::{any_event, item_id, tenant, user_id};
-use docent_shard::history::Kept;
-use docent_shard::record::Sequence;
-use docent_types::command::{UserCommand, UserOutcome, Which};
+use docent_shard::history::SequencedEvent;
+use docent_shard::record::EventSequence;
+use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::user::{Consent, Profile, User, UserChange};
+use docent_types::user::{Consent, User, UserChange, UserProfile};
 use docent_types::{EventId, ItemId, UserId};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ pub(crate) struct ModelUser {
     pub(crate) attributes: BTreeMap<String, String>,
     pub(crate) consent: Consent,
     pub(crate) blocks: BTreeSet<ItemId>,
-    pub(crate) events: BTreeMap<EventId, Kept>,
+    pub(crate) events: BTreeMap<EventId, SequencedEvent>,
     erased_ms: Option<i64>,
     erased_ids: BTreeSet<EventId>,
     was_restored: bool,
@@ -54,7 +54,7 @@ impl Model {
             UserCommand::Append { events, .. } => {
                 self.each(index, events, |model, at, event| model.append(at, event, false))
             }
-            UserCommand::Correct { events, .. } => self.each(index, events, Model::correct),
+            UserCommand::ReplaceEvents { events, .. } => self.each(index, events, Model::correct),
             UserCommand::ImportEvents { events, .. } => {
                 self.each(index, events, |model, at, event| model.append(at, event, true))
             }
@@ -71,7 +71,7 @@ impl Model {
                     let is_erased = self.erased.contains_key(&user_id) && !self.user(&user_id).was_restored;
                     if is_erased && !restore_deleted {
                         if let Some(user) = self.users.get_mut(&user_id) {
-                            user.consent = user.consent.and(imported.consent);
+                            user.consent = user.consent.intersect(imported.consent);
                         }
                         left_out.push(place);
                         continue;
@@ -79,7 +79,7 @@ impl Model {
                     self.change(user_id, |user| {
                         user.was_restored |= is_erased;
                         user.attributes = imported.attributes;
-                        user.consent = user.consent.and(imported.consent);
+                        user.consent = user.consent.intersect(imported.consent);
                         user.blocks.extend(imported.blocks);
                     });
                 }
@@ -99,13 +99,13 @@ impl Model {
             }
             UserCommand::Change { user_id, change, .. } => {
                 self.change(user_id, |user| {
-                    change.carry_out(&mut user.attributes, &mut user.consent);
+                    change.apply_to(&mut user.attributes, &mut user.consent);
                     user.blocks.retain(|item| !change.unblock.contains(item));
                     user.blocks.extend(change.block);
                 });
                 UserOutcome::Done
             }
-            UserCommand::TakeBack { user_id, events, .. } => self.take_back(&user_id, &events),
+            UserCommand::DeleteEvents { user_id, events, .. } => self.take_back(&user_id, &events),
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
                 let ModelUser { consent, events, erased_ms: before, mut erased_ids, .. } = self.user(&user_id);
                 let before = before.map(|before| before + i64::from(self.users.contains_key(&user_id)));
@@ -118,45 +118,46 @@ impl Model {
             }
             UserCommand::ImportUpdates { .. } => unreachable!("imports.rs has its tests"),
             UserCommand::Digest => UserOutcome::Done,
-            UserCommand::Once { command, .. } => self.apply(index, *command),
-            UserCommand::If { .. } => unreachable!("users.rs has its tests"),
+            UserCommand::Idempotent { command, .. } => self.apply(index, *command),
+            UserCommand::IfRevision { .. } => unreachable!("users.rs has its tests"),
             UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {
                 unreachable!("merges.rs has their tests")
             }
-            UserCommand::StoreAnswers { .. } | UserCommand::ExpireAnswers { .. } => {
+            UserCommand::StoreRecommendations { .. } | UserCommand::ExpireRecommendations { .. } => {
                 unreachable!("served.rs has their tests")
             }
             UserCommand::Restore(_) | UserCommand::RestoreDone(_) => unreachable!("restore.rs has their tests"),
         }
     }
 
-    fn take_back(&mut self, user_id: &UserId, events: &Which) -> UserOutcome {
-        let is_taken = |kept: &Kept| match events {
-            Which::Ids(ids) => ids.contains(&kept.event.event_id),
-            Which::Item(item_id) => kept.event.item_id == *item_id,
+    fn take_back(&mut self, user_id: &UserId, events: &EventSelector) -> UserOutcome {
+        let is_taken = |kept: &SequencedEvent| match events {
+            EventSelector::Ids(ids) => ids.contains(&kept.event.event_id),
+            EventSelector::Item(item_id) => kept.event.item_id == *item_id,
         };
-        let Some(user) = self.users.get_mut(user_id) else { return UserOutcome::TookBack(0) };
-        let taken: Vec<Kept> = user.events.values().filter(|kept| is_taken(kept)).cloned().collect();
+        let Some(user) = self.users.get_mut(user_id) else { return UserOutcome::Deleted(0) };
+        let taken: Vec<SequencedEvent> = user.events.values().filter(|kept| is_taken(kept)).cloned().collect();
         for kept in &taken {
             user.events.remove(&kept.event.event_id);
         }
-        UserOutcome::TookBack(taken.len() as u64)
+        UserOutcome::Deleted(taken.len() as u64)
     }
 
     fn each(
         &mut self,
         index: u64,
         events: Vec<Event>,
-        take: impl Fn(&mut Model, Sequence, Event) -> EventOutcome,
+        take: impl Fn(&mut Model, EventSequence, Event) -> EventOutcome,
     ) -> UserOutcome {
-        let outcomes = (0u32..).zip(events).map(|(offset, event)| take(self, Sequence { index, offset }, event));
+        let outcomes =
+            (0u32..).zip(events).map(|(offset, event)| take(self, EventSequence { log_index: index, offset }, event));
         UserOutcome::Events(outcomes.collect())
     }
 
-    fn correct(&mut self, at: Sequence, event: Event) -> EventOutcome {
+    fn correct(&mut self, at: EventSequence, event: Event) -> EventOutcome {
         match self.append(at, event.clone(), false) {
-            EventOutcome::Differs if !self.user(&event.user_id).consent.collect => EventOutcome::NotCollected,
-            EventOutcome::Differs => {
+            EventOutcome::ValueDiffers if !self.user(&event.user_id).consent.collect => EventOutcome::NotCollected,
+            EventOutcome::ValueDiffers => {
                 self.change(event.user_id.clone(), |user| {
                     user.events.entry(event.event_id.clone()).and_modify(|kept| {
                         kept.event = Event { import: kept.event.import, ..event };
@@ -168,20 +169,22 @@ impl Model {
         }
     }
 
-    fn append(&mut self, at: Sequence, event: Event, is_import: bool) -> EventOutcome {
+    fn append(&mut self, at: EventSequence, event: Event, is_import: bool) -> EventOutcome {
         let user = self.user(&event.user_id);
         if user.erased_ms >= Some(event.timestamp_ms) || user.erased_ids.contains(&event.event_id) {
             return EventOutcome::Erased;
         }
-        if let Some(Kept { event: old, .. }) = user.events.get(&event.event_id) {
+        if let Some(SequencedEvent { event: old, .. }) = user.events.get(&event.event_id) {
             let is_same = (&old.item_id, &old.event_type) == (&event.item_id, &event.event_type);
             let differs = !is_import && is_same && old.value != event.value;
-            return if differs { EventOutcome::Differs } else { EventOutcome::Duplicate };
+            return if differs { EventOutcome::ValueDiffers } else { EventOutcome::Duplicate };
         }
         if !(if is_import { self.users.contains_key(&event.user_id) } else { user.consent.collect }) {
             return EventOutcome::NotCollected;
         }
-        self.change(event.user_id.clone(), |user| _ = user.events.insert(event.event_id.clone(), Kept { at, event }));
+        self.change(event.user_id.clone(), |user| {
+            _ = user.events.insert(event.event_id.clone(), SequencedEvent { sequence: at, event })
+        });
         EventOutcome::Accepted
     }
 }
@@ -193,9 +196,9 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
         received_ms: 0,
     });
     let correct = proptest::collection::vec(any_event(), 0..8)
-        .prop_map(|events| UserCommand::Correct { tenant: tenant(), events });
+        .prop_map(|events| UserCommand::ReplaceEvents { tenant: tenant(), events });
     let profiles = proptest::collection::vec((any::<u8>(), "[ab]{0,2}"), 0..3).prop_map(|profiles| {
-        let of = |(user, value): (u8, String)| Profile {
+        let of = |(user, value): (u8, String)| UserProfile {
             user_id: user_id(user),
             attributes: BTreeMap::from([("k".to_owned(), value)]),
         };
@@ -220,10 +223,10 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
     );
     let which = prop_oneof![
         proptest::collection::vec(any_event(), 0..4)
-            .prop_map(|events| Which::Ids(events.into_iter().map(|event| event.event_id).collect())),
-        (0u8..8).prop_map(|item| Which::Item(item_id(item))),
+            .prop_map(|events| EventSelector::Ids(events.into_iter().map(|event| event.event_id).collect())),
+        (0u8..8).prop_map(|item| EventSelector::Item(item_id(item))),
     ];
-    let take_back = (any::<u8>(), which).prop_map(|(user, events)| UserCommand::TakeBack {
+    let take_back = (any::<u8>(), which).prop_map(|(user, events)| UserCommand::DeleteEvents {
         tenant: tenant(),
         user_id: user_id(user),
         events,

@@ -1,8 +1,8 @@
 //! Shards over the in-memory view, and small vocabularies for random commands.
 
 use docent_placement::SlotHasher;
-use docent_shard::tally::{Said, words};
-use docent_shard::{Batch, Effects, ItemShard, MemView, Tx, UserShard};
+use docent_shard::popularity_counts::{UserItemSignal, scan_user_item_signals};
+use docent_shard::{ApplyEffects, InMemoryView, ItemShard, Transaction, UserShard, WriteBatch};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::schema::Schema;
@@ -10,21 +10,21 @@ use docent_types::{EventId, ItemId, SLOTS, SlotRange, TenantId, UserId};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-pub(crate) const ALL: SlotRange = SlotRange { first: 0, end: SLOTS };
+pub(crate) const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 
 /// Kept events of each item, as popularity counts them.
-pub(crate) fn events_of_items(state: &MemView) -> BTreeMap<String, u64> {
+pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64> {
     let (mut ids, mut events) = (Vec::<String>::new(), BTreeMap::<String, u64>::new());
     let mut number = |id: &str| {
         ids.push(id.to_owned());
         Ok(ids.iter().position(|known| known == id).unwrap_or_default() as u32)
     };
     let mut said = Vec::new();
-    let mut visit = |item: u32, word: Said| {
-        said.push((item, word.events));
+    let mut visit = |item: u32, word: UserItemSignal| {
+        said.push((item, word.event_count));
         Ok(())
     };
-    words(state, &tenant(), ALL, &Schema::default(), &mut number, &mut visit).unwrap();
+    scan_user_item_signals(state, &tenant(), ALL_SLOTS, &Schema::default(), &mut number, &mut visit).unwrap();
     said.into_iter().for_each(|(item, count)| *events.entry(ids[item as usize].clone()).or_default() += count);
     events
 }
@@ -81,16 +81,16 @@ pub(crate) fn item_shard() -> ItemShard {
 
 /// Applies commands, numbered from `first`, in batches of `together`.
 pub(crate) fn apply_users(
-    state: &mut MemView,
+    state: &mut InMemoryView,
     first: u64,
     commands: &[UserCommand],
     together: usize,
-) -> Vec<(UserOutcome, Effects)> {
+) -> Vec<(UserOutcome, ApplyEffects)> {
     let mut done = Vec::new();
     let mut index = first;
     for commands in commands.chunks(together) {
-        let batch: Batch = {
-            let mut tx = Tx::new(state);
+        let batch: WriteBatch = {
+            let mut tx = Transaction::new(state);
             for command in commands {
                 done.push(user_shard().apply(&mut tx, index, command.clone()).unwrap());
                 index += 1;
@@ -104,15 +104,15 @@ pub(crate) fn apply_users(
 
 /// The same for items.
 pub(crate) fn apply_items(
-    state: &mut MemView,
+    state: &mut InMemoryView,
     commands: &[ItemCommand],
     together: usize,
-) -> Vec<(ItemOutcome, Effects)> {
+) -> Vec<(ItemOutcome, ApplyEffects)> {
     let mut done = Vec::new();
     let mut index = 0;
     for commands in commands.chunks(together) {
-        let batch: Batch = {
-            let mut tx = Tx::new(state);
+        let batch: WriteBatch = {
+            let mut tx = Transaction::new(state);
             for command in commands {
                 index += 1;
                 done.push(item_shard().apply(&mut tx, index, command.clone()).unwrap());

@@ -2,12 +2,12 @@
 
 use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
-    ALL, any_event, apply_users, event, events_of_items, hasher, item_id, tenant, user_id, user_shard,
+    ALL_SLOTS, any_event, apply_users, event, event_counts_by_item, hasher, item_id, tenant, user_id, user_shard,
 };
-use docent_placement::hash::revision_of_user;
-use docent_shard::history::{self, History, Kept};
-use docent_shard::training::{Pair, TrainingUser, training_users};
-use docent_shard::{MemView, Opinion, Reading, View, key};
+use docent_placement::hash::user_revision;
+use docent_shard::history::{self, SequencedEvent, UserHistoryView};
+use docent_shard::training::{PositivePair, TrainingUser, scan_training_users};
+use docent_shard::{EventInterpretation, InMemoryView, Interaction, StateView, key};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::schema::Schema;
@@ -18,17 +18,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// Slot, user and positives of everybody who is trained on.
-type Training = Vec<(Slot, UserId, Vec<Opinion>)>;
+type Training = Vec<(Slot, UserId, Vec<Interaction>)>;
 
 /// At this time, items bought after the fourth millisecond are still hidden.
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
-fn history_of(state: &MemView, user_id: &UserId, schema: &Schema) -> Option<History> {
-    user_shard().history(state, &tenant(), user_id, Reading { schema, now_ms: NOW_MS }).unwrap()
+fn history_of(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Option<UserHistoryView> {
+    user_shard().history(state, &tenant(), user_id, EventInterpretation { schema, now_ms: NOW_MS }).unwrap()
 }
 
 /// Items are numbered as they come, so that numbers are in no order.
-fn training(state: &MemView) -> Training {
+fn training(state: &InMemoryView) -> Training {
     let (mut users, mut items) = (Vec::new(), Vec::new());
     let number = &mut |item: &str| {
         let known = items.iter().position(|known| *known == ItemId::new(item).unwrap());
@@ -38,7 +38,7 @@ fn training(state: &MemView) -> Training {
         }) as u32)
     };
     let schema = Schema::default();
-    let visited = training_users(state, &tenant(), ALL, &schema, number, &mut |user| {
+    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, number, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
@@ -48,23 +48,23 @@ fn training(state: &MemView) -> Training {
         let alone = user_shard().training_user(state, &tenant(), &id, &schema, number).unwrap();
         assert_eq!(alone.as_ref(), users.iter().find(|user| user.user_id == id));
     }
-    let positive = |pair: &Pair| Opinion {
+    let positive = |pair: &PositivePair| Interaction {
         item_id: items[pair.item as usize].clone(),
         confidence: pair.confidence,
         last_ms: pair.last_ms,
     };
     let with_ids = |user: TrainingUser| {
-        let mut positives: Vec<Opinion> = user.positives.iter().map(positive).collect();
+        let mut positives: Vec<Interaction> = user.positives.iter().map(positive).collect();
         positives.sort_by(|a, b| a.item_id.cmp(&b.item_id));
         (user.slot, user.user_id, positives)
     };
     users.into_iter().map(with_ids).collect()
 }
 
-fn all_events(state: &MemView, bytes_max: usize) -> Vec<Kept> {
+fn all_events(state: &InMemoryView, bytes_max: usize) -> Vec<SequencedEvent> {
     let (mut kept, mut after) = (Vec::new(), None);
     loop {
-        let page = history::events(state, &tenant(), ALL, after.as_ref(), bytes_max).unwrap();
+        let page = history::export_events(state, &tenant(), ALL_SLOTS, after.as_ref(), bytes_max).unwrap();
         kept.extend(page.events);
         match page.next {
             None => return kept,
@@ -73,10 +73,10 @@ fn all_events(state: &MemView, bytes_max: usize) -> Vec<Kept> {
     }
 }
 
-fn assert_same(state: &MemView, model: &Model) {
+fn assert_same(state: &InMemoryView, model: &Model) {
     let shard = user_shard();
     let mut known = BTreeSet::new();
-    let visited = history::users(state, &tenant(), ALL, &mut |user, consent| {
+    let visited = history::scan_users(state, &tenant(), ALL_SLOTS, &mut |user, consent| {
         assert_eq!(consent, model.users[&user].consent);
         known.insert(user);
         Ok(ControlFlow::Continue(()))
@@ -96,8 +96,8 @@ fn assert_same(state: &MemView, model: &Model) {
         assert_eq!((history.consent, &history.blocks), (expected.consent, &blocks));
         assert_eq!(history.hidden, hidden(expected));
         assert_eq!(history.positives, positives(expected));
-        let mut events: Vec<Kept> = expected.events.values().cloned().collect();
-        events.sort_by_key(|kept| kept.at);
+        let mut events: Vec<SequencedEvent> = expected.events.values().cloned().collect();
+        events.sort_by_key(|kept| kept.sequence);
         assert_eq!(shard.user_events(state, &tenant(), &user_id).unwrap(), events);
         let (mut paged, mut after) = (Vec::new(), None);
         loop {
@@ -118,7 +118,7 @@ fn assert_same(state: &MemView, model: &Model) {
     let mut expected: Training = training_users.map(|(id, user)| (slot(id), id.clone(), positives(user))).collect();
     expected.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
     assert_eq!(training(state), expected);
-    assert_eq!(events_of_items(state), model.events_of_items());
+    assert_eq!(event_counts_by_item(state), model.events_of_items());
 }
 
 /// The default rules, said again: ratings hide their item for good if they have a value, purchases for 90 days, views never.
@@ -138,20 +138,20 @@ fn hidden(user: &ModelUser) -> Vec<ItemId> {
 }
 
 /// The default rules, said again: pairs with a view, a purchase or a rating from 3.5, and no lower rating at that time or later.
-fn positives(user: &ModelUser) -> Vec<Opinion> {
+fn positives(user: &ModelUser) -> Vec<Interaction> {
     let mut newest: BTreeMap<ItemId, i64> = BTreeMap::new();
     let is_low = |event: &Event| &*event.event_type == "rating" && event.value.is_some_and(|value| value < 3.5);
     let refused = |event: &Event| {
         let later = |other: &Event| other.item_id == event.item_id && other.timestamp_ms >= event.timestamp_ms;
         user.events.values().any(|kept| is_low(&kept.event) && later(&kept.event))
     };
-    for Kept { event, .. } in user.events.values().filter(|kept| !refused(&kept.event)) {
+    for SequencedEvent { event, .. } in user.events.values().filter(|kept| !refused(&kept.event)) {
         if &*event.event_type != "rating" || event.value.is_some_and(|value| value >= 3.5) {
             let last_ms = newest.entry(event.item_id.clone()).or_insert(event.timestamp_ms);
             *last_ms = event.timestamp_ms.max(*last_ms);
         }
     }
-    newest.into_iter().map(|(item_id, last_ms)| Opinion { item_id, confidence: 1.0, last_ms }).collect()
+    newest.into_iter().map(|(item_id, last_ms)| Interaction { item_id, confidence: 1.0, last_ms }).collect()
 }
 
 proptest! {
@@ -162,7 +162,7 @@ proptest! {
         let mut model = Model::default();
         let expected: Vec<UserOutcome> =
             (1..).zip(&commands).map(|(index, command)| model.apply(index, command.clone())).collect();
-        let mut state = MemView::default();
+        let mut state = InMemoryView::default();
         let outcomes: Vec<UserOutcome> =
             apply_users(&mut state, 1, &commands, together).into_iter().map(|(outcome, _)| outcome).collect();
         prop_assert_eq!(outcomes, expected);
@@ -173,10 +173,10 @@ proptest! {
     fn a_replay_from_any_snapshot_gives_the_same_bytes(
         commands in proptest::collection::vec(any_command(), 1..20), cut in any::<prop::sample::Index>(), together in 1usize..6,
     ) {
-        let mut whole = MemView::default();
+        let mut whole = InMemoryView::default();
         apply_users(&mut whole, 1, &commands, commands.len());
         let cut = cut.index(commands.len());
-        let mut resumed = MemView::default();
+        let mut resumed = InMemoryView::default();
         apply_users(&mut resumed, 1, &commands[..cut], together);
         apply_users(&mut resumed, 1 + cut as u64, &commands[cut..], 1);
         prop_assert_eq!(resumed, whole);
@@ -192,20 +192,20 @@ proptest! {
         let mut shuffled = distinct.clone();
         shuffled.sort_by_key(|event| (event.timestamp_ms as u64).wrapping_mul(seed | 1) ^ event.event_id.as_str().len() as u64);
         let append = |events: &[Event]| UserCommand::Append { tenant: tenant(), events: events.to_vec(), received_ms: 1 };
-        let (mut a, mut b) = (MemView::default(), MemView::default());
+        let (mut a, mut b) = (InMemoryView::default(), InMemoryView::default());
         apply_users(&mut a, 1, &[append(&distinct)], 1);
         apply_users(&mut b, 9, &shuffled.chunks(together).map(append).collect::<Vec<_>>(), 1);
         prop_assert_eq!(training(&a), training(&b));
-        prop_assert_eq!(events_of_items(&a), events_of_items(&b));
+        prop_assert_eq!(event_counts_by_item(&a), event_counts_by_item(&b));
     }
 
     #[test]
     fn who_is_trained_on_otherwise_has_changed(commands in proptest::collection::vec(any_command(), 1..25)) {
-        let (mut state, mut before) = (MemView::default(), Vec::new());
+        let (mut state, mut before) = (InMemoryView::default(), Vec::new());
         for (index, command) in (1..).zip(commands) {
             let effects = &apply_users(&mut state, index, &[command], 1)[0].1;
             let after = training(&state);
-            let is_other = |user: &&(Slot, UserId, Vec<Opinion>)| !before.contains(*user) || !after.contains(*user);
+            let is_other = |user: &&(Slot, UserId, Vec<Interaction>)| !before.contains(*user) || !after.contains(*user);
             for (_, user_id, _) in before.iter().chain(&after).filter(is_other) {
                 prop_assert!(effects.users_changed.contains(user_id), "{user_id:?} of {effects:?}");
             }
@@ -215,7 +215,7 @@ proptest! {
 
     #[test]
     fn pages_of_any_size_make_one_export(events in proptest::collection::vec(any_event(), 0..40), bytes_max in 1usize..400) {
-        let mut state = MemView::default();
+        let mut state = InMemoryView::default();
         apply_users(&mut state, 1, &[UserCommand::Append { tenant: tenant(), events, received_ms: 1 }], 1);
         prop_assert_eq!(all_events(&state, bytes_max), all_events(&state, usize::MAX));
     }
@@ -232,7 +232,7 @@ fn consent(user: u8, collect: bool, train: bool) -> UserCommand {
 
 #[test]
 fn an_event_repeated_in_a_batch_or_later_counts_once() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let one = event(0, 1, 1, 0, None, 1);
     let other_item = event(0, 1, 2, 0, None, 2);
     let done = apply_users(&mut state, 1, &[append(vec![one.clone(), one.clone()]), append(vec![one, other_item])], 2);
@@ -240,12 +240,12 @@ fn an_event_repeated_in_a_batch_or_later_counts_once() {
     assert_eq!(done[0].0, UserOutcome::Events(vec![Accepted, Duplicate]));
     assert_eq!(done[1].0, UserOutcome::Events(vec![Duplicate, Duplicate]));
     assert_eq!((done[0].1.users_changed.len(), done[1].1.users_changed.len()), (1, 0));
-    assert_eq!(events_of_items(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
+    assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
 }
 
 #[test]
 fn after_an_opt_out_nothing_is_collected_and_what_was_kept_stays() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let events = |id| append(vec![event(0, id, id, 0, None, 1)]);
     let done = apply_users(&mut state, 1, &[events(1), consent(0, false, true), events(2), events(1)], 3);
     assert_eq!(done[2].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
@@ -255,8 +255,8 @@ fn after_an_opt_out_nothing_is_collected_and_what_was_kept_stays() {
 
 #[test]
 fn a_late_copy_of_a_consent_does_not_undo_a_later_opt_out() {
-    let mut state = MemView::default();
-    let once = |write, command| UserCommand::Once { write, command: Box::new(command) };
+    let mut state = InMemoryView::default();
+    let once = |write, command| UserCommand::Idempotent { idempotency_key: write, command: Box::new(command) };
     let (opt_in, opt_out) = (once(1, consent(0, true, true)), once(2, consent(0, false, true)));
     let done = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
     assert_eq!((&done[2].0, done[2].1.users_changed.len()), (&UserOutcome::Done, 0));
@@ -265,7 +265,7 @@ fn a_late_copy_of_a_consent_does_not_undo_a_later_opt_out() {
 
 #[test]
 fn who_does_not_allow_training_is_no_training_input() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
     apply_users(&mut state, 1, &[append(events), consent(0, true, false)], 1);
     assert_eq!(training(&state).into_iter().map(|(_, user, _)| user).collect::<Vec<_>>(), [user_id(1)]);
@@ -289,7 +289,7 @@ fn users_of_one_slot_are_told_apart_and_those_of_another_tenant_are_not_seen() {
         let consent = Consent { train: false, ..Consent::default() };
         commands.push(UserCommand::SetConsent { tenant: tenant(), user_id, consent });
     }
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &commands, 1);
     let seen: BTreeSet<UserId> = training(&state).into_iter().map(|(_, user, _)| user).collect();
     let expected = [&together[0], &together[3], &together[4]].map(|user| of(user).user_id);
@@ -299,16 +299,16 @@ fn users_of_one_slot_are_told_apart_and_those_of_another_tenant_are_not_seen() {
 
 #[test]
 fn nothing_readable_is_left_of_an_erased_user() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
     let blocks = UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(0), blocks: vec![item_id(3)] };
     let done = apply_users(&mut state, 1, &[append(events), blocks, erase(0, 5), erase(0, 5)], 2);
     assert_eq!((&done[2].0, &done[3].0), (&UserOutcome::Done, &UserOutcome::NotFound));
     assert_eq!(history_of(&state, &user_id(0), &Schema::default()), None);
-    assert_eq!(events_of_items(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
+    assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
     let slot = hasher().slot(&tenant(), user_id(0).as_str());
     let mut left = Vec::new();
-    let (from, to) = key::of_slots(Keyspace::Users, SlotRange { first: slot.0, end: slot.0 + 1 });
+    let (from, to) = key::slot_bounds(Keyspace::Users, SlotRange { first: slot.0, end: slot.0 + 1 });
     let visited = state.scan(&from, Some(&to), &mut |key, value| {
         left.push(key.len() + value.len());
         Ok(ControlFlow::Continue(()))
@@ -320,14 +320,14 @@ fn nothing_readable_is_left_of_an_erased_user() {
 #[test]
 fn old_events_of_an_erased_user_are_refused_and_leave_nobody_behind() {
     use EventOutcome::{Accepted, Erased};
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let of = |id, at| event(0, id, id, 0, None, at);
     // The clock of the node that took the erasure was behind: what it erased is refused all the same.
     apply_users(&mut state, 1, &[append(vec![of(1, 70), of(2, 80)]), erase(0, 50)], 1);
     let again = apply_users(&mut state, 3, &[append(vec![of(1, 70), of(2, 80), of(3, 10)])], 1);
     assert_eq!(again[0].0, UserOutcome::Events(vec![Erased; 3]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
-    assert_eq!(events_of_items(&state), BTreeMap::new());
+    assert_eq!(event_counts_by_item(&state), BTreeMap::new());
     // A new event begins a new history, and the old ones stay out of it.
     let new = apply_users(&mut state, 4, &[append(vec![of(4, 81)]), append(vec![of(1, 70)])], 1);
     assert_eq!([&new[0].0, &new[1].0], [&UserOutcome::Events(vec![Accepted]), &UserOutcome::Events(vec![Erased])]);
@@ -337,7 +337,7 @@ fn old_events_of_an_erased_user_are_refused_and_leave_nobody_behind() {
 #[test]
 fn an_erased_event_is_refused_though_its_client_sends_no_times() {
     use EventOutcome::{Accepted, Erased};
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     // The gateway puts in its clock where the client says nothing: the same event is later each time.
     let of = |id, at| event(0, id, id, 0, None, at);
     let commands = [append(vec![of(1, 1)]), erase(0, 5), append(vec![of(1, 6), of(2, 7)]), erase(0, 8)];
@@ -349,7 +349,7 @@ fn an_erased_event_is_refused_though_its_client_sends_no_times() {
 
 #[test]
 fn events_on_their_way_are_refused_though_the_erased_user_was_not_known_yet() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let done = apply_users(&mut state, 1, &[erase(0, 50), append(vec![event(0, 1, 1, 0, None, 50)])], 1);
     assert_eq!(done[0].0, UserOutcome::NotFound);
     assert_eq!(done[1].0, UserOutcome::Events(vec![EventOutcome::Erased]));
@@ -357,7 +357,7 @@ fn events_on_their_way_are_refused_though_the_erased_user_was_not_known_yet() {
 
 #[test]
 fn an_opt_out_outlives_the_erasure() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let event = |id, at| append(vec![event(0, id, 1, 0, None, at)]);
     let done = apply_users(&mut state, 1, &[event(1, 1), consent(0, false, false), erase(0, 5), event(2, 6)], 2);
     assert_eq!(done[3].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
@@ -369,7 +369,7 @@ fn an_opt_out_outlives_the_erasure() {
 
 #[test]
 fn an_import_leaves_erased_users_out_unless_it_is_told_otherwise() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let import = |restore_deleted| {
         let (attributes, consent, blocks) = (BTreeMap::new(), Consent::default(), Vec::new());
         let user = |id| User {
@@ -393,14 +393,14 @@ fn an_import_leaves_erased_users_out_unless_it_is_told_otherwise() {
 
 #[test]
 fn the_heaviest_event_of_a_pair_is_its_confidence_and_the_last_one_hidden_says_until_when() {
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     let events = (0..5).map(|id| event(0, id, 1, if id < 2 { 2 } else { 0 }, None, 10 + i64::from(id))).collect();
     apply_users(&mut state, 1, &[append(events)], 1);
     let mut schema = Schema::default();
     for (weight, confidence) in [(1.0, 1.0), (3.5, 3.5), (0.5, 1.0)] {
         schema.types.get_mut("purchase").unwrap().weight = weight;
         let history = history_of(&state, &user_id(0), &schema).unwrap();
-        assert_eq!(history.positives, [Opinion { item_id: item_id(1), confidence, last_ms: 14 }]);
+        assert_eq!(history.positives, [Interaction { item_id: item_id(1), confidence, last_ms: 14 }]);
         assert_eq!((history.hidden, history.hidden_until_ms), (vec![item_id(1)], NOW_MS + 7));
     }
     schema.types.remove("view");
@@ -409,12 +409,12 @@ fn the_heaviest_event_of_a_pair_is_its_confidence_and_the_last_one_hidden_says_u
 
 #[test]
 fn a_guarded_change_counts_only_while_the_user_is_as_it_was_seen() {
-    let mut state = MemView::default();
-    let seen = |state: &MemView| revision_of_user(user_shard().user(state, &tenant(), &user_id(0)).unwrap().unwrap());
-    let guarded = |revision, command| UserCommand::If {
+    let mut state = InMemoryView::default();
+    let seen = |state: &InMemoryView| user_revision(user_shard().user(state, &tenant(), &user_id(0)).unwrap().unwrap());
+    let guarded = |revision, command| UserCommand::IfRevision {
         tenant: tenant(),
         user_id: user_id(0),
-        revision,
+        expected_revision: revision,
         command: Box::new(command),
     };
     apply_users(&mut state, 1, &[consent(0, true, true)], 1);
@@ -429,7 +429,7 @@ fn a_guarded_change_counts_only_while_the_user_is_as_it_was_seen() {
         1,
     );
     assert_eq!(done[0].0, UserOutcome::Done);
-    assert!(matches!(&done[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::Kind::Conflict));
+    assert!(matches!(&done[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict));
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.train);
 }
 
@@ -440,7 +440,7 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
         for (id, (event_type, timestamp_ms)) in (0..).zip(history) {
             events.push(Event { event_type: (*event_type).into(), ..event(0, id, 1, 0, None, *timestamp_ms) });
         }
-        let mut state = MemView::default();
+        let mut state = InMemoryView::default();
         apply_users(&mut state, 1, &[append(events)], 1);
         !history_of(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
     };
@@ -456,7 +456,7 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
 fn without_a_leader_a_pending_block_holds_and_a_pending_unblock_does_not() {
     let set_blocks =
         |user, item| UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks: vec![item_id(item)] };
-    let mut state = MemView::default();
+    let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &[set_blocks(0, 1)], 1);
     let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 0 };
     let pending = vec![(2, set_blocks(0, 2)), (3, set_blocks(1, 3)), (4, erase)];

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 const DAY_MS: i64 = 86_400_000;
 
-fn read(text: &str) -> Result<Vec<Conjunct>> {
+fn read(text: &str) -> Result<Vec<FilterConjunct>> {
     let declared = [("price", Number), ("colours", Tags), ("shop", Place)].map(|(name, of)| (name.to_owned(), of));
-    let parsed = parse(text, Context { declared: &declared.into(), now_ms: 10 * DAY_MS })?;
-    parsed.mismatch.map_or(Ok(parsed.conjuncts), Err)
+    let parsed = parse(text, ParseContext { attribute_types: &declared.into(), now_ms: 10 * DAY_MS })?;
+    parsed.type_mismatch.map_or(Ok(parsed.conjuncts), Err)
 }
 
 fn film() -> Item {
@@ -57,7 +57,7 @@ fn each_operator_allows_and_refuses() {
         ("id == 'i1' or price > 99 and price < 0", "(id == 'i1' or price > 99) and price < 0"),
         ("has(long)", &format!("long == '{}'", "x".repeat(256))),
     ] {
-        let verdicts = [allows, refuses].map(|text| all(&read(text).unwrap()).allows(&film(), 3.0));
+        let verdicts = [allows, refuses].map(|text| combine_conjuncts(&read(text).unwrap()).allows(&film(), 3.0));
         assert_eq!(verdicts, [true, false], "{allows}; {refuses}");
     }
 }
@@ -101,7 +101,7 @@ proptest! {
     #[test]
     fn any_text_is_a_filter_or_an_error_with_a_column(text in prop::string::string_regex(SOUP).unwrap()) {
         match read(&text) {
-            Ok(conjuncts) => prop_assert!(all(&conjuncts).evaluate(|_| true).is_some()),
+            Ok(conjuncts) => prop_assert!(combine_conjuncts(&conjuncts).evaluate(|_| true).is_some()),
             Err(error) => prop_assert!(error.message.contains("column "), "{}", error),
         }
     }

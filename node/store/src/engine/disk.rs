@@ -1,9 +1,9 @@
 //! The tables on fjall.
 
-use super::kept::Kept;
-use super::{Engine, Frozen, KeyRange, Result, Table, Visit, Write};
-use crate::Usage;
-use crate::damage::{self, Doubt};
+use super::pinned_table::PinnedTable;
+use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
+use crate::StoreUsage;
+use crate::corruption::{self, CorruptionKind};
 use crate::options::StoreOptions;
 use crate::store::lock;
 use bytes::Bytes;
@@ -14,18 +14,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 #[derive(Clone)]
-struct Tables {
+struct FjallTables {
     meta: fjall::Keyspace,
     users: fjall::Keyspace,
     items: fjall::Keyspace,
 }
 
-impl Tables {
-    fn of(&self, table: Table) -> &fjall::Keyspace {
+impl FjallTables {
+    fn table(&self, table: TableKind) -> &fjall::Keyspace {
         match table {
-            Table::Meta => &self.meta,
-            Table::Users => &self.users,
-            Table::Items => &self.items,
+            TableKind::Meta => &self.meta,
+            TableKind::Users => &self.users,
+            TableKind::Items => &self.items,
         }
     }
 }
@@ -34,10 +34,10 @@ impl Tables {
 pub(crate) struct FjallEngine {
     dir: PathBuf,
     database: fjall::Database,
-    tables: Tables,
+    tables: FjallTables,
     memtable_bytes: u64,
     /// Write buffers that were full. They stay in memory until they are written out and nobody needs them to read an older state.
-    full: Mutex<Vec<Weak<Memtable>>>,
+    sealed_memtables: Mutex<Vec<Weak<Memtable>>>,
 }
 
 impl FjallEngine {
@@ -56,19 +56,19 @@ impl FjallEngine {
         Ok(FjallEngine {
             dir: dir.to_owned(),
             database,
-            tables: Tables { meta, users, items },
+            tables: FjallTables { meta, users, items },
             memtable_bytes,
-            full: Mutex::default(),
+            sealed_memtables: Mutex::default(),
         })
     }
 }
 
 impl FjallEngine {
     /// Has a write buffer that is full written out, and begins the next.
-    fn limit(&self, table: &fjall::Keyspace) -> Result<()> {
+    fn rotate_memtable_if_full(&self, table: &fjall::Keyspace) -> Result<()> {
         let is_full = || table.tree.active_memtable().size() > self.memtable_bytes;
         if is_full() {
-            let mut full = lock(&self.full);
+            let mut full = lock(&self.sealed_memtables);
             if is_full() {
                 full.retain(|memtable| memtable.strong_count() > 0);
                 full.push(Arc::downgrade(&table.tree.active_memtable()));
@@ -79,13 +79,13 @@ impl FjallEngine {
     }
 }
 
-impl Engine for FjallEngine {
-    fn view(&self) -> Box<dyn Frozen> {
-        Box::new(FjallView { snapshot: self.database.snapshot(), tables: self.tables.clone() })
+impl StorageEngine for FjallEngine {
+    fn snapshot(&self) -> Box<dyn EngineSnapshot> {
+        Box::new(FjallSnapshot { snapshot: self.database.snapshot(), tables: self.tables.clone() })
     }
 
-    fn commit(&self, table: Table, writes: Vec<Write>) -> Result<()> {
-        let table = self.tables.of(table);
+    fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
+        let table = self.tables.table(table);
         let mut batch = fjall::OwnedWriteBatch::with_capacity(self.database.clone(), writes.len())
             .durability(Some(PersistMode::Buffer));
         for (key, value) in writes {
@@ -95,21 +95,21 @@ impl Engine for FjallEngine {
             }
         }
         batch.commit()?;
-        self.limit(table)
+        self.rotate_memtable_if_full(table)
     }
 
     fn sync(&self) -> Result<()> {
         self.database.persist(PersistMode::SyncAll)
     }
 
-    fn note(&self, doubt: Doubt, reason: &str) {
-        damage::note(&self.dir, doubt, reason);
+    fn mark_corruption(&self, doubt: CorruptionKind, reason: &str) {
+        corruption::write_marker(&self.dir, doubt, reason);
     }
 
-    fn usage(&self) -> Result<Usage> {
-        let active = Table::ALL.into_iter().map(|table| self.tables.of(table).tree.active_memtable());
-        let full: Vec<_> = lock(&self.full).iter().filter_map(Weak::upgrade).collect();
-        Ok(Usage {
+    fn usage(&self) -> Result<StoreUsage> {
+        let active = TableKind::ALL.into_iter().map(|table| self.tables.table(table).tree.active_memtable());
+        let full: Vec<_> = lock(&self.sealed_memtables).iter().filter_map(Weak::upgrade).collect();
+        Ok(StoreUsage {
             disk_bytes: self.database.disk_space()?,
             memtable_bytes: active.chain(full).map(|memtable| memtable.size()).sum(),
             cache_bytes: self.database.cache_size(),
@@ -117,26 +117,26 @@ impl Engine for FjallEngine {
     }
 }
 
-struct FjallView {
+struct FjallSnapshot {
     snapshot: fjall::Snapshot,
-    tables: Tables,
+    tables: FjallTables,
 }
 
-impl Frozen for FjallView {
-    fn keep(&self) -> Box<dyn Frozen> {
-        Box::new(Table::ALL.map(|table| Kept::of(&self.tables.of(table).tree, self.snapshot.seqno())))
+impl EngineSnapshot for FjallSnapshot {
+    fn pin(&self) -> Box<dyn EngineSnapshot> {
+        Box::new(TableKind::ALL.map(|table| PinnedTable::new(&self.tables.table(table).tree, self.snapshot.seqno())))
     }
 
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.snapshot.get(self.tables.of(table), key)?.map(|value| Bytes::copy_from_slice(&value)))
+    fn get(&self, table: TableKind, key: &[u8]) -> Result<Option<Bytes>> {
+        Ok(self.snapshot.get(self.tables.table(table), key)?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn contains(&self, table: Table, key: &[u8]) -> Result<bool> {
-        self.snapshot.contains_key(self.tables.of(table), key)
+    fn contains(&self, table: TableKind, key: &[u8]) -> Result<bool> {
+        self.snapshot.contains_key(self.tables.table(table), key)
     }
 
-    fn scan(&self, table: Table, range: KeyRange, visit: Visit<'_>) -> Result<()> {
-        for guard in self.snapshot.range(self.tables.of(table), range) {
+    fn scan(&self, table: TableKind, range: KeyRange, visit: RecordVisitor<'_>) -> Result<()> {
+        for guard in self.snapshot.range(self.tables.table(table), range) {
             let (key, value) = guard.into_inner()?;
             if visit(&key, &value).is_break() {
                 break;
@@ -145,8 +145,13 @@ impl Frozen for FjallView {
         Ok(())
     }
 
-    fn keys(&self, table: Table, range: KeyRange, visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<()> {
-        for guard in self.snapshot.range(self.tables.of(table), range) {
+    fn scan_keys(
+        &self,
+        table: TableKind,
+        range: KeyRange,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<()> {
+        for guard in self.snapshot.range(self.tables.table(table), range) {
             if visit(&guard.key()?).is_break() {
                 break;
             }

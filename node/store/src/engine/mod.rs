@@ -2,22 +2,22 @@
 //! threads, whose durable image lies on the simulated disk. `tests/it` runs the same promises over both.
 
 mod disk;
-mod kept;
-mod twin;
+mod in_memory;
+mod pinned_table;
 
-use crate::damage::Doubt;
+use crate::corruption::CorruptionKind;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
 pub(crate) use disk::FjallEngine;
-pub(crate) use twin::TwinEngine;
+pub(crate) use in_memory::InMemoryEngine;
 
 /// All engines use fjall's error type; the twin returns only [`fjall::Error::Io`].
 pub(crate) type Result<T> = std::result::Result<T, fjall::Error>;
 
 /// One of the ordered tables of a node. Users and items are apart: what is compacted for the events of an import would be all items as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Table {
+pub(crate) enum TableKind {
     /// Maps shards to key ranges.
     Meta,
     /// The state of user shards.
@@ -26,52 +26,57 @@ pub(crate) enum Table {
     Items,
 }
 
-impl Table {
+impl TableKind {
     /// All of them.
-    pub(crate) const ALL: [Table; 3] = [Table::Meta, Table::Users, Table::Items];
+    pub(crate) const ALL: [TableKind; 3] = [TableKind::Meta, TableKind::Users, TableKind::Items];
 }
 
 /// One record to set, or to remove.
-pub(crate) type Write = (Vec<u8>, Option<Bytes>);
+pub(crate) type RecordWrite = (Vec<u8>, Option<Bytes>);
 
 /// A visit of records in key order, until it breaks.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+pub(crate) type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// From and to of a scan.
 pub(crate) type KeyRange = (std::ops::Bound<Vec<u8>>, std::ops::Bound<Vec<u8>>);
 
 /// The storage backend of the tables.
-pub(crate) trait Engine: Send + Sync {
+pub(crate) trait StorageEngine: Send + Sync {
     /// The tables as they are now, whatever is written later.
-    fn view(&self) -> Box<dyn Frozen>;
+    fn snapshot(&self) -> Box<dyn EngineSnapshot>;
 
     /// Writes all of a batch or nothing; survives the process at most.
-    fn commit(&self, table: Table, writes: Vec<Write>) -> Result<()>;
+    fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()>;
 
     /// Makes every earlier commit survive a power loss.
     fn sync(&self) -> Result<()>;
 
     /// Notes, beyond the end of this process, what lies on the disk is worth.
-    fn note(&self, doubt: Doubt, reason: &str);
+    fn mark_corruption(&self, doubt: CorruptionKind, reason: &str);
 
     /// Memory and disk taken.
-    fn usage(&self) -> Result<crate::Usage>;
+    fn usage(&self) -> Result<crate::StoreUsage>;
 }
 
 /// The tables at one moment. Until it goes, every write buffer filled since then stays in memory: for moments only.
-pub(crate) trait Frozen: Send + Sync {
+pub(crate) trait EngineSnapshot: Send + Sync {
     /// The same moment for as long as anybody likes: holds back the write buffers and the files of that moment alone.
-    fn keep(&self) -> Box<dyn Frozen>;
+    fn pin(&self) -> Box<dyn EngineSnapshot>;
 
     /// The value of a key.
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>>;
+    fn get(&self, table: TableKind, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Whether there is the key.
-    fn contains(&self, table: Table, key: &[u8]) -> Result<bool>;
+    fn contains(&self, table: TableKind, key: &[u8]) -> Result<bool>;
 
     /// Visits the records of a range in key order.
-    fn scan(&self, table: Table, range: KeyRange, visit: Visit<'_>) -> Result<()>;
+    fn scan(&self, table: TableKind, range: KeyRange, visit: RecordVisitor<'_>) -> Result<()>;
 
     /// Visits the keys of a range in order.
-    fn keys(&self, table: Table, range: KeyRange, visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<()>;
+    fn scan_keys(
+        &self,
+        table: TableKind,
+        range: KeyRange,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<()>;
 }

@@ -1,9 +1,9 @@
 //! Views, commits, restarts, flushes, removal.
 
-use crate::support::{Ground, apply, batch, log, open, shard, state_of};
+use crate::support::{TestBackend, apply, batch, open, sample_log, shard, shard_state};
 use docent_shard::conformance::{self, contents};
-use docent_shard::{Batch, View};
-use docent_store::{Error, ShardStore, Store, StoreOptions};
+use docent_shard::{StateView, WriteBatch};
+use docent_store::{ShardStore, StateStore, StoreError, StoreOptions};
 
 struct Subject {
     state: ShardStore,
@@ -11,19 +11,21 @@ struct Subject {
     keeps: bool,
 }
 
-impl conformance::Subject for Subject {
-    fn commit(&mut self, batch: Batch) {
+impl conformance::StoreUnderTest for Subject {
+    fn commit(&mut self, batch: WriteBatch) {
         self.state.commit(batch, b"mark").unwrap();
     }
-    fn view(&self) -> Box<dyn View + '_> {
+    fn view(&self) -> Box<dyn StateView + '_> {
         let view = self.state.view().unwrap();
-        Box::new(if self.keeps { view.keep() } else { view })
+        Box::new(if self.keeps { view.pin() } else { view })
     }
 }
 
 #[test]
 fn a_shard_is_a_view() {
-    for (ground, keeps) in Ground::both().into_iter().zip([false; 2]).chain(Ground::both().into_iter().zip([true; 2])) {
+    for (ground, keeps) in
+        TestBackend::all().into_iter().zip([false; 2]).chain(TestBackend::all().into_iter().zip([true; 2]))
+    {
         let store = ground.open();
         // Neighbours on both sides must not show.
         let [before, state, after] = [0, 1, 2].map(|index| store.shard(shard(index)).unwrap());
@@ -37,7 +39,7 @@ fn a_shard_is_a_view() {
 
 #[test]
 fn a_view_does_not_change_while_it_lives() {
-    for ground in Ground::both() {
+    for ground in TestBackend::all() {
         let state = ground.open().shard(shard(0)).unwrap();
         state.commit(batch(&[(b"a", b"1")]), b"1").unwrap();
         let view = state.view().unwrap();
@@ -50,35 +52,35 @@ fn a_view_does_not_change_while_it_lives() {
 
 #[test]
 fn after_a_restart_data_and_mark_are_there_and_agree() {
-    for ground in Ground::both() {
-        let log = log(40);
+    for ground in TestBackend::all() {
+        let log = sample_log(40);
         let before = {
             let store = ground.open();
             let state = store.shard(shard(3)).unwrap();
             apply(&state, &log, 0, 25, 4);
             // fjall needs none where only the process ends; its twin does.
-            if matches!(ground, Ground::Twin(_)) {
+            if matches!(ground, TestBackend::InMemory(_)) {
                 store.flush().unwrap();
             }
-            state_of(&state)
+            shard_state(&state)
         };
         let store = ground.open();
         assert_eq!(store.shards().unwrap(), [shard(3)]);
         let state = store.shard(shard(3)).unwrap();
-        assert_eq!(state_of(&state), before);
+        assert_eq!(shard_state(&state), before);
         assert_eq!(state.applied().unwrap(), 25u64.to_be_bytes()[..]);
         assert_eq!(state.flushed_mark(), state.applied(), "what an open finds is made durable");
         // The log goes on where it stopped, to where a replica without a restart is.
         apply(&state, &log, 25, 40, 3);
         let whole = store.shard(shard(4)).unwrap();
         apply(&whole, &log, 0, 40, 40);
-        assert_eq!(state_of(&state), state_of(&whole));
+        assert_eq!(shard_state(&state), shard_state(&whole));
     }
 }
 
 #[test]
 fn a_mark_is_flushed_only_after_a_flush() {
-    for ground in Ground::both() {
+    for ground in TestBackend::all() {
         let store = ground.open();
         let [a, b] = [0, 1].map(|index| store.shard(shard(index)).unwrap());
         assert_eq!((a.applied(), a.flushed_mark()), (None, None));
@@ -96,21 +98,21 @@ fn a_mark_is_flushed_only_after_a_flush() {
 
 #[test]
 fn a_removed_shard_is_gone_and_comes_back_empty() {
-    for ground in Ground::both() {
+    for ground in TestBackend::all() {
         let store = ground.open();
         let (state, other) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
         state.commit(batch(&[(b"k", b"v")]), b"1").unwrap();
         other.commit(batch(&[(b"k", b"other")]), b"1").unwrap();
-        store.destroy(shard(0)).unwrap();
-        store.destroy(shard(0)).unwrap();
-        assert!(matches!(state.commit(batch(&[]), b"2"), Err(Error::Destroyed(_))));
-        assert!(matches!(state.view(), Err(Error::Destroyed(_))));
+        store.delete_shard(shard(0)).unwrap();
+        store.delete_shard(shard(0)).unwrap();
+        assert!(matches!(state.commit(batch(&[]), b"2"), Err(StoreError::ShardDeleted(_))));
+        assert!(matches!(state.view(), Err(StoreError::ShardDeleted(_))));
         assert_eq!(store.shards().unwrap(), [shard(1)]);
-        assert_eq!(state_of(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
+        assert_eq!(shard_state(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
         drop((store, state, other));
         let store = ground.open();
-        assert_eq!(state_of(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
-        assert_eq!(state_of(&store.shard(shard(1)).unwrap()).1.len(), 1);
+        assert_eq!(shard_state(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
+        assert_eq!(shard_state(&store.shard(shard(1)).unwrap()).1.len(), 1);
     }
 }
 
@@ -118,23 +120,23 @@ fn a_removed_shard_is_gone_and_comes_back_empty() {
 fn a_store_in_use_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
     let _store = open(dir.path());
-    let error = Store::open(dir.path(), &StoreOptions::default()).err().unwrap();
-    assert!(matches!(error, Error::Locked { .. }), "{error}");
+    let error = StateStore::open(dir.path(), &StoreOptions::default()).err().unwrap();
+    assert!(matches!(error, StoreError::Locked { .. }), "{error}");
     assert!(error.to_string().contains("in use by another process"), "{error}");
 }
 
 #[test]
 fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let log = log(30);
+    let log = sample_log(30);
     let [a, b] = [0, 1].map(|index| open(dir.path().join(index.to_string()).as_path()).shard(shard(index)).unwrap());
     apply(&a, &log, 0, 20, 7);
     apply(&b, &log, 0, 18, 1);
-    let at_20 = docent_shard::digest::digest(&a.view().unwrap(), &|| false).unwrap();
+    let at_20 = docent_shard::digest::compute_digest(&a.view().unwrap(), &|| false).unwrap();
     // The pin is of a batch at work: two entries that are not committed yet.
     let view = b.view().unwrap();
     let batch = {
-        let mut tx = docent_shard::Tx::new(&view);
+        let mut tx = docent_shard::Transaction::new(&view);
         let machine = docent_shard::UserShard::new(docent_placement::SlotHasher::new(&[1; 16]));
         for (index, command) in (19u64..).zip(&log[18..20]) {
             machine.apply(&mut tx, index, command.clone()).unwrap();
@@ -144,19 +146,19 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     b.digests().pin(20, &view, batch);
     drop(view);
     apply(&b, &log, 18, 30, 5);
-    assert_eq!(b.digests().take(19, &|| false).unwrap(), None, "never pinned");
-    assert_eq!(b.digests().take(20, &|| true).unwrap(), None, "broken off");
-    assert_eq!(b.digests().take(20, &|| false).unwrap(), at_20);
-    b.digests().sweep();
-    b.digests().sweep();
-    assert_eq!(b.digests().take(20, &|| true).unwrap(), at_20, "a digest once taken stays");
-    let now = docent_shard::digest::digest(&b.view().unwrap(), &|| false).unwrap();
+    assert_eq!(b.digests().get_or_compute(19, &|| false).unwrap(), None, "never pinned");
+    assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), None, "broken off");
+    assert_eq!(b.digests().get_or_compute(20, &|| false).unwrap(), at_20);
+    b.digests().expire_pins();
+    b.digests().expire_pins();
+    assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), at_20, "a digest once taken stays");
+    let now = docent_shard::digest::compute_digest(&b.view().unwrap(), &|| false).unwrap();
     assert_ne!(now, at_20);
-    b.digests().pin(30, &b.view().unwrap(), Batch::default());
-    b.digests().sweep();
-    assert!(b.digests().pinned(30).is_some(), "who wants a pin has time to take it");
-    b.digests().sweep();
-    assert_eq!(b.digests().take(30, &|| false).unwrap(), None, "a pin that nobody asked for goes");
+    b.digests().pin(30, &b.view().unwrap(), WriteBatch::default());
+    b.digests().expire_pins();
+    assert!(b.digests().pinned_state(30).is_some(), "who wants a pin has time to take it");
+    b.digests().expire_pins();
+    assert_eq!(b.digests().get_or_compute(30, &|| false).unwrap(), None, "a pin that nobody asked for goes");
 }
 
 /// Overwrites a few records with `mib` MiB in all, in commits of 64 KiB.
@@ -180,17 +182,17 @@ fn a_state_that_is_pinned_for_long_does_not_hold_back_what_is_written_meanwhile(
     let state = store.shard(shard(0)).unwrap();
     write(&state, 1);
     let then = contents(&state.view().unwrap());
-    state.digests().pin(1, &state.view().unwrap(), Batch::default());
+    state.digests().pin(1, &state.view().unwrap(), WriteBatch::default());
     write(&state, 32);
     let held = store.usage().unwrap().memtable_bytes;
     assert!(held < MEMTABLES_MAX, "{held} bytes of write buffers are in memory");
-    assert_eq!(contents(&*state.digests().pinned(1).unwrap()), then);
+    assert_eq!(contents(&*state.digests().pinned_state(1).unwrap()), then);
 }
 
 #[test]
 fn the_size_of_write_buffers_follows_the_settings_of_a_store_that_is_there() {
     let dir = tempfile::tempdir().unwrap();
-    drop(Store::open(dir.path(), &StoreOptions::default()).unwrap().shard(shard(0)).unwrap());
+    drop(StateStore::open(dir.path(), &StoreOptions::default()).unwrap().shard(shard(0)).unwrap());
     let store = open(dir.path());
     write(&store.shard(shard(0)).unwrap(), 24);
     let held = store.usage().unwrap().memtable_bytes;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use docent_placement::SlotHasher;
 use docent_runtime::disk::MemDisk;
 use docent_shard::conformance::contents;
-use docent_shard::{Batch, Tx, UserShard};
-use docent_store::{ShardStore, Store, StoreOptions};
+use docent_shard::{Transaction, UserShard, WriteBatch};
+use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::user::Consent;
@@ -19,45 +19,45 @@ pub(crate) fn shard(index: u16) -> ShardId {
 }
 
 /// A store's backend: fjall on real files, or its twin on an in-memory disk.
-pub(crate) enum Ground {
-    Real(tempfile::TempDir),
-    Twin(MemDisk),
+pub(crate) enum TestBackend {
+    Fjall(tempfile::TempDir),
+    InMemory(MemDisk),
 }
 
-impl Ground {
+impl TestBackend {
     /// One of each: what a test promises holds on both.
-    pub(crate) fn both() -> [Ground; 2] {
-        [Ground::Real(tempfile::tempdir().unwrap()), Ground::Twin(MemDisk::default())]
+    pub(crate) fn all() -> [TestBackend; 2] {
+        [TestBackend::Fjall(tempfile::tempdir().unwrap()), TestBackend::InMemory(MemDisk::default())]
     }
 
     /// Opens the store, also again after all handles to it are gone.
-    pub(crate) fn open(&self) -> Store {
+    pub(crate) fn open(&self) -> StateStore {
         match self {
-            Ground::Real(dir) => open(dir.path()),
-            Ground::Twin(disk) => Store::open_twin(Arc::new(disk.clone()), "/data/state").unwrap(),
+            TestBackend::Fjall(dir) => open(dir.path()),
+            TestBackend::InMemory(disk) => StateStore::open_in_memory(Arc::new(disk.clone()), "/data/state").unwrap(),
         }
     }
 }
 
-pub(crate) fn open(dir: &Path) -> Store {
+pub(crate) fn open(dir: &Path) -> StateStore {
     let options = StoreOptions { cache_bytes: 1 << 20, memtable_bytes: 1 << 20, ..StoreOptions::default() };
-    Store::open(dir, &options).unwrap()
+    StateStore::open(dir, &options).unwrap()
 }
 
 /// Everything in the shard with its mark: equal where two replicas are.
-pub(crate) fn state_of(shard: &ShardStore) -> (Option<Bytes>, Vec<(Vec<u8>, Bytes)>) {
+pub(crate) fn shard_state(shard: &ShardStore) -> (Option<Bytes>, Vec<(Vec<u8>, Bytes)>) {
     let view = shard.view().unwrap();
     (view.applied().unwrap(), contents(&view))
 }
 
-pub(crate) fn batch(records: &[(&[u8], &[u8])]) -> Batch {
-    let mut batch = Batch::default();
+pub(crate) fn batch(records: &[(&[u8], &[u8])]) -> WriteBatch {
+    let mut batch = WriteBatch::default();
     records.iter().for_each(|(key, value)| batch.put(key.to_vec(), Bytes::copy_from_slice(value)));
     batch
 }
 
 /// A log of appends, opt-outs and erasures.
-pub(crate) fn log(commands: u64) -> Vec<UserCommand> {
+pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
     let tenant = TenantId::default;
     let user_id = |i: u64| UserId::new(format!("u{}", i % 7)).unwrap();
     let event = |i: u64, j: u64| Event {
@@ -90,7 +90,7 @@ pub(crate) fn apply(shard: &ShardStore, log: &[UserCommand], from: usize, to: us
     let mut index = from as u64;
     for commands in log[from..to].chunks(together) {
         let view = shard.view().unwrap();
-        let mut tx = Tx::new(&view);
+        let mut tx = Transaction::new(&view);
         for command in commands {
             index += 1;
             machine.apply(&mut tx, index, command.clone()).unwrap();

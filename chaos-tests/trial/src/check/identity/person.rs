@@ -1,16 +1,16 @@
 //! Groups the identity workload's calls by person, and derives what must and what may have happened to each.
 
-use crate::fault::Kind;
-use crate::history::{ConsentFlag, History, IdentityCall, IdentityOperation, Observed};
+use crate::fault::FaultKind;
+use crate::history::{ConsentFlag, History, IdentityCall, IdentityOperation, Observation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The identity workload's calls, grouped by person.
-pub(super) struct People<'a> {
-    people: Vec<Person<'a>>,
+pub(super) struct PersonHistories<'a> {
+    people: Vec<PersonHistory<'a>>,
 }
 
 /// A set of ids that merges may have connected, with every call under them. A rejected merge connects nothing.
-pub(super) struct Person<'a> {
+pub(super) struct PersonHistory<'a> {
     pub(super) ids: BTreeSet<&'a str>,
     pub(super) operations: Vec<&'a IdentityOperation>,
     /// Whether a node's clock was changed in the run. Timestamps then do not follow the order of the calls.
@@ -18,44 +18,44 @@ pub(super) struct Person<'a> {
 }
 
 /// Returns the target account of a merge, or `None` for any other call.
-pub(super) fn account_of(operation: &IdentityOperation) -> Option<&str> {
+pub(super) fn merge_account(operation: &IdentityOperation) -> Option<&str> {
     match &operation.call {
         IdentityCall::Merge { account } => Some(account),
         _ => None,
     }
 }
 
-fn merge_names(merge: &IdentityOperation, user: &str) -> bool {
-    account_of(merge).is_some_and(|account| account == user || merge.user == user)
+fn merge_involves(merge: &IdentityOperation, user: &str) -> bool {
+    merge_account(merge).is_some_and(|account| account == user || merge.user == user)
 }
 
-impl<'a> People<'a> {
-    pub(super) fn of(history: &'a History) -> People<'a> {
+impl<'a> PersonHistories<'a> {
+    pub(super) fn from_history(history: &'a History) -> PersonHistories<'a> {
         let mut operations = Vec::new();
-        for sighting in &history.observed {
-            if let Observed::IdentityOperation { operation } = &sighting.what {
+        for sighting in &history.observations {
+            if let Observation::IdentityOperation { operation } = &sighting.what {
                 operations.push(operation);
             }
         }
         let mut groups: Vec<BTreeSet<&str>> = Vec::new();
         for operation in &operations {
             let mut group = BTreeSet::from([operation.user.as_str()]);
-            group.extend(account_of(operation).filter(|_| operation.may_apply()));
+            group.extend(merge_account(operation).filter(|_| operation.may_apply()));
             let (connected, others): (Vec<_>, Vec<_>) = groups.into_iter().partition(|one| !one.is_disjoint(&group));
             group.extend(connected.into_iter().flatten());
             groups = others;
             groups.push(group);
         }
-        let has_clock_skew = history.faults.iter().any(|mark| mark.fault.kind() == Kind::ClockJump);
+        let has_clock_skew = history.faults.iter().any(|mark| mark.fault.kind() == FaultKind::ClockJump);
         let mut people = Vec::new();
         for ids in groups {
             let operations = operations.iter().copied().filter(|one| ids.contains(one.user.as_str())).collect();
-            people.push(Person { ids, operations, has_clock_skew });
+            people.push(PersonHistory { ids, operations, has_clock_skew });
         }
-        People { people }
+        PersonHistories { people }
     }
 
-    pub(super) fn all(&self) -> &[Person<'a>] {
+    pub(super) fn all(&self) -> &[PersonHistory<'a>] {
         &self.people
     }
 
@@ -66,13 +66,13 @@ impl<'a> People<'a> {
         operations.any(|other| {
             let is_repeat = other.user == merge.user && other.call == merge.call;
             let shares_id =
-                merge_names(merge, &other.user) || account_of(other).is_some_and(|id| merge_names(merge, id));
-            account_of(other).is_some() && shares_id && !is_repeat && other.called_us <= merge.returned_us
+                merge_involves(merge, &other.user) || merge_account(other).is_some_and(|id| merge_involves(merge, id));
+            merge_account(other).is_some() && shares_id && !is_repeat && other.called_us <= merge.returned_us
         })
     }
 }
 
-impl<'a> Person<'a> {
+impl<'a> PersonHistory<'a> {
     /// Returns the calls that equal `call` and may have had an effect.
     pub(super) fn calls(&self, call: IdentityCall) -> impl Iterator<Item = &'a IdentityOperation> {
         self.operations.iter().copied().filter(move |operation| operation.call == call && operation.may_apply())
@@ -80,7 +80,7 @@ impl<'a> Person<'a> {
 
     /// Returns the merges that may have had an effect.
     pub(super) fn merges(&self) -> impl Iterator<Item = &'a IdentityOperation> {
-        self.operations.iter().copied().filter(|operation| account_of(operation).is_some() && operation.may_apply())
+        self.operations.iter().copied().filter(|operation| merge_account(operation).is_some() && operation.may_apply())
     }
 
     /// Returns the calls that may have stored the given event.
@@ -108,7 +108,7 @@ impl<'a> Person<'a> {
         for _ in &self.ids {
             for merge in self.merges().filter(|merge| merge.is_acked_before(u64::MAX)) {
                 let visitor = merge.user.as_str();
-                let Some(account) = account_of(merge) else { continue };
+                let Some(account) = merge_account(merge) else { continue };
                 for (from, to) in [(visitor, account), (account, visitor)] {
                     let Some(from_us) = reached.get(from) else { continue };
                     let crossed_us = merge.returned_us.max(*from_us);
@@ -124,7 +124,7 @@ impl<'a> Person<'a> {
 
     /// Returns true if the effect of `source` must have reached `user` before `at_us`.
     pub(super) fn has_reached(&self, source: &'a IdentityOperation, user: &str, at_us: u64) -> bool {
-        let reached = self.propagate(&source.user, source.settled_us());
+        let reached = self.propagate(&source.user, source.effect_complete_us());
         reached.get(user).is_some_and(|since_us| *since_us < at_us)
     }
 
@@ -154,7 +154,7 @@ impl<'a> Person<'a> {
 
     /// Returns an erasure that was acknowledged before `at_us` and must have removed what `write` stored, if there is
     /// one.
-    pub(super) fn erasure_of(&self, write: &'a IdentityOperation, at_us: u64) -> Option<&'a IdentityOperation> {
+    pub(super) fn erasure_covering(&self, write: &'a IdentityOperation, at_us: u64) -> Option<&'a IdentityOperation> {
         self.calls(IdentityCall::Erase {})
             .filter(|erasure| erasure.is_acked_before(at_us))
             .find(|erasure| self.has_reached(write, &erasure.user, erasure.called_us))

@@ -1,50 +1,50 @@
 //! Rules for a user's record, whether it was read from the running cluster, a backup or an export.
 
-use super::person::{Person, account_of};
+use super::person::{PersonHistory, merge_account};
 use super::report;
-use crate::check::Findings;
-use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, UserState};
+use crate::check::ViolationCollector;
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, RecordedUserState};
 use std::collections::BTreeMap;
 
 /// A read that saw the state at some time between `from_us` and `until_us`.
-pub(super) struct Observation {
+pub(super) struct RecordRead {
     /// Names the read in messages.
     pub(super) name: String,
     pub(super) from_us: u64,
     pub(super) until_us: u64,
 }
 
-impl Observation {
-    pub(super) fn of_call(operation: &IdentityOperation) -> Observation {
-        Observation { name: operation.to_string(), from_us: operation.called_us, until_us: operation.returned_us }
+impl RecordRead {
+    pub(super) fn from_operation(operation: &IdentityOperation) -> RecordRead {
+        RecordRead { name: operation.to_string(), from_us: operation.called_us, until_us: operation.returned_us }
     }
 
-    pub(super) fn report(&self, findings: &mut Findings, kind: &str, what: String) {
+    pub(super) fn report(&self, findings: &mut ViolationCollector, kind: &str, what: String) {
         report(findings, kind, format!("{}: {what}", self.name), self.until_us);
     }
 }
 
 /// Checks the record of `user`; `state` is `None` if there is none. An alias has its account's consent and blocks.
 pub(super) fn check(
-    person: &Person<'_>,
+    person: &PersonHistory<'_>,
     user: &str,
-    state: Option<&UserState>,
-    seen: &Observation,
-    findings: &mut Findings,
+    state: Option<&RecordedUserState>,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
 ) {
     check_consent(person, user, state, seen, findings);
-    let empty = UserState::default();
+    let empty = RecordedUserState::default();
     let state = state.unwrap_or(&empty);
     check_blocks(person, user, state, seen, findings);
     check_links(person, user, state, seen, findings);
 }
 
 fn check_consent(
-    person: &Person<'_>,
+    person: &PersonHistory<'_>,
     user: &str,
-    state: Option<&UserState>,
-    seen: &Observation,
-    findings: &mut Findings,
+    state: Option<&RecordedUserState>,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
 ) {
     for flag in ConsentFlag::ALL.iter().copied() {
         let is_allowed = state.is_none_or(|state| state.consent.allows(flag));
@@ -62,7 +62,13 @@ fn check_consent(
     }
 }
 
-fn check_blocks(person: &Person<'_>, user: &str, state: &UserState, seen: &Observation, findings: &mut Findings) {
+fn check_blocks(
+    person: &PersonHistory<'_>,
+    user: &str,
+    state: &RecordedUserState,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
+) {
     for (item, block) in person.blocks_in_force(user, seen.from_us, seen.until_us) {
         if !state.blocks.contains(item) {
             seen.report(findings, "block lost", format!("{user} does not block {item} after {block}"));
@@ -73,15 +79,21 @@ fn check_blocks(person: &Person<'_>, user: &str, state: &UserState, seen: &Obser
             seen.report(findings, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
             continue;
         };
-        if let Some(erasure) = person.erasure_of(block, seen.from_us) {
+        if let Some(erasure) = person.erasure_covering(block, seen.from_us) {
             seen.report(findings, "erased block kept", format!("{user} blocks {item} after {erasure}"));
         }
     }
 }
 
-fn check_links(person: &Person<'_>, user: &str, state: &UserState, seen: &Observation, findings: &mut Findings) {
+fn check_links(
+    person: &PersonHistory<'_>,
+    user: &str,
+    state: &RecordedUserState,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
+) {
     for merge in person.merges().filter(|merge| merge.is_acked_before(seen.from_us)) {
-        let account = account_of(merge);
+        let account = merge_account(merge);
         let lacks_account = merge.user == user && state.merged_into.as_deref() != account;
         let lacks_alias = account == Some(user) && !state.merged.contains(&merge.user);
         if (lacks_account || lacks_alias) && !person.may_be_erased(merge.called_us, seen.until_us) {
@@ -98,28 +110,32 @@ fn check_links(person: &Person<'_>, user: &str, state: &UserState, seen: &Observ
 
 /// Checks that a merge may have made the link, and that no erasure must have ended it since.
 fn check_link_is_explained(
-    person: &Person<'_>,
+    person: &PersonHistory<'_>,
     visitor: &str,
     account: &str,
-    seen: &Observation,
-    findings: &mut Findings,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
 ) {
     let last_merge = person
         .calls(IdentityCall::Merge { account: account.to_owned() })
         .filter(|merge| merge.user == visitor && merge.called_us <= seen.until_us)
-        .max_by_key(|merge| merge.settled_us());
+        .max_by_key(|merge| merge.effect_complete_us());
     let Some(last_merge) = last_merge else {
         let what = format!("{visitor} is linked to {account}, but every such merge was refused or none was called");
         return seen.report(findings, "link without merge", what);
     };
-    if let Some(erasure) = person.erasure_of(last_merge, seen.from_us) {
+    if let Some(erasure) = person.erasure_covering(last_merge, seen.from_us) {
         seen.report(findings, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
     }
 }
 
 /// Checks records from a quiescent cluster or from one user snapshot: both ends of a link agree, and no alias has
 /// aliases.
-pub(super) fn check_links_agree(states: &BTreeMap<String, UserState>, seen: &Observation, findings: &mut Findings) {
+pub(super) fn check_links_agree(
+    states: &BTreeMap<String, RecordedUserState>,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
+) {
     for (user, state) in states {
         if let Some(account) = &state.merged_into {
             if !state.merged.is_empty() {

@@ -1,16 +1,21 @@
 //! Rules for a backup or an export: its records obey the rules for reads, its links are complete, and it has every
 //! acknowledged event once, under the right id.
 
-use super::person::{People, Person};
-use super::records::{self, Observation};
-use crate::check::{Findings, at};
-use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, UserSnapshot, UserState};
+use super::person::{PersonHistories, PersonHistory};
+use super::records::{self, RecordRead};
+use crate::check::{ViolationCollector, format_seconds};
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, RecordedUserSnapshot, RecordedUserState};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(people: &People<'_>, snapshot: &UserSnapshot, findings: &mut Findings) {
-    findings.judged += 1;
-    let seen = Observation {
-        name: format!("the {} from {} to {}", snapshot.source, at(snapshot.started_us), at(snapshot.finished_us)),
+pub(super) fn check(people: &PersonHistories<'_>, snapshot: &RecordedUserSnapshot, findings: &mut ViolationCollector) {
+    findings.checked_count += 1;
+    let seen = RecordRead {
+        name: format!(
+            "the {} from {} to {}",
+            snapshot.source,
+            format_seconds(snapshot.started_us),
+            format_seconds(snapshot.finished_us)
+        ),
         from_us: snapshot.started_us,
         until_us: snapshot.finished_us,
     };
@@ -37,7 +42,7 @@ pub(super) fn check(people: &People<'_>, snapshot: &UserSnapshot, findings: &mut
 }
 
 /// Returns a user's record as a read would see it: an alias has the consent and the blocks of its account.
-fn resolve_alias(snapshot: &UserSnapshot, user: &str) -> Option<UserState> {
+fn resolve_alias(snapshot: &RecordedUserSnapshot, user: &str) -> Option<RecordedUserState> {
     let mut state = snapshot.users.get(user)?.clone();
     if let Some(account) = state.merged_into.as_ref().and_then(|account| snapshot.users.get(account)) {
         state.consent = account.consent;
@@ -46,7 +51,7 @@ fn resolve_alias(snapshot: &UserSnapshot, user: &str) -> Option<UserState> {
     Some(state)
 }
 
-fn sent_events<'a>(person: &Person<'a>) -> BTreeSet<&'a str> {
+fn sent_events<'a>(person: &PersonHistory<'a>) -> BTreeSet<&'a str> {
     let sends = person.operations.iter().copied().filter(|operation| operation.may_apply());
     let event_ids = sends.filter_map(|operation| match &operation.call {
         IdentityCall::Event { event_id } => Some(event_id.as_str()),
@@ -56,14 +61,14 @@ fn sent_events<'a>(person: &Person<'a>) -> BTreeSet<&'a str> {
 }
 
 fn check_stored_event(
-    person: &Person<'_>,
+    person: &PersonHistory<'_>,
     event_id: &str,
     owners: &[&str],
-    snapshot: &UserSnapshot,
-    seen: &Observation,
-    findings: &mut Findings,
+    snapshot: &RecordedUserSnapshot,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
 ) {
-    let Some(last_send) = person.sends(event_id).max_by_key(|send| send.settled_us()) else { return };
+    let Some(last_send) = person.sends(event_id).max_by_key(|send| send.effect_complete_us()) else { return };
     let sender = last_send.user.as_str();
     let account = snapshot.users.get(sender).and_then(|state| state.merged_into.as_deref());
     let rightful_owner = account.unwrap_or(sender);
@@ -73,7 +78,7 @@ fn check_stored_event(
         let what = format!("event {event_id} of {sender} is stored under {owners:?} instead of {rightful_owner}");
         seen.report(findings, "event misplaced", what);
     }
-    if let Some(erasure) = person.erasure_of(last_send, seen.from_us) {
+    if let Some(erasure) = person.erasure_covering(last_send, seen.from_us) {
         seen.report(findings, "erased event kept", format!("event {event_id} is stored after {erasure}"));
     }
     for take_back in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
@@ -83,7 +88,12 @@ fn check_stored_event(
     }
 }
 
-fn check_missing_event(person: &Person<'_>, event_id: &str, seen: &Observation, findings: &mut Findings) {
+fn check_missing_event(
+    person: &PersonHistory<'_>,
+    event_id: &str,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
+) {
     let Some(send) = person.sends(event_id).find(|send| send.is_acked_before(seen.from_us)) else { return };
     // The event has the timestamp of the first call that stored it.
     let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
@@ -98,9 +108,9 @@ fn check_missing_event(person: &Person<'_>, event_id: &str, seen: &Observation, 
 
 /// Returns true if the sender may have been merged into an account that had `collect` off. The sender's own opt-out
 /// does not count, because it does not remove earlier events.
-fn may_be_refused_by_account(person: &Person<'_>, send: &IdentityOperation) -> bool {
+fn may_be_refused_by_account(person: &PersonHistory<'_>, send: &IdentityOperation) -> bool {
     person.merges().filter(|merge| merge.user == send.user).any(|merge| {
         let mut opt_outs = person.calls(IdentityCall::OptOut { flag: ConsentFlag::Collect });
-        opt_outs.any(|opt_out| opt_out.user != send.user && opt_out.called_us <= merge.settled_us())
+        opt_outs.any(|opt_out| opt_out.user != send.user && opt_out.called_us <= merge.effect_complete_us())
     })
 }

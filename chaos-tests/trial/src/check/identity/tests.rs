@@ -1,61 +1,61 @@
 //! Each rule of the identity checkers, on a history that breaks it and on the nearest one that does not.
 
 use super::*;
-use crate::check::story::{Story, kinds};
-use crate::history::{Consent, StoredEvent, UserState};
-use crate::name::Member;
+use crate::check::history_builder::{HistoryBuilder, violation_kinds};
+use crate::history::{RecordedConsent, RecordedUserState, SnapshotEvent};
+use crate::names::MemberName;
 use IdentityOutcome::{Absent, Done, StoredAnswers};
 
 const NO_VIOLATIONS: [&str; 0] = [];
 
 /// A history of calls that follow each other without overlap.
 #[derive(Clone)]
-struct Script {
+struct IdentityHistoryBuilder {
     history: History,
     now_us: u64,
 }
 
-impl Script {
-    fn new() -> Script {
-        Script { history: Story::new().history, now_us: 0 }
+impl IdentityHistoryBuilder {
+    fn new() -> IdentityHistoryBuilder {
+        IdentityHistoryBuilder { history: HistoryBuilder::new().history, now_us: 0 }
     }
 
-    fn call(&self, user: &str, call: IdentityCall, outcome: IdentityOutcome) -> Script {
+    fn call(&self, user: &str, call: IdentityCall, outcome: IdentityOutcome) -> IdentityHistoryBuilder {
         let operation = IdentityOperation {
             user: user.to_owned(),
             call,
-            gateway: Member::node(1),
+            gateway: MemberName::node(1),
             called_us: self.now_us,
             returned_us: self.now_us + 5,
             outcome,
         };
-        self.observe(Observed::IdentityOperation { operation })
+        self.observe(Observation::IdentityOperation { operation })
     }
 
-    fn observe(&self, what: Observed) -> Script {
+    fn observe(&self, what: Observation) -> IdentityHistoryBuilder {
         let mut history = self.history.clone();
-        history.see(self.now_us, what);
-        Script { history, now_us: self.now_us + 10 }
+        history.observe(self.now_us, what);
+        IdentityHistoryBuilder { history, now_us: self.now_us + 10 }
     }
 
     /// Lets the next call overlap with the last one.
-    fn concurrently(&self) -> Script {
-        Script { history: self.history.clone(), now_us: self.now_us - 8 }
+    fn concurrently(&self) -> IdentityHistoryBuilder {
+        IdentityHistoryBuilder { history: self.history.clone(), now_us: self.now_us - 8 }
     }
 
-    fn done(&self, user: &str, call: IdentityCall) -> Script {
+    fn done(&self, user: &str, call: IdentityCall) -> IdentityHistoryBuilder {
         self.call(user, call, Done {})
     }
 
-    fn read(&self, user: &str, state: UserState) -> Script {
+    fn read(&self, user: &str, state: RecordedUserState) -> IdentityHistoryBuilder {
         self.call(user, IdentityCall::ReadUser {}, IdentityOutcome::User(state))
     }
 
-    fn read_answers(&self, user: &str, ids: &[&str]) -> Script {
+    fn read_answers(&self, user: &str, ids: &[&str]) -> IdentityHistoryBuilder {
         self.call(user, IdentityCall::ReadAnswers {}, StoredAnswers(ids.iter().map(|id| (*id).to_owned()).collect()))
     }
 
-    fn recommend(&self, user: &str) -> Script {
+    fn recommend(&self, user: &str) -> IdentityHistoryBuilder {
         let answer = IdentityOutcome::Answer {
             recommendation_id: "r".to_owned(),
             items: vec!["i".to_owned()],
@@ -66,27 +66,28 @@ impl Script {
     }
 
     /// Adds a backup with these users, in which each of `owners` has the event.
-    fn backup(&self, users: &[(&str, UserState)], owners: &[&str]) -> Script {
-        let events = owners.iter().map(|user| StoredEvent { sent_as: "e".to_owned(), user: (*user).to_owned() });
-        let snapshot = UserSnapshot {
-            source: SnapshotSource::Backup,
+    fn backup(&self, users: &[(&str, RecordedUserState)], owners: &[&str]) -> IdentityHistoryBuilder {
+        let events = owners.iter().map(|user| SnapshotEvent { sent_as: "e".to_owned(), user: (*user).to_owned() });
+        let snapshot = RecordedUserSnapshot {
+            source: UserSnapshotSource::Backup,
             started_us: self.now_us,
             finished_us: self.now_us + 5,
             users: users.iter().map(|(user, state)| ((*user).to_owned(), state.clone())).collect(),
             events: events.collect(),
         };
-        self.observe(Observed::UserSnapshot { snapshot })
+        self.observe(Observation::UserSnapshot { snapshot })
     }
 
-    fn audit(&self) -> Script {
+    fn audit(&self) -> IdentityHistoryBuilder {
         let mut script = self.clone();
-        script.history.phases.push(crate::history::PhaseMark { at_us: self.now_us, phase: Phase::Audit });
+        script.history.phases.push(crate::history::PhaseRecord { at_us: self.now_us, phase: RunPhase::Audit });
         script
     }
 
     fn violations(&self) -> Vec<String> {
         let verdicts = [check_merges(&self.history), check_backups(&self.history)];
-        let mut found: Vec<String> = verdicts.iter().filter(|verdict| verdict.is_fail()).flat_map(kinds).collect();
+        let mut found: Vec<String> =
+            verdicts.iter().filter(|verdict| verdict.is_fail()).flat_map(violation_kinds).collect();
         found.dedup();
         found
     }
@@ -120,33 +121,34 @@ fn unknown() -> IdentityOutcome {
     IdentityOutcome::Unknown { message: String::new() }
 }
 
-fn plain() -> UserState {
-    UserState::default()
+fn plain() -> RecordedUserState {
+    RecordedUserState::default()
 }
 
-fn alias_of(account: &str) -> UserState {
-    UserState { merged_into: Some(account.to_owned()), ..plain() }
+fn alias_of(account: &str) -> RecordedUserState {
+    RecordedUserState { merged_into: Some(account.to_owned()), ..plain() }
 }
 
-fn account_with(visitor: &str) -> UserState {
-    UserState { merged: [visitor.to_owned()].into(), ..plain() }
+fn account_with(visitor: &str) -> RecordedUserState {
+    RecordedUserState { merged: [visitor.to_owned()].into(), ..plain() }
 }
 
-fn untrained(state: UserState) -> UserState {
-    UserState { consent: Consent { train: false, ..Consent::default() }, ..state }
+fn untrained(state: RecordedUserState) -> RecordedUserState {
+    RecordedUserState { consent: RecordedConsent { train: false, ..RecordedConsent::default() }, ..state }
 }
 
-fn blocking(state: UserState) -> UserState {
-    UserState { blocks: ["i".to_owned()].into(), ..state }
+fn blocking(state: RecordedUserState) -> RecordedUserState {
+    RecordedUserState { blocks: ["i".to_owned()].into(), ..state }
 }
 
-fn linked() -> [(&'static str, UserState); 2] {
+fn linked() -> [(&'static str, RecordedUserState); 2] {
     [("v", alias_of("a")), ("a", account_with("v"))]
 }
 
 #[test]
 fn an_opt_out_that_races_with_a_merge_must_reach_the_account() {
-    let raced = Script::new().done("v", merge("a")).concurrently().done("v", opt_out(ConsentFlag::Train));
+    let raced =
+        IdentityHistoryBuilder::new().done("v", merge("a")).concurrently().done("v", opt_out(ConsentFlag::Train));
     assert_eq!(raced.read("a", untrained(account_with("v"))).violations(), NO_VIOLATIONS);
     assert_eq!(raced.read("a", account_with("v")).violations(), ["opt-out lost"]);
     assert_eq!(raced.concurrently().read("a", account_with("v")).violations(), NO_VIOLATIONS);
@@ -155,19 +157,21 @@ fn an_opt_out_that_races_with_a_merge_must_reach_the_account() {
 
 #[test]
 fn an_erasure_leaves_opt_outs_on_every_id_and_ends_the_link() {
-    let erased = Script::new().done("v", merge("a")).done("a", opt_out(ConsentFlag::Train)).done("a", erase());
+    let erased =
+        IdentityHistoryBuilder::new().done("v", merge("a")).done("a", opt_out(ConsentFlag::Train)).done("a", erase());
     assert_eq!(erased.call("v", IdentityCall::ReadUser {}, Absent {}).violations(), NO_VIOLATIONS);
     assert_eq!(erased.read("v", untrained(plain())).violations(), NO_VIOLATIONS);
     assert_eq!(erased.read("v", plain()).violations(), ["opt-out lost"]);
     assert_eq!(erased.read("v", untrained(alias_of("a"))).violations(), ["erased link kept"]);
     assert_eq!(erased.done("v", merge("b")).read("b", account_with("v")).violations(), ["opt-out lost"]);
-    let later = Script::new().done("v", merge("a")).done("a", erase()).done("a", opt_out(ConsentFlag::Train));
+    let later =
+        IdentityHistoryBuilder::new().done("v", merge("a")).done("a", erase()).done("a", opt_out(ConsentFlag::Train));
     assert_eq!(later.read("v", plain()).violations(), NO_VIOLATIONS);
 }
 
 #[test]
 fn blocks_follow_a_merge_until_the_person_is_erased() {
-    let merged = Script::new().done("v", block()).done("v", merge("a"));
+    let merged = IdentityHistoryBuilder::new().done("v", block()).done("v", merge("a"));
     assert_eq!(merged.read("a", blocking(account_with("v"))).violations(), NO_VIOLATIONS);
     assert_eq!(merged.read("a", account_with("v")).violations(), ["block lost"]);
     assert_eq!(merged.recommend("a").violations(), ["blocked item shown"]);
@@ -180,7 +184,8 @@ fn blocks_follow_a_merge_until_the_person_is_erased() {
 
 #[test]
 fn a_refused_merge_leaves_no_trace_and_one_of_unknown_outcome_may() {
-    let visitor = Script::new().done("v", block()).done("v", opt_out(ConsentFlag::Train)).done("w", merge("v"));
+    let visitor =
+        IdentityHistoryBuilder::new().done("v", block()).done("v", opt_out(ConsentFlag::Train)).done("w", merge("v"));
     let traces = blocking(untrained(account_with("v")));
     let refused = visitor.call("v", merge("a"), conflict());
     assert_eq!(refused.read("a", plain()).violations(), NO_VIOLATIONS);
@@ -193,16 +198,20 @@ fn a_refused_merge_leaves_no_trace_and_one_of_unknown_outcome_may() {
 
 #[test]
 fn only_a_contested_merge_may_be_refused() {
-    assert_eq!(Script::new().call("v", merge("a"), conflict()).violations(), ["legal call refused"]);
-    let cycle = Script::new().call("v", merge("a"), conflict()).concurrently().call("a", merge("v"), conflict());
+    assert_eq!(IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).violations(), ["legal call refused"]);
+    let cycle = IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).concurrently().call(
+        "a",
+        merge("v"),
+        conflict(),
+    );
     assert_eq!(cycle.violations(), NO_VIOLATIONS);
-    let merged = Script::new().done("v", merge("a"));
+    let merged = IdentityHistoryBuilder::new().done("v", merge("a"));
     assert_eq!(merged.call("v", opt_out(ConsentFlag::Train), conflict()).violations(), ["legal call refused"]);
 }
 
 #[test]
 fn an_opt_out_stops_collection_and_personal_answers_under_an_alias() {
-    let merged = Script::new().done("v", event()).done("v", merge("a"));
+    let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     let not_collected = merged.done("a", opt_out(ConsentFlag::Collect));
     assert_eq!(not_collected.done("v", event()).violations(), NO_VIOLATIONS, "a repeat is a duplicate");
     let new_event = IdentityCall::Event { event_id: "new".to_owned() };
@@ -214,7 +223,7 @@ fn an_opt_out_stops_collection_and_personal_answers_under_an_alias() {
 
 #[test]
 fn stored_answers_move_with_a_merge_and_go_with_an_erasure() {
-    let merged = Script::new().recommend("v").read_answers("v", &["r"]).done("v", merge("a"));
+    let merged = IdentityHistoryBuilder::new().recommend("v").read_answers("v", &["r"]).done("v", merge("a"));
     assert_eq!(merged.read_answers("a", &["r"]).violations(), NO_VIOLATIONS);
     assert_eq!(merged.read_answers("a", &[]).violations(), ["stored answer lost"]);
     assert_eq!(merged.read_answers("b", &["r"]).violations(), ["foreign answer"]);
@@ -224,7 +233,7 @@ fn stored_answers_move_with_a_merge_and_go_with_an_erasure() {
 
 #[test]
 fn a_backup_during_a_merge_shows_it_done_or_not_begun() {
-    let merging = Script::new().done("v", event()).done("v", merge("a")).concurrently();
+    let merging = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a")).concurrently();
     assert_eq!(merging.backup(&[("v", plain())], &["v"]).violations(), NO_VIOLATIONS);
     assert_eq!(merging.backup(&linked(), &["a"]).violations(), NO_VIOLATIONS);
     assert_eq!(merging.backup(&linked(), &[]).violations(), ["event lost"]);
@@ -232,26 +241,29 @@ fn a_backup_during_a_merge_shows_it_done_or_not_begun() {
     assert_eq!(merging.backup(&linked(), &["v"]).violations(), ["event misplaced"]);
     assert_eq!(merging.backup(&[("v", plain()), ("a", account_with("v"))], &["v"]).violations(), ["half a link"]);
     assert_eq!(merging.backup(&[("v", alias_of("a")), ("a", plain())], &["a"]).violations(), ["half a link"]);
-    assert_eq!(Script::new().backup(&[], &["v"]).violations(), ["phantom event"]);
-    let unreadable = Observed::UnreadableBackup { why: String::new() };
+    assert_eq!(IdentityHistoryBuilder::new().backup(&[], &["v"]).violations(), ["phantom event"]);
+    let unreadable = Observation::UnreadableBackup { why: String::new() };
     assert_eq!(merging.observe(unreadable).violations(), ["backup cannot be restored"]);
 }
 
 #[test]
 fn a_backup_lacks_exactly_the_events_that_were_removed_or_refused() {
-    let merged = Script::new().done("v", event()).done("v", merge("a"));
+    let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     assert_eq!(merged.done("a", erase()).backup(&[], &[]).violations(), NO_VIOLATIONS);
     assert_eq!(merged.done("a", erase()).backup(&[], &["v"]).violations(), ["erased event kept"]);
     let taken_back = merged.done("v", IdentityCall::TakeBack { event_id: "e".to_owned() });
     assert_eq!(taken_back.backup(&linked(), &[]).violations(), NO_VIOLATIONS);
     assert_eq!(taken_back.backup(&linked(), &["a"]).violations(), ["take-back lost"]);
-    let erased_before = Script::new().done("a", erase()).done("v", event()).done("v", merge("a"));
+    let erased_before = IdentityHistoryBuilder::new().done("a", erase()).done("v", event()).done("v", merge("a"));
     assert_eq!(erased_before.backup(&linked(), &[]).violations(), ["event lost"]);
 
-    let consent = Consent { collect: false, ..Consent::default() };
-    let users = [("v", alias_of("a")), ("a", UserState { consent, ..account_with("v") })];
+    let consent = RecordedConsent { collect: false, ..RecordedConsent::default() };
+    let users = [("v", alias_of("a")), ("a", RecordedUserState { consent, ..account_with("v") })];
     let after_opt_out_of = |user: &str| {
-        let merged = Script::new().done("v", event()).done(user, opt_out(ConsentFlag::Collect)).done("v", merge("a"));
+        let merged = IdentityHistoryBuilder::new()
+            .done("v", event())
+            .done(user, opt_out(ConsentFlag::Collect))
+            .done("v", merge("a"));
         merged.backup(&users, &[]).violations()
     };
     assert_eq!(after_opt_out_of("a"), NO_VIOLATIONS);
@@ -261,10 +273,10 @@ fn a_backup_lacks_exactly_the_events_that_were_removed_or_refused() {
 #[test]
 fn at_rest_every_id_takes_writes_and_there_is_no_cycle() {
     let write = IdentityCall::SetAttribute {};
-    let audit = Script::new().call("v", merge("a"), unknown()).call("a", merge("v"), unknown()).audit();
+    let audit = IdentityHistoryBuilder::new().call("v", merge("a"), unknown()).call("a", merge("v"), unknown()).audit();
     let written = audit.done("v", write.clone()).done("a", write.clone());
     assert_eq!(written.read("v", alias_of("a")).read("a", account_with("v")).violations(), NO_VIOLATIONS);
-    let both = |other: &str| UserState { merged_into: Some(other.to_owned()), ..account_with(other) };
+    let both = |other: &str| RecordedUserState { merged_into: Some(other.to_owned()), ..account_with(other) };
     assert_eq!(written.read("v", both("a")).read("a", both("v")).violations(), ["chain of merges"]);
     let frozen = audit.call("v", write.clone(), unknown()).done("a", write);
     assert_eq!(frozen.read("v", plain()).read("a", plain()).violations(), ["unavailable at rest"]);
@@ -272,7 +284,8 @@ fn at_rest_every_id_takes_writes_and_there_is_no_cycle() {
 
 #[test]
 fn the_records_survive_a_history_file() {
-    let script = Script::new().done("v", merge("a")).recommend("v").read("a", plain()).backup(&linked(), &["a"]);
+    let script =
+        IdentityHistoryBuilder::new().done("v", merge("a")).recommend("v").read("a", plain()).backup(&linked(), &["a"]);
     let mut lines = Vec::new();
     script.history.write(&mut lines).unwrap();
     assert_eq!(History::read(&lines[..]).unwrap(), script.history);

@@ -1,18 +1,21 @@
 //! The fake cluster's catalog.
 
-use super::{KEY, VERSION};
-use docent_placement::initial::{Candidate, place};
-use docent_types::catalog::{Activation, Catalog, Cluster, Member, Model, ModelPart, ModelState};
+use super::{PLACEMENT_KEY, VERSION};
+use docent_placement::initial::{CandidateNode, place_shards};
+use docent_types::metadata::{
+    ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ModelPart, ModelState, RegisteredModel,
+};
 use docent_types::placement::NodeState;
-use docent_types::training::{Families, GivenSettings, TrainSettings};
+use docent_types::training::{AlgorithmRegistry, RawSettings, TrainSettings};
 use docent_types::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Five nodes (the gateway's is none of them), eight user and four item shards at RF 3.
-pub(crate) fn catalog() -> Catalog {
+pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
     let nodes: Vec<NodeId> = (1..=5).map(NodeId).collect();
-    let candidates: Vec<Candidate> = nodes.iter().map(|node| Candidate { node: *node, zone: String::new() }).collect();
-    let member = |node: &NodeId| Member {
+    let candidates: Vec<CandidateNode> =
+        nodes.iter().map(|node| CandidateNode { node: *node, zone: String::new() }).collect();
+    let member = |node: &NodeId| ClusterMember {
         id: *node,
         internal_addr: format!("node-{node}:1"),
         query_addr: format!("node-{node}:2"),
@@ -20,38 +23,38 @@ pub(crate) fn catalog() -> Catalog {
         is_alive: true,
         state: NodeState::Active,
     };
-    let ials = families().settings(GivenSettings::default()).unwrap();
-    Catalog {
+    let ials = fake_algorithms().parse_settings(RawSettings::default()).unwrap();
+    ClusterMetadata {
         index: 5,
-        cluster: Some(Cluster {
+        cluster: Some(ClusterConfig {
             id: ClusterId(1),
-            placement_key: KEY,
+            placement_key: PLACEMENT_KEY,
             user_shards: 8,
             item_shards: 4,
             replication: 3,
             expect_nodes: 5,
         }),
         nodes: nodes.iter().map(|node| (*node, member(node))).collect(),
-        shards: place(8, 4, 3, &candidates, 1).unwrap().into_iter().map(|shard| (shard.id, shard)).collect(),
+        shards: place_shards(8, 4, 3, &candidates, 1).unwrap().into_iter().map(|shard| (shard.id, shard)).collect(),
         models: BTreeMap::from([(VERSION, model(ials))]),
-        live: Some(Activation { version: VERSION, epoch: 2, previous: None, settled: 0 }),
-        ..Catalog::default()
+        live: Some(ModelActivation { version: VERSION, epoch: 2, previous: None, auto_activate_above: 0 }),
+        ..ClusterMetadata::default()
     }
 }
 
 /// The live model.
-pub(crate) fn families() -> Families {
-    Families::from_iter([&docent_families::ials::Ials as _])
+pub(crate) fn fake_algorithms() -> AlgorithmRegistry {
+    AlgorithmRegistry::from_iter([&docent_families::ials::IalsAlgorithm as _])
 }
 
-fn model(settings: TrainSettings) -> Model {
+fn model(settings: TrainSettings) -> RegisteredModel {
     let slots = SlotRange { first: 0, end: SLOTS };
-    Model {
+    RegisteredModel {
         version: VERSION,
         state: ModelState::Live,
         job: 1,
         settings,
-        cut: Vec::new(),
+        snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },
         metrics: BTreeMap::new(),

@@ -1,0 +1,223 @@
+//! Captures log lines by host, for the checkers and the trace. Turmoil runs each host inside a span that names it.
+
+use crate::trace::RunTrace;
+use docent_trial::history::LogLevel as Loud;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+/// The `tracing` target of events that report an applied entry. Their fields are `group`, `index`, `term` and `hash`.
+pub const APPLIED_TARGET: &str = "docent_raft::applied";
+
+/// The `tracing` target of events that report the truncation of entries that conflict with a later leader's log.
+pub const TRUNCATED_TARGET: &str = "docent_raft::truncated";
+
+thread_local! {
+    /// The hosts whose spans are entered, innermost last.
+    static HOSTS: RefCell<Vec<Arc<str>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns the name of the host whose code is currently running, if any.
+pub fn current_host() -> Option<Arc<str>> {
+    HOSTS.with_borrow(|hosts| hosts.last().cloned())
+}
+
+/// A line of a member's log.
+#[derive(Clone, Debug)]
+pub struct LogLine {
+    /// Simulated time.
+    pub at: Duration,
+    /// The host's name; empty for a line logged outside any host.
+    pub host: String,
+    pub level: Loud,
+    /// Target, message and fields.
+    pub text: String,
+}
+
+/// An entry that a replica applied.
+#[derive(Clone, Debug)]
+pub struct AppliedEntry {
+    /// Simulated time.
+    pub at: Duration,
+    pub host: String,
+    /// The Raft group id.
+    pub group: u64,
+    pub index: u64,
+    pub term: u64,
+    /// The hash of the entry's content.
+    pub hash: u64,
+}
+
+/// The log output captured so far. Clones share it.
+#[derive(Clone, Default)]
+pub struct LogCapture {
+    shared: Arc<Mutex<LogOutput>>,
+}
+
+/// The log output captured from all hosts.
+#[derive(Default)]
+pub struct LogOutput {
+    /// Warnings, errors and panics.
+    pub lines: Vec<LogLine>,
+    pub applied: Vec<AppliedEntry>,
+    /// Number of Raft log truncations.
+    pub truncations: u64,
+}
+
+impl LogCapture {
+    /// Takes the output captured since the last call.
+    pub fn take(&self) -> LogOutput {
+        std::mem::take(&mut *self.shared.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Adds a line that did not come through `tracing`, such as a panic message.
+    pub fn push_line(&self, level: Loud, text: String) {
+        let host = current_host().map_or_else(String::new, |host| host.to_string());
+        let at = turmoil::sim_elapsed().unwrap_or_default();
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner).lines.push(LogLine { at, host, level, text });
+    }
+
+    /// Installs the global `tracing` subscriber and a panic hook. If `verbose` is set, lines up to that level are also
+    /// printed to stderr.
+    pub fn install(&self, trace: RunTrace, verbose: Option<Level>) {
+        let listener =
+            LogSubscriber { log: self.clone(), trace, verbose, spans: Mutex::default(), next: AtomicU64::new(1) };
+        // This fails only if a subscriber is already installed, and nothing else in this process installs one.
+        let _first = tracing::subscriber::set_global_default(listener);
+        let log = self.clone();
+        std::panic::set_hook(Box::new(move |panic| {
+            if verbose.is_some() {
+                eprintln!("{panic}\n{}", std::backtrace::Backtrace::force_capture());
+            }
+            log.push_line(Loud::Panic, panic.to_string());
+        }));
+    }
+}
+
+struct LogSubscriber {
+    log: LogCapture,
+    trace: RunTrace,
+    verbose: Option<Level>,
+    spans: Mutex<BTreeMap<u64, Arc<str>>>,
+    next: AtomicU64,
+}
+
+#[derive(Default)]
+struct FieldVisitor {
+    message: String,
+    rest: String,
+    numbers: BTreeMap<&'static str, u64>,
+}
+
+impl Visit for FieldVisitor {
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.numbers.insert(field.name(), value);
+        let _never = write!(self.rest, " {}={value}", field.name());
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => self.message.push_str(value),
+            name => drop(write!(self.rest, " {name}={value}")),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        let _never = match field.name() {
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.rest, " {name}={value:?}"),
+        };
+    }
+}
+
+struct HostNameVisitor(Option<Arc<str>>);
+
+impl Visit for HostNameVisitor {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if field.name() == "name" {
+            self.0 = Some(value.into());
+        }
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
+}
+
+fn is_host_span(metadata: &Metadata<'_>) -> bool {
+    metadata.is_span() && metadata.name() == "node" && metadata.target().starts_with("turmoil")
+}
+
+impl Subscriber for LogSubscriber {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        if metadata.is_span() {
+            return is_host_span(metadata);
+        }
+        let loudest = self.verbose.unwrap_or(Level::WARN).max(Level::WARN);
+        [APPLIED_TARGET, TRUNCATED_TARGET].contains(&metadata.target())
+            || (metadata.target().starts_with("docent") && *metadata.level() <= loudest)
+    }
+
+    fn new_span(&self, span: &Attributes<'_>) -> Id {
+        let mut name = HostNameVisitor(None);
+        span.record(&mut name);
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        if let Some(name) = name.0 {
+            self.spans.lock().unwrap_or_else(PoisonError::into_inner).insert(id, name);
+        }
+        Id::from_u64(id)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn event(&self, event: &Event<'_>) {
+        let mut fields = FieldVisitor::default();
+        event.record(&mut fields);
+        let at = turmoil::sim_elapsed().unwrap_or_default();
+        let host = current_host().map_or_else(String::new, |host| host.to_string());
+        let number = |name: &str| fields.numbers.get(name).copied().unwrap_or_default();
+        if event.metadata().target() == APPLIED_TARGET {
+            let (group, index, term, hash) = (number("group"), number("index"), number("term"), number("hash"));
+            self.trace.record(at, "applied", format_args!("{host} {group} {index} {term} {hash:016x}"));
+            let mut said = self.log.shared.lock().unwrap_or_else(PoisonError::into_inner);
+            said.applied.push(AppliedEntry { at, host, group, index, term, hash });
+            return;
+        }
+        if event.metadata().target() == TRUNCATED_TARGET {
+            self.trace.record(at, "truncated", format_args!("{host}{}", fields.rest));
+            self.log.shared.lock().unwrap_or_else(PoisonError::into_inner).truncations += 1;
+            return;
+        }
+        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let text = format!("{target}: {}{}", fields.message, fields.rest);
+        if self.verbose.is_some() {
+            eprintln!("{:>9.3} {host:<14} {level:<5} {text}", at.as_secs_f64());
+        }
+        let loud = if level == Level::ERROR { Loud::Error } else { Loud::Warn };
+        if level <= Level::WARN {
+            self.trace.record(at, "said", format_args!("{host} {level} {text}"));
+            let mut said = self.log.shared.lock().unwrap_or_else(PoisonError::into_inner);
+            said.lines.push(LogLine { at, host, level: loud, text });
+        }
+    }
+
+    fn enter(&self, id: &Id) {
+        let name = self.spans.lock().unwrap_or_else(PoisonError::into_inner).get(&id.into_u64()).cloned();
+        HOSTS.with_borrow_mut(|hosts| hosts.push(name.unwrap_or_else(|| "".into())));
+    }
+
+    fn exit(&self, _: &Id) {
+        HOSTS.with_borrow_mut(|hosts| drop(hosts.pop()));
+    }
+
+    fn try_close(&self, id: Id) -> bool {
+        self.spans.lock().unwrap_or_else(PoisonError::into_inner).remove(&id.into_u64());
+        true
+    }
+}

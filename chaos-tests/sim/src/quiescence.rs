@@ -1,0 +1,66 @@
+//! Detects work still in progress after the faults have ended. The checkers examine the final state, so a run waits for
+//! quiescence or a timeout.
+
+use crate::cluster::{ProcessState, SimCluster, group_name};
+use docent_raft::GroupStatus;
+use docent_trial::MemberName;
+use docent_types::metadata::ShardPlacement;
+use std::collections::BTreeMap;
+
+/// The host and self-reported status of every replica, keyed by (group id, replica id).
+type ReplicaStatuses = BTreeMap<(u64, u64), (MemberName, GroupStatus)>;
+
+impl SimCluster {
+    /// Describes the first unfinished job, move or catch-up that it finds. Returns `None` if the cluster is quiescent.
+    pub fn pending_work(&self) -> Option<String> {
+        let up = self.hosts.iter().filter(|(_, host)| host.process_state == ProcessState::Up);
+        let each = up.flat_map(|(member, host)| host.handle.groups().into_iter().map(|status| (*member, status)));
+        let replicas: ReplicaStatuses =
+            each.map(|(member, status)| ((status.group, status.replica), (member, status))).collect();
+        let catalog = self.moves.cluster_metadata();
+        let jobs =
+            catalog.jobs.values().find(|job| !job.state.is_finished()).map(|job| format!("job {} is not over", job.id));
+        let moves = catalog.shards.values().find_map(|shard| self.check_fully_replicated(shard).err());
+        let mut groups: Vec<u64> = replicas.keys().map(|(group, _)| *group).collect();
+        groups.dedup();
+        jobs.or(moves).or_else(|| groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err()))
+    }
+
+    fn check_fully_replicated(&self, shard: &ShardPlacement) -> Result<(), String> {
+        let name = group_name(shard.id.group());
+        if shard.active_move.is_some() {
+            return Err(format!("a replica of {name} is on its way"));
+        }
+        let wanted = self.nodes().len().min(self.topology.replication as usize);
+        let there = shard.replicas.iter().filter(|replica| self.node_exists(replica.node)).count();
+        if there < wanted { Err(format!("{name} has {there} of {wanted} replicas")) } else { Ok(()) }
+    }
+}
+
+/// Checks that every voter of a group has applied the leader's whole log, and has purged no entries beyond its Raft
+/// snapshot.
+fn check_caught_up(number: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
+    let name = group_name(number);
+    let of_group = || replicas.range((number, 0)..=(number, u64::MAX)).map(|(_, of)| of);
+    let Some((_, leader)) = of_group().find(|(_, status)| status.is_leader()) else {
+        return Err(format!("{name} has no leader"));
+    };
+    for voter in leader.voters.iter() {
+        let Some((member, status)) = replicas.get(&(number, *voter)) else {
+            return Err(format!("replica {voter} of {name} is nowhere"));
+        };
+        if status.applied_index < leader.last_index {
+            return Err(format!(
+                "{name} on {member} has applied {:?} of {:?}",
+                status.applied_index, leader.last_index
+            ));
+        }
+        if status.purged_index > status.snapshot_index {
+            return Err(format!(
+                "{name} on {member} has a log after {:?}, a snapshot to {:?}",
+                status.purged_index, status.snapshot_index
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Decodes the HTTP API's responses into the outcomes that a history records.
+
+use crate::http;
+use docent_trial::RecordedLogPosition;
+use docent_trial::history::{
+    CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedCoverage, RecordedDegradation,
+    RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation,
+};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Decodes the response to a call. An undecodable response becomes an error of kind `unreadable`, which no guarantee
+/// allows.
+pub fn decode_outcome(call: &ClientCall, answer: &http::HttpResponse) -> CallOutcome {
+    if answer.status == 404 && error_kind(&answer.body) == Some("not_found") {
+        return CallOutcome::Ok(CallResponse::Absent {});
+    }
+    if answer.status != 200 {
+        return decode_failure(&answer.body);
+    }
+    let read = match call {
+        ClientCall::Event { .. } => return decode_event_outcomes(1, answer).remove(0),
+        ClientCall::ReadConsent { .. } => decode_consent(&answer.body).map(CallResponse::Consent),
+        ClientCall::ReadBlocks { .. } => decode_strings(&answer.body["item_ids"]).map(CallResponse::Blocks),
+        ClientCall::ReadUser { .. } => decode_user(&answer.body),
+        ClientCall::ReadItem { .. } => decode_item(&answer.body),
+        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
+            decode_recommendation(&answer.body).map(CallResponse::Listing)
+        }
+        ClientCall::SetSchema { weight } => {
+            answer.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
+        }
+        ClientCall::ReadSchema {} => decode_schema(&answer.body),
+        ClientCall::ReadCatalog {} => decode_cluster_metadata(&answer.body),
+        ClientCall::Activate { .. } | ClientCall::RollBack {} => decode_activation(&answer.body),
+        ClientCall::Train {} => answer.body["id"].as_u64().map(|job| CallResponse::Job { job }),
+        _ => Some(CallResponse::Done {}),
+    };
+    read.map_or_else(|| undecodable_outcome(&answer.body), CallOutcome::Ok)
+}
+
+/// Decodes the outcome of each event in a batch.
+pub fn decode_event_outcomes(events: usize, answer: &http::HttpResponse) -> Vec<CallOutcome> {
+    if answer.status != 200 {
+        return vec![decode_failure(&answer.body); events];
+    }
+    let results = answer.body["results"].as_array().filter(|results| results.len() == events);
+    let Some(results) = results else { return vec![undecodable_outcome(&answer.body); events] };
+    results.iter().map(decode_event).collect()
+}
+
+fn decode_event(result: &Value) -> CallOutcome {
+    let name = result["outcome"].as_str().unwrap_or_default();
+    match name.parse::<RecordedEventOutcome>() {
+        Ok(outcome) => {
+            let position = result["log_position"].as_str().and_then(|text| text.parse::<RecordedLogPosition>().ok());
+            CallOutcome::Ok(CallResponse::Event { outcome, position })
+        }
+        Err(_) if name == "unknown" => CallOutcome::Unknown(decode_error(result)),
+        Err(_) if name == "rejected" => CallOutcome::Rejected(decode_error(result)),
+        Err(_) => undecodable_outcome(result),
+    }
+}
+
+fn error_kind(body: &Value) -> Option<&str> {
+    body["error"]["kind"].as_str()
+}
+
+fn decode_error(body: &Value) -> CallError {
+    let message = body["error"]["message"].as_str().unwrap_or_default();
+    CallError::new(error_kind(body).unwrap_or("unreadable"), message)
+}
+
+fn decode_failure(body: &Value) -> CallOutcome {
+    match error_kind(body) {
+        Some("unknown" | "deadline_exceeded") => CallOutcome::Unknown(decode_error(body)),
+        Some(_) => CallOutcome::Rejected(decode_error(body)),
+        None => undecodable_outcome(body),
+    }
+}
+
+fn undecodable_outcome(body: &Value) -> CallOutcome {
+    CallOutcome::Unknown(CallError::new("unreadable", body.to_string().chars().take(300).collect::<String>()))
+}
+
+pub(crate) fn decode_strings(value: &Value) -> Option<BTreeSet<String>> {
+    value.as_array()?.iter().map(|text| text.as_str().map(str::to_owned)).collect()
+}
+
+pub(crate) fn decode_consent(body: &Value) -> Option<RecordedConsent> {
+    let flag = |name: &str| body[name].as_bool();
+    Some(RecordedConsent { collect: flag("collect")?, recommend: flag("recommend")?, train: flag("train")? })
+}
+
+fn decode_user(body: &Value) -> Option<CallResponse> {
+    let pairs = body["attributes"].as_object()?.iter();
+    let attributes: Option<BTreeMap<String, String>> =
+        pairs.map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect();
+    Some(CallResponse::User {
+        consent: decode_consent(&body["consent"])?,
+        blocks: decode_strings(&body["blocks"])?,
+        attributes: attributes?,
+        events: body["events"].as_u64()?,
+    })
+}
+
+fn decode_item(body: &Value) -> Option<CallResponse> {
+    Some(CallResponse::Item {
+        title: body["title"].as_str().unwrap_or_default().to_owned(),
+        is_taken_down: body["is_taken_down"].as_bool()?,
+        events: body["events"].as_u64()?,
+    })
+}
+
+pub(crate) fn decode_recommendation(body: &Value) -> Option<RecordedRecommendation> {
+    let scored = |item: &Value| {
+        Some(RecordedItem {
+            id: item["id"].as_str()?.to_owned(),
+            score: item["score"].as_f64()? as f32,
+            source: item["source"].as_str()?.parse::<RecordedItemSource>().ok()?,
+        })
+    };
+    let items: Option<Vec<RecordedItem>> = body["items"].as_array()?.iter().map(scored).collect();
+    Some(RecordedRecommendation {
+        items: items?,
+        version: body["model"]["version"].as_u64(),
+        coverage: decode_coverage(&body["coverage"]),
+        session: body["session"].as_str().filter(|token| !token.is_empty()).map(str::to_owned),
+        oracle: None,
+    })
+}
+
+fn decode_coverage(body: &Value) -> Option<RecordedCoverage> {
+    let degraded = body["degraded"].as_array()?.iter().map(|degraded| {
+        let (what, shard) = (degraded["kind"].as_str()?.parse().ok()?, degraded["shard"].as_str()?.parse().ok()?);
+        Some(RecordedDegradation { what, shard })
+    });
+    Some(RecordedCoverage {
+        asked: u32::try_from(body["asked"].as_u64()?).ok()?,
+        answered: u32::try_from(body["answered"].as_u64()?).ok()?,
+        items: body["items"].as_u64()?,
+        degraded: degraded.collect::<Option<_>>()?,
+    })
+}
+
+fn decode_schema(body: &Value) -> Option<CallResponse> {
+    let weight = body["types"]["like"]["weight"].as_f64().map_or(1, |weight| weight as u32);
+    Some(CallResponse::Schema { revision: body["revision"].as_u64()?, weight })
+}
+
+fn decode_cluster_metadata(body: &Value) -> Option<CallResponse> {
+    Some(CallResponse::Catalog {
+        live_version: body["live_version"].as_u64()?,
+        index: body["metadata_index"].as_u64()?,
+    })
+}
+
+fn decode_activation(body: &Value) -> Option<CallResponse> {
+    Some(CallResponse::Activated { version: body["version"].as_u64()?, epoch: body["epoch"].as_u64()? })
+}

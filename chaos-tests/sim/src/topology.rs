@@ -1,0 +1,277 @@
+//! The topology of a simulated cluster and the settings of its members.
+
+use crate::fault_space::{self, FaultTheme};
+use crate::rng::SimRng;
+use anyhow::{Context, Result};
+use docent_coordinator::secret::ClusterSecret;
+use docent_trial::names::MemberKind;
+use docent_trial::{ChaosScenario, MemberName};
+use serde_json::json;
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
+
+/// The longest time that a replica waits for a leader before it starts an election, in milliseconds.
+pub const MAX_ELECTION_TIMEOUT_MS: u64 = 1_500;
+const INTERNAL_PORT: u16 = 7600;
+const QUERY_PORT: u16 = 7500;
+/// A snapshot interval so long that a short run never takes a second Raft snapshot, which could hide missing log
+/// entries.
+const PRODUCTION_SNAPSHOT_ENTRIES: u64 = 20_000;
+/// The bandwidth of the slow link: twice what a node receives under load, including profiles of 48 KB.
+const SLOW_LINK_KBIT: u32 = 2_000;
+
+/// The size of a simulated cluster, and the settings that vary between runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SimTopology {
+    /// The initial number of nodes.
+    pub nodes: u32,
+    pub coordinators: u32,
+    /// The number of replicas per shard.
+    pub replication: u32,
+    pub user_shards: u32,
+    pub item_shards: u32,
+    /// The zones, assigned to nodes round-robin. If empty, all nodes are in one zone.
+    pub zones: Vec<String>,
+    /// The number of concurrent clients. Each makes about ten calls per second.
+    pub clients: u32,
+    /// The number of log entries between two Raft snapshots of a group.
+    pub snapshot_entries: u64,
+    /// The maximum number of concurrent replica moves.
+    pub moves_in_flight_max: usize,
+    /// The time after which the replicas of a failed node are recreated elsewhere, in milliseconds.
+    pub repair_after_ms: u64,
+    /// A node whose bandwidth is limited for the whole run, and that limit in kbit/s per direction.
+    pub slow_link: Option<(MemberName, u32)>,
+    /// The number of 2,000-byte attributes in each profile that a client writes.
+    pub long_attribute_count: usize,
+}
+
+impl Default for SimTopology {
+    fn default() -> SimTopology {
+        SimTopology {
+            nodes: 3,
+            coordinators: 3,
+            replication: 3,
+            user_shards: 2,
+            item_shards: 1,
+            zones: Vec::new(),
+            clients: 4,
+            // A short interval, so that Raft snapshots and log purges happen within a run of a few seconds.
+            snapshot_entries: 40,
+            moves_in_flight_max: 2,
+            repair_after_ms: 300_000,
+            slow_link: None,
+            long_attribute_count: 0,
+        }
+    }
+}
+
+impl SimTopology {
+    /// Derives a topology from a seed. It usually has three nodes, the most common deployment, unless the seed's theme
+    /// needs another size.
+    pub fn for_seed(seed: u64) -> SimTopology {
+        let mut chance = SimRng::for_purpose(seed, "shape");
+        let theme = fault_space::theme_for_seed(seed);
+        let sizes = if theme == FaultTheme::Moves { [4, 4, 4, 5, 5] } else { [3, 3, 3, 4, 5] };
+        let nodes = *chance.pick(&sizes);
+        let coordinators = *chance.pick(&[3, 3, 3, 1]);
+        let usual = SimTopology { nodes, coordinators, ..SimTopology::default() };
+        match theme {
+            FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..usual },
+            FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..usual },
+            FaultTheme::OldCopies => SimTopology { nodes: 3, coordinators: 3, ..usual },
+            FaultTheme::DeadTargets => {
+                let moves_in_flight_max = *chance.pick(&[1, 2]);
+                let (nodes, user_shards, item_shards, repair_after_ms) = (5, 3, 2, 4_000);
+                SimTopology { nodes, user_shards, item_shards, moves_in_flight_max, repair_after_ms, ..usual }
+            }
+            FaultTheme::FewReplicas => {
+                let (nodes, replication) = *chance.pick(&[(2, 1), (3, 1), (3, 2)]);
+                SimTopology { nodes, replication, ..usual }
+            }
+            FaultTheme::SlowLine => {
+                let slow_line = Some((MemberName::node(1 + chance.below(3) as u32), SLOW_LINK_KBIT));
+                let (nodes, user_shards, snapshot_entries) = (5, 3, PRODUCTION_SNAPSHOT_ENTRIES);
+                SimTopology {
+                    nodes,
+                    user_shards,
+                    slow_link: slow_line,
+                    snapshot_entries,
+                    long_attribute_count: 24,
+                    ..usual
+                }
+            }
+            _ => usual,
+        }
+    }
+
+    /// Returns a scenario's topology, with enough clients for its request rates. They use the simulation's own mix of
+    /// calls.
+    pub fn for_scenario(scenario: &ChaosScenario) -> SimTopology {
+        let needs = &scenario.cluster;
+        let per_s = scenario.workload.writes_per_s + scenario.workload.reads_per_s;
+        SimTopology {
+            nodes: needs.nodes,
+            coordinators: needs.coordinators,
+            replication: needs.replication,
+            user_shards: needs.user_shards.into(),
+            item_shards: needs.item_shards.into(),
+            zones: needs.zones.clone(),
+            clients: (per_s / 10.0).clamp(4.0, 40.0) as u32,
+            repair_after_ms: needs.repair_after_ms,
+            ..SimTopology::default()
+        }
+    }
+
+    /// Returns a member's zone, or an empty string for coordinators and in clusters without zones.
+    pub fn zone(&self, member: MemberName) -> &str {
+        match member.role {
+            MemberKind::Node if !self.zones.is_empty() => &self.zones[(member.number as usize - 1) % self.zones.len()],
+            _ => "",
+        }
+    }
+
+    /// Returns all members, coordinators first.
+    pub fn members(&self) -> Vec<MemberName> {
+        let coordinators = (1..=self.coordinators).map(MemberName::coordinator);
+        coordinators.chain((1..=self.nodes).map(MemberName::node)).collect()
+    }
+}
+
+/// The cluster secret and the join tokens. They are stored in real temporary files, because members read them before
+/// the cluster exists. The files are deleted on drop.
+#[derive(Debug)]
+pub struct ClusterCredentials {
+    dir: PathBuf,
+}
+
+impl ClusterCredentials {
+    /// Generates a secret, and a join token for each node.
+    ///
+    /// # Errors
+    /// Fails if the files cannot be written.
+    pub fn issue(shape: &SimTopology) -> Result<ClusterCredentials> {
+        // Pad the process id, so that the length of the path cannot make two runs differ.
+        let dir = std::env::temp_dir().join(format!("docent-sim-{:010}", std::process::id()));
+        std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create {}", dir.display()))?;
+        let papers = ClusterCredentials { dir };
+        let secret = ClusterSecret::create(&papers.secret_path())?;
+        (1..=shape.nodes).try_for_each(|number| papers.write_token(MemberName::node(number), &secret))?;
+        Ok(papers)
+    }
+
+    /// Writes a new join token, with which a wiped node can join again.
+    ///
+    /// # Errors
+    /// Fails if the secret cannot be read or the token cannot be written.
+    pub fn renew_token(&self, node: MemberName) -> Result<()> {
+        self.write_token(node, &ClusterSecret::read(&self.secret_path())?)
+    }
+
+    fn write_token(&self, node: MemberName, secret: &ClusterSecret) -> Result<()> {
+        let path = self.token_path(node);
+        let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        Ok(std::io::Write::write_all(&mut file, secret.create_token()?.to_string().as_bytes())?)
+    }
+
+    fn secret_path(&self) -> PathBuf {
+        self.dir.join("secret")
+    }
+
+    fn token_path(&self, node: MemberName) -> PathBuf {
+        self.dir.join(format!("{node}.token"))
+    }
+}
+
+impl Drop for ClusterCredentials {
+    fn drop(&mut self) {
+        // A failure only leaves a few bytes in the temporary directory.
+        let _kept = std::fs::remove_dir_all(&self.dir);
+    }
+}
+
+/// Returns the listen address for traffic between members.
+pub fn internal_addr(host: IpAddr) -> String {
+    format!("{host}:{INTERNAL_PORT}")
+}
+
+/// Returns the listen address for clients.
+pub fn query_addr(host: IpAddr) -> String {
+    format!("{host}:{QUERY_PORT}")
+}
+
+/// Returns the Raft settings. They differ from production in snapshotting and compaction, and in a read lease so long
+/// that clients would notice a new leader that does not wait for the previous lease to expire.
+fn raft_settings(shape: &SimTopology) -> serde_json::Value {
+    json!({
+        "election_timeout_max_ms": MAX_ELECTION_TIMEOUT_MS,
+        "read_lease_ms": 900,
+        "snapshot_entries": shape.snapshot_entries,
+        "purge_margin_entries": 10,
+        "catch_up_bytes_max": 0,
+        "compaction_interval_ms": 500,
+        "chunk_bytes": 4096,
+    })
+}
+
+/// Builds a coordinator's settings.
+///
+/// # Errors
+/// Fails if the keys used here no longer match the coordinator's settings.
+pub fn coordinator_settings(
+    shape: &SimTopology,
+    number: u32,
+    all: &[String],
+    papers: &ClusterCredentials,
+) -> Result<docent_coordinator::CoordinatorSettings> {
+    let settings = json!({
+        "data_dir": format!("/sim/coordinator-{number}"),
+        "listen": all[number as usize - 1],
+        "insecure": true,
+        "id": number,
+        "coordinators": all,
+        "secret_file": papers.secret_path(),
+        "expect_nodes": shape.nodes,
+        "replication": shape.replication,
+        "user_shards": shape.user_shards,
+        "item_shards": shape.item_shards,
+        "moves_in_flight_max": shape.moves_in_flight_max,
+        "repair_after_ms": shape.repair_after_ms,
+        "placement_key": "000102030405060708090a0b0c0d0e0f",
+        "journal": { "segment_bytes_max": 64 << 10, "cache_bytes_max": 1 << 20 },
+        "raft": raft_settings(shape),
+    });
+    serde_json::from_value(settings).context("the settings of a coordinator")
+}
+
+/// Builds a node's settings.
+///
+/// # Errors
+/// Fails if the keys used here no longer match the node's settings.
+pub fn node_settings(
+    shape: &SimTopology,
+    number: u32,
+    host: IpAddr,
+    coordinators: &[String],
+    papers: &ClusterCredentials,
+) -> Result<docent_node::NodeSettings> {
+    let member = MemberName { role: MemberKind::Node, number };
+    let zone = Some(shape.zone(member)).filter(|zone| !zone.is_empty()).unwrap_or("default");
+    let settings = json!({
+        "data_dir": format!("/sim/{member}"),
+        "zone": zone,
+        "internal_listen": internal_addr(host),
+        "query_listen": query_addr(host),
+        "insecure": true,
+        "coordinators": coordinators,
+        "token_file": papers.token_path(member),
+        "disk_reserve_bytes": 64 << 10,
+        "verify_interval_s": 0,
+        "journal": { "segment_bytes_max": 128 << 10, "cache_bytes_max": 1 << 20 },
+        "serving": { "engine": "exact", "user_cache_bytes": 1 << 20, "item_cache_bytes": 1 << 20 },
+        "train": { "threads": 1 },
+        "raft": raft_settings(shape),
+    });
+    serde_json::from_value(settings).context("the settings of a node")
+}

@@ -1,0 +1,56 @@
+//! Reads and writes per-user item lists, stored as lines of the form `user item item ...`.
+
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::Path;
+
+/// Item ids by user id.
+pub type ItemLists = BTreeMap<String, Vec<String>>;
+
+/// Splits off the last fifth of each list and returns the training and test lists. Users with fewer than five items get
+/// no test list.
+pub(crate) fn hold_out(lists: ItemLists) -> (ItemLists, ItemLists) {
+    let split = |(user, mut items): (String, Vec<String>)| {
+        let held_out = items.split_off(items.len() - items.len() / 5);
+        ((user.clone(), items), (user, held_out))
+    };
+    let (kept, held_out): (ItemLists, ItemLists) = lists.into_iter().map(split).unzip();
+    (kept, held_out.into_iter().filter(|(_, items)| !items.is_empty()).collect())
+}
+
+/// Writes one line per user: the user, then the items, separated by spaces.
+pub fn write(path: &Path, lists: &ItemLists) -> Result<()> {
+    let mut text = String::new();
+    for (user, items) in lists {
+        writeln!(text, "{user} {}", items.join(" "))?;
+    }
+    std::fs::write(path, text).with_context(|| path.display().to_string())
+}
+
+/// Reads lines of the form `user item item ...`, separated by any whitespace. Fails if a user has two lines.
+pub fn read(path: &Path) -> Result<ItemLists> {
+    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    let mut lists = ItemLists::new();
+    for line in text.lines() {
+        let mut words = line.split_whitespace().map(str::to_owned);
+        let Some(user) = words.next() else { continue };
+        let before = lists.insert(user.clone(), words.collect());
+        ensure!(before.is_none(), "{}: user {user} has two lines", path.display());
+    }
+    Ok(lists)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fifth_is_held_out_and_nothing_is_in_both() {
+        let items = |n: usize| (0..n).map(|i| i.to_string()).collect::<Vec<_>>();
+        let lists = ItemLists::from([("a".to_owned(), items(10)), ("b".to_owned(), items(4))]);
+        let (kept, held_out) = hold_out(lists);
+        assert_eq!((kept["a"].len(), kept["b"].len()), (8, 4));
+        assert_eq!(held_out, ItemLists::from([("a".to_owned(), vec!["8".to_owned(), "9".to_owned()])]));
+    }
+}

@@ -1,0 +1,279 @@
+//! Runs the mutation tests. Each run is a child process in which an environment variable activates one planted bug.
+//! Runs continue until the bug is caught or its plan is exhausted.
+
+use super::ProbeViolation;
+use super::plan::{self, DetectionMethod, DetectionPlan, PLANS};
+use anyhow::{Context, Result, bail, ensure};
+use docent_trial::check::{CheckResults, CheckVerdict, CheckerKind};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// The environment variable that selects the planted bug.
+const BUG_ENV_VAR: &str = "DOCENT_SABOTAGE";
+/// The time after which a run is killed, together with the processes that it started.
+const RUN_TIMEOUT: Duration = Duration::from_secs(400);
+
+/// The result of the search for one planted bug.
+#[derive(Clone, Debug, Serialize)]
+pub struct MutationResult {
+    /// The bug's name, or an empty string for a control run without a bug.
+    pub bug: String,
+    /// The detection method that caught the bug or ran as the control. If the bug was not caught, all methods tried.
+    pub world: String,
+    /// The checker that caught it.
+    pub checker: Option<CheckerKind>,
+    /// The first violation found.
+    pub evidence: String,
+    /// Number of runs until the search ended.
+    pub runs: u64,
+    /// Total duration of the runs.
+    pub seconds: f64,
+    /// Whether the result is the expected one: the bug was caught, or the control run found nothing.
+    pub is_good: bool,
+}
+
+/// The results for all bugs.
+#[derive(Clone, Debug, Serialize)]
+pub struct MutationReport {
+    /// One row per control run, followed by one row per bug.
+    pub rows: Vec<MutationResult>,
+}
+
+impl MutationReport {
+    /// Returns true if every bug was caught and no control run reported a violation.
+    pub fn has_passed(&self) -> bool {
+        !self.rows.is_empty() && self.rows.iter().all(|row| row.is_good)
+    }
+}
+
+impl fmt::Display for MutationReport {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = |to: &mut fmt::Formatter<'_>, cells: [&str; 6]| {
+            let [bug, caught, world, checker, runs, seconds] = cells;
+            writeln!(to, "{bug:<30} {caught:<10} {world:<32} {checker:<10} {runs:>4} {seconds:>7}")
+        };
+        line(to, ["bug", "", "world", "checker", "runs", "seconds"])?;
+        for row in &self.rows {
+            let caught = match (row.bug.is_empty(), row.is_good) {
+                (false, true) => "caught",
+                (false, false) => "NOT CAUGHT",
+                (true, true) => "clean",
+                (true, false) => "NOT CLEAN",
+            };
+            let bug = if row.bug.is_empty() { "(none)" } else { &row.bug };
+            let checker = row.checker.map(|checker| checker.to_string()).unwrap_or_default();
+            let (runs, seconds) = (row.runs.to_string(), format!("{:.0}", row.seconds));
+            line(to, [bug, caught, &row.world, &checker, &runs, &seconds])?;
+            if !row.is_good {
+                writeln!(to, "    {}", row.evidence)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tries to catch each of `bugs`, or every planted bug if the list is empty.
+///
+/// If `has_control` is set, each detection method first runs without a bug and must find nothing. `docent-sim` and
+/// `docent-chaos` must be in the same directory as `binary` if a plan uses them.
+///
+/// # Errors
+/// Fails if `binary` was built without planted bugs, or if a bug name is unknown.
+pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<MutationReport> {
+    check_binary(binary)?;
+    let plans: Vec<&DetectionPlan> = match bugs.is_empty() {
+        true => PLANS.iter().collect(),
+        false => bugs
+            .iter()
+            .map(|bug| plan::for_bug(bug).with_context(|| unknown_bug_message(bug)))
+            .collect::<Result<_>>()?,
+    };
+    let mut rows = Vec::new();
+    if has_control {
+        let worlds: BTreeSet<DetectionMethod> =
+            plans.iter().flat_map(|plan| plan.attempts).map(|attempt| attempt.method).collect();
+        rows.extend(worlds.into_iter().map(|world| print_result(run_control(binary, world))));
+    }
+    rows.extend(plans.into_iter().map(|plan| print_result(search_for_bug(binary, plan))));
+    Ok(MutationReport { rows })
+}
+
+fn unknown_bug_message(bug: &str) -> String {
+    let names: Vec<&str> = PLANS.iter().map(|plan| plan.bug).collect();
+    format!("there is no bug {bug:?}; there are: {}", names.join(", "))
+}
+
+/// Prints a result as soon as it is known, because the whole suite takes a long time.
+fn print_result(row: MutationResult) -> MutationResult {
+    let bug = if row.bug.is_empty() { "no bug" } else { &row.bug };
+    let how = if row.is_good { "as it has to be" } else { "NOT AS IT HAS TO BE" };
+    eprintln!("{bug}: {how}: {} after {} runs, {:.0} s: {}", row.world, row.runs, row.seconds, row.evidence);
+    row
+}
+
+/// Fails unless the binary was built with the planted bugs, without which the tests would be meaningless.
+fn check_binary(binary: &Path) -> Result<()> {
+    let output = Command::new(binary).arg("--version").output();
+    let output = output.with_context(|| format!("{} does not run: use `make sabotage`", binary.display()))?;
+    let version = String::from_utf8_lossy(&output.stdout);
+    ensure!(version.contains("SABOTAGE"), "{} has no planted bugs: use `make sabotage`", binary.display());
+    Ok(())
+}
+
+/// Runs a detection method without a bug, in which case it must find nothing.
+fn run_control(binary: &Path, world: DetectionMethod) -> MutationResult {
+    let start = Instant::now();
+    let outcome = run_once(binary, None, world, 1);
+    let seconds = start.elapsed().as_secs_f64();
+    let (is_good, evidence, checker) = match outcome {
+        Ok(found) => match found.into_iter().next() {
+            None => (true, "nothing".to_owned(), None),
+            Some(first) => (false, first.what, Some(first.checker)),
+        },
+        Err(error) => (false, format!("{error:#}"), None),
+    };
+    MutationResult { bug: String::new(), world: world.to_string(), checker, evidence, runs: 1, seconds, is_good }
+}
+
+fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
+    let (start, mut runs, mut seen) = (Instant::now(), 0, Vec::new());
+    for attempt in plan.attempts {
+        for seed in 1..=attempt.max_seeds {
+            runs += 1;
+            match try_to_catch(binary, plan, attempt.method, seed) {
+                Ok(Ok(first)) => {
+                    return MutationResult {
+                        bug: plan.bug.to_owned(),
+                        world: attempt.method.to_string(),
+                        checker: Some(first.checker),
+                        evidence: first.what,
+                        runs,
+                        seconds: start.elapsed().as_secs_f64(),
+                        is_good: true,
+                    };
+                }
+                Ok(Err(others)) => seen.extend(others),
+                Err(error) => seen.push(format!("{}, seed {seed}: {error:#}", attempt.method)),
+            }
+        }
+    }
+    let worlds: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
+    MutationResult {
+        bug: plan.bug.to_owned(),
+        world: worlds.join("; "),
+        checker: None,
+        evidence: if seen.is_empty() { "nothing was found".to_owned() } else { seen.join("; ") },
+        runs,
+        seconds: start.elapsed().as_secs_f64(),
+        is_good: false,
+    }
+}
+
+/// Runs one seed with the bug. Returns a violation that an expected checker reports only when the bug is active, or
+/// else descriptions of the other violations.
+fn try_to_catch(
+    binary: &Path,
+    plan: &DetectionPlan,
+    world: DetectionMethod,
+    seed: u64,
+) -> Result<Result<ProbeViolation, Vec<String>>> {
+    let found = run_once(binary, Some(plan.bug), world, seed)?;
+    let (ours, others): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|finding: &ProbeViolation| plan.checkers.contains(&finding.checker));
+    let told = |other: ProbeViolation| format!("{} (not whose business it is): {}", other.checker, other.what);
+    let mut told: Vec<String> = others.into_iter().map(told).collect();
+    if matches!(world, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !ours.is_empty() {
+        // The control run covers only one seed, so check that this seed passes without the bug.
+        let anyway = run_once(binary, None, world, seed)?;
+        if let Some(same) = anyway.into_iter().find(|anyway| ours.iter().any(|ours| ours.checker == anyway.checker)) {
+            told.push(format!("{} speaks up in seed {seed} without the bug too: {}", same.checker, same.what));
+            return Ok(Err(told));
+        }
+    }
+    Ok(ours.into_iter().next().ok_or(told))
+}
+
+/// Executes one run in a child process and returns its violations.
+fn run_once(binary: &Path, bug: Option<&str>, world: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
+    let seed = seed.to_string();
+    let mut command = match world {
+        DetectionMethod::Sim | DetectionMethod::Theme(_) => Command::new(binary.with_file_name("docent-sim")),
+        DetectionMethod::Scenario(_) => Command::new(binary.with_file_name("docent-chaos")),
+        DetectionMethod::Probe(_) => Command::new(std::env::current_exe()?),
+    };
+    match world {
+        DetectionMethod::Sim => command.args(["run", "--report", "--seed", &seed]),
+        DetectionMethod::Theme(name) => command.args(["run", "--report", "--theme", name, "--seed", &seed]),
+        DetectionMethod::Scenario(name) => {
+            command.args(["run", "--output", "json", "--scenario", name, "--seed", &seed])
+        }
+        DetectionMethod::Probe(name) => command.args(["--probe", name, "--round", &seed, "--binary"]).arg(binary),
+    };
+    command.env_remove(BUG_ENV_VAR).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    if let Some(bug) = bug {
+        command.env(BUG_ENV_VAR, bug);
+    }
+    let output = run_with_timeout(command, RUN_TIMEOUT)?;
+    let found = match world {
+        DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
+        DetectionMethod::Sim | DetectionMethod::Theme(_) => {
+            let text = String::from_utf8_lossy(&output.stdout);
+            text.lines()
+                .find_map(|line| line.strip_prefix("report "))
+                .map(|report| violations_in_report(report.as_bytes()))
+        }
+        DetectionMethod::Scenario(_) => output.stdout.starts_with(b"{").then(|| violations_in_report(&output.stdout)),
+    };
+    let Some(found) = found else {
+        let text = String::from_utf8_lossy(&output.stderr);
+        let from = text.lines().count().saturating_sub(8);
+        bail!("the run ended with {}: {}", output.status, text.lines().skip(from).collect::<Vec<_>>().join(" | "));
+    };
+    found.context("the run's findings cannot be read")
+}
+
+/// Extracts the violations from a report. A stuck run counts as a liveness violation.
+fn violations_in_report(report: &[u8]) -> Result<Vec<ProbeViolation>> {
+    #[derive(Deserialize)]
+    struct Report {
+        judgement: CheckResults,
+        #[serde(default)]
+        stuck: Option<String>,
+    }
+    let report: Report = serde_json::from_slice(report)?;
+    let stuck = report.stuck.map(|why| ProbeViolation::new(CheckerKind::Liveness, format!("stuck: {why}")));
+    let failed = report.judgement.verdicts.into_iter().filter_map(|(checker, verdict)| match verdict {
+        CheckVerdict::Fail { evidence, .. } => {
+            let first = evidence.into_iter().next();
+            let what = first.map_or_else(|| "fails".to_owned(), |first| format!("{}: {}", first.kind, first.what));
+            Some(ProbeViolation::new(checker, what))
+        }
+        _ => None,
+    });
+    Ok(failed.chain(stuck).collect())
+}
+
+/// Runs a command and kills it if it exceeds `limit`. Cluster members that it started exit with their parent.
+fn run_with_timeout(mut command: Command, limit: Duration) -> Result<std::process::Output> {
+    let child = command.spawn()?;
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id())?);
+    let (ended, deadline) = std::sync::mpsc::sync_channel::<()>(1);
+    let guard = std::thread::spawn(move || {
+        let is_late = deadline.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        if is_late {
+            // The child has not been reaped, so its id cannot have been reused. The error is ignored because it may
+            // have just exited.
+            let _gone = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
+        }
+        is_late
+    });
+    let output = child.wait_with_output();
+    drop(ended);
+    let is_late = guard.join().unwrap_or(false);
+    ensure!(!is_late, "the run did not end within {limit:?}");
+    Ok(output?)
+}

@@ -1,0 +1,171 @@
+//! Records the history of a run as it happens. All threads share one clock and send their records through a bounded
+//! queue to a single recording thread.
+
+use crate::run::gateway_tracker::GatewayTracker;
+use anyhow::{Context, Result, ensure};
+use docent_trial::History;
+use docent_trial::history::{
+    self, CallOutcome, ClientCall, ClientOperation, HistoryHeader, HistoryRecord, Observation, PhaseRecord,
+    TimedObservation,
+};
+use docent_trial::{MemberName, RunPhase};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+/// The capacity of the record queue. It comfortably holds the operations that clients complete while a fault is being
+/// injected, during which recording is blocked.
+const QUEUE_CAPACITY: usize = 65_536;
+/// The maximum number of records in a run. A history is checked in memory, where a record takes about a kilobyte.
+const MAX_RECORDS: usize = 4_000_000;
+
+/// The shared handle through which threads add records to the history.
+#[derive(Debug)]
+pub struct HistoryWriter {
+    start: Instant,
+    next_operation_id: AtomicU64,
+    queue: Mutex<Option<SyncSender<HistoryRecord>>>,
+    is_full: Arc<AtomicBool>,
+}
+
+/// The background thread that collects the records.
+#[derive(Debug)]
+pub struct HistoryRecorder {
+    thread: std::thread::JoinHandle<Result<History>>,
+}
+
+/// Starts recording and sets the run's clock to zero. If `file` is given, records are also streamed to it, one per
+/// line.
+///
+/// # Errors
+/// Fails if the file cannot be created.
+pub fn start_recording(
+    header: HistoryHeader,
+    gates: Arc<GatewayTracker>,
+    file: Option<&Path>,
+) -> Result<(Arc<HistoryWriter>, HistoryRecorder)> {
+    let create =
+        |path: &Path| File::create(path).with_context(|| format!("cannot write the history {}", path.display()));
+    let file = file.map(create).transpose()?.map(BufWriter::new);
+    let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
+    let is_full = Arc::new(AtomicBool::new(false));
+    let tape = HistoryWriter {
+        start: Instant::now(),
+        next_operation_id: AtomicU64::new(1),
+        queue: Mutex::new(Some(sender)),
+        is_full: is_full.clone(),
+    };
+    let thread = std::thread::spawn(move || store_records(header, &gates, file, &receiver, &is_full));
+    Ok((Arc::new(tape), HistoryRecorder { thread }))
+}
+
+impl HistoryWriter {
+    /// Returns the microseconds since recording started.
+    pub fn now_us(&self) -> u64 {
+        u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns true if the run has exceeded the record limit. Its history is then incomplete and cannot be checked.
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Adds a record; waits while the queue is full.
+    pub fn write(&self, record: HistoryRecord) {
+        let sender = self.queue.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(sender) = sender {
+            // Sending fails only if the recorder could not write the file, and the recorder reports that error.
+            let _ended = sender.send(record);
+        }
+    }
+
+    /// Records a client's call, which has just returned with `outcome`.
+    pub fn record_operation(
+        &self,
+        client: u32,
+        gateway: MemberName,
+        call: ClientCall,
+        called_us: u64,
+        outcome: CallOutcome,
+    ) {
+        let id = self.next_operation_id.fetch_add(1, Ordering::Relaxed);
+        let returned_us = Some(self.now_us());
+        self.write(HistoryRecord::Operation(ClientOperation {
+            id,
+            client,
+            gateway,
+            call,
+            called_us,
+            returned_us,
+            outcome,
+        }));
+    }
+
+    /// Records an observation at the current time.
+    pub fn record_observation(&self, what: Observation) {
+        self.write(HistoryRecord::Observed(TimedObservation { at_us: self.now_us(), what }));
+    }
+
+    /// Records that a phase starts at the current time.
+    pub fn record_phase(&self, phase: RunPhase) {
+        self.write(HistoryRecord::Phase(PhaseRecord { at_us: self.now_us(), phase }));
+    }
+
+    /// Closes the queue, so that the recorder can finish. Later records are dropped.
+    pub fn close(&self) {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+}
+
+impl HistoryRecorder {
+    /// Waits until the writer is closed and returns the complete history.
+    ///
+    /// # Errors
+    /// Fails if the file could not be written or the run exceeded the record limit.
+    pub fn into_history(self) -> Result<History> {
+        self.thread.join().map_err(|_| anyhow::anyhow!("the recorder panicked"))?
+    }
+}
+
+fn store_records(
+    header: HistoryHeader,
+    gates: &GatewayTracker,
+    mut file: Option<BufWriter<File>>,
+    records: &Receiver<HistoryRecord>,
+    is_full: &AtomicBool,
+) -> Result<History> {
+    let mut history = History::new(header.clone());
+    let mut count = 0;
+    let mut keep = |mut record: HistoryRecord| -> Result<()> {
+        count += 1;
+        if count > MAX_RECORDS {
+            is_full.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        if let HistoryRecord::Operation(operation) = &mut record {
+            gates.attribute_failure(operation);
+        }
+        if let Some(file) = &mut file {
+            history::write_record(file, &record)?;
+            if matches!(record, HistoryRecord::Phase(_) | HistoryRecord::Fault(_)) {
+                file.flush()?; // a run that is cut off leaves what led to it
+            }
+        }
+        history.push(record);
+        Ok(())
+    };
+    keep(HistoryRecord::Header(header))?;
+    records.iter().try_for_each(&mut keep)?;
+    if let Some(file) = &mut file {
+        file.flush()?;
+    }
+    ensure!(
+        !is_full.load(Ordering::Relaxed),
+        "the run has more than {MAX_RECORDS} records: send less, or for a shorter time"
+    );
+    Ok(history)
+}

@@ -1,0 +1,207 @@
+//! Collects observations for the history from the members' logs and from the backend's own counters.
+
+use super::LocalBackend;
+use crate::test_cluster::TestCluster;
+use docent_trial::MemberName;
+use docent_trial::history::{LogLevel, Observation, ObservationKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+
+/// Read offsets into the logs, and the observations collected so far.
+#[derive(Debug, Default)]
+pub(super) struct ClusterObserver {
+    /// The number of bytes already read from each member's log.
+    log_offsets: BTreeMap<MemberName, u64>,
+    /// Observations not yet reported, such as warnings and errors.
+    pending: Vec<Observation>,
+    counts: BTreeMap<ObservationKind, u64>,
+    /// The last reported values of monotonic counters.
+    reported_totals: BTreeMap<ObservationKind, u64>,
+    /// The term and member of the latest claim to lead the coordinators.
+    coordinator_leader: Option<(u64, MemberName)>,
+    /// The name of the latest membership change step logged for each shard.
+    last_steps: BTreeMap<String, String>,
+    /// The source and destination of the most recently observed replica move.
+    last_move: Option<(Option<MemberName>, Option<MemberName>)>,
+    removed: BTreeSet<MemberName>,
+}
+
+impl ClusterObserver {
+    /// Adds `count` occurrences of an observation kind.
+    pub(super) fn add_count(&mut self, what: ObservationKind, count: u64) {
+        if count > 0 {
+            *self.counts.entry(what).or_default() += count;
+        }
+    }
+
+    /// Queues an observation for the next report.
+    pub(super) fn record(&mut self, what: Observation) {
+        self.pending.push(what);
+    }
+
+    /// Records the increase of a monotonic counter whose value is now `total`.
+    fn update_total(&mut self, what: ObservationKind, total: u64) {
+        let told = self.reported_totals.entry(what).or_default();
+        let more = total.saturating_sub(*told);
+        *told = (*told).max(total);
+        self.add_count(what, more);
+    }
+
+    /// Remembers the current move and returns it. If there is none, returns the previous one.
+    pub(super) fn track_move(
+        &mut self,
+        now: Option<(Option<MemberName>, Option<MemberName>)>,
+    ) -> Option<(Option<MemberName>, Option<MemberName>)> {
+        self.last_move = now.or(self.last_move);
+        self.last_move
+    }
+
+    pub(super) fn mark_removed(&mut self, name: MemberName) {
+        self.removed.insert(name);
+    }
+
+    pub(super) fn is_removed(&self, name: MemberName) -> bool {
+        self.removed.contains(&name)
+    }
+
+    pub(super) fn coordinator_leader(&self) -> Option<MemberName> {
+        self.coordinator_leader.map(|(_, member)| member)
+    }
+
+    pub(super) fn last_step(&self, shard: &str) -> Option<&str> {
+        self.last_steps.get(shard).map(String::as_str)
+    }
+
+    /// Returns true if the latest logged step of any shard switched it to its new replicas or finished the switch.
+    pub(super) fn has_swapped(&self) -> bool {
+        self.last_steps.values().any(|step| step == "Swap" || step == "Finish")
+    }
+
+    /// Processes the new lines of every member's log.
+    pub(super) fn read_logs(&mut self, lab: &TestCluster) {
+        let coordinators =
+            lab.coordinators.iter().zip(1..).map(|(member, number)| (MemberName::coordinator(number), member));
+        let nodes = lab.nodes.iter().zip(1..).map(|(member, number)| (MemberName::node(number), member));
+        for (name, member) in coordinators.chain(nodes) {
+            let from = self.log_offsets.entry(name).or_default();
+            let text = read_complete_lines(member.log_path(), from);
+            text.lines().for_each(|line| self.process_line(name, line));
+        }
+    }
+
+    fn process_line(&mut self, name: MemberName, line: &str) {
+        let level = match line {
+            panic if panic.contains("panicked") => Some(LogLevel::Panic),
+            error if error.contains(" ERROR ") => Some(LogLevel::Error),
+            warn if warn.contains(" WARN ") => Some(LogLevel::Warn),
+            _ => None,
+        };
+        if let Some(level) = level {
+            self.pending.push(Observation::Log { member: name, level, line: line.to_owned() });
+        }
+        if line.contains("this coordinator leads") {
+            let term = log_field(line, "term=").and_then(|term| term.parse().ok()).unwrap_or(0);
+            self.coordinator_leader = self.coordinator_leader.max(Some((term, name)));
+        }
+        if line.contains("the group was changed")
+            && let (Some(shard), Some(step)) = (log_field(line, "shard="), log_field(line, "step="))
+        {
+            let word = step.chars().take_while(char::is_ascii_alphabetic).collect();
+            self.last_steps.insert(shard.to_owned(), word);
+        }
+        if line.contains("a replica moves")
+            && let Some(shard) = log_field(line, "shard=")
+        {
+            self.last_steps.remove(shard);
+        }
+    }
+}
+
+/// Returns the text between `key` and the next space in a log line.
+fn log_field<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+    line.split(key).nth(1)?.split(' ').next()
+}
+
+/// Reads complete lines after offset `from` and advances it.
+fn read_complete_lines(path: &Path, from: &mut u64) -> String {
+    let mut bytes = Vec::new();
+    // A log that does not exist yet is treated as empty.
+    let read = File::open(path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(*from))?;
+        file.read_to_end(&mut bytes)
+    });
+    let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+    bytes.truncate(if read.is_ok() { end } else { 0 });
+    *from += bytes.len() as u64;
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+impl LocalBackend {
+    /// Takes the observations since the last call.
+    pub fn observe(&mut self) -> Vec<Observation> {
+        self.observer.read_logs(&self.cluster);
+        let mut seen = std::mem::take(&mut self.observer.pending);
+        for name in self.members() {
+            let ended = self.member_mut(name).and_then(|member| member.take_exit_status());
+            if let Ok(Some(status)) = ended {
+                seen.push(Observation::Note { text: format!("{name} ended by itself: {status}") });
+            }
+        }
+        if let Some(network) = self.cluster.network() {
+            let (repeated, reordered) = network.duplicated_and_reordered();
+            let lost = network.dropped_packets().unwrap_or(0);
+            self.observer.update_total(ObservationKind::MessagesLost, lost);
+            self.observer.update_total(ObservationKind::MessagesDuplicated, repeated);
+            self.observer.update_total(ObservationKind::MessagesReordered, reordered);
+        }
+        let shims = self.cluster.members().filter_map(|member| member.sandbox.shim.as_ref()?.failed_sync_count().ok());
+        let failed = shims.sum();
+        self.observer.update_total(ObservationKind::SyncErrors, failed);
+        let counts = std::mem::take(&mut self.observer.counts);
+        seen.extend(counts.into_iter().map(|(what, count)| Observation::Seen { what, count }));
+        seen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_logs_are_read_once_and_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut from) = (dir.path().join("a.log"), 0);
+        std::fs::write(&path, "one\ntw").unwrap();
+        assert_eq!(read_complete_lines(&path, &mut from), "one\n");
+        std::fs::write(&path, "one\ntwo\n").unwrap();
+        assert_eq!(
+            (read_complete_lines(&path, &mut from), read_complete_lines(&path, &mut from)),
+            ("two\n".into(), String::new())
+        );
+    }
+
+    #[test]
+    fn logs_tell_who_leads_and_how_far_a_move_is() {
+        let mut watch = ClusterObserver::default();
+        watch.process_line(
+            MemberName::coordinator(1),
+            "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=1 term=4",
+        );
+        watch.process_line(
+            MemberName::coordinator(2),
+            "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=2 term=3",
+        );
+        watch.process_line(
+            MemberName::node(1),
+            "x  INFO docent_node::steward: the group was changed shard=users/3 step=Add(Replica { id: 7 }) took=1ms",
+        );
+        assert_eq!(
+            (watch.coordinator_leader(), watch.last_step("users/3")),
+            (Some(MemberName::coordinator(1)), Some("Add"))
+        );
+        watch.process_line(MemberName::node(1), "x  WARN docent_node::x: something");
+        assert!(matches!(&watch.pending[..], [Observation::Log { level: LogLevel::Warn, .. }]));
+    }
+}

@@ -1,0 +1,71 @@
+//! A user-space proxy that delays, reorders and duplicates packets. It replaces netem, which many kernels lack.
+//!
+//! The proxy (`shim/lag.c`) is one process with a TUN device in each namespace. It exits when its handle is dropped, or
+//! when the test process dies and its input pipe closes.
+
+use crate::test_cluster::host_tools::{self, run};
+use crate::test_cluster::network::NetworkNamespace;
+use crate::test_cluster::network_rules::LinkDirection;
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+
+/// A handle to the running proxy process.
+#[derive(Debug)]
+pub struct DelayProxy {
+    child: Child,
+    stdin: ChildStdin,
+    stdout: BufReader<ChildStdout>,
+    /// The link directions that are currently routed through the proxy.
+    pub(super) routed: BTreeSet<LinkDirection>,
+    /// The numbers of duplicated and of reordered packets, as of the proxy's last reply.
+    pub(super) counts: (u64, u64),
+}
+
+impl DelayProxy {
+    /// Starts the proxy with a device in each of the namespaces. No traffic is routed through it yet.
+    pub fn start(homes: &[NetworkNamespace], workshop: &Path) -> Result<DelayProxy> {
+        let mut command = Command::new(host_tools::DELAY_PROXY.build(workshop)?);
+        for home in homes {
+            command.arg(home.path()).arg(home.address.to_string());
+        }
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let orders = child.stdin.take().context("the forwarder has no input")?;
+        let answers = BufReader::new(child.stdout.take().context("the forwarder has no output")?);
+        let mut forwarder =
+            DelayProxy { child, stdin: orders, stdout: answers, routed: BTreeSet::new(), counts: (0, 0) };
+        forwarder.read_ack()?;
+        for home in homes {
+            run("ip", &["-n", &home.name, "link", "set", "lag", "up"])?;
+            home.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/lag/rp_filter"], "")?;
+        }
+        Ok(forwarder)
+    }
+
+    /// Replaces all of the proxy's rules. The format is that of
+    /// [`super::network_rules::NetworkRules::delay_proxy_config`].
+    pub fn set_rules(&mut self, lags: &str) -> Result<()> {
+        self.stdin.write_all(lags.as_bytes())?;
+        self.stdin.write_all(b".\n")?;
+        self.read_ack()
+    }
+
+    fn read_ack(&mut self) -> Result<()> {
+        let mut line = String::new();
+        self.stdout.read_line(&mut line)?;
+        let mut words = line.split_whitespace();
+        ensure!(words.next() == Some("ok"), "the forwarder of late packets ended, see above (it needs /dev/net/tun)");
+        let mut count = || words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
+        self.counts = (count(), count());
+        Ok(())
+    }
+}
+
+impl Drop for DelayProxy {
+    fn drop(&mut self) {
+        // The error is ignored because the process may already have exited.
+        let _gone = self.child.kill().and_then(|()| self.child.wait());
+    }
+}

@@ -1,0 +1,173 @@
+//! One process of a test cluster, and the sandbox in which it runs.
+
+use crate::test_cluster::cgroup::Cgroup;
+use crate::test_cluster::disk::LoopDisk;
+use crate::test_cluster::host_tools::{path_str, run};
+use crate::test_cluster::network::NetworkNamespace;
+use crate::test_cluster::shim::PreloadShim;
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// A process's optional network namespace, disk, preloaded shim and cgroup.
+#[derive(Debug, Default)]
+pub struct MemberSandbox {
+    pub namespace: Option<NetworkNamespace>,
+    pub disk: Option<LoopDisk>,
+    /// Injects clock and sync faults.
+    pub shim: Option<PreloadShim>,
+    /// Limits CPU and memory.
+    pub cgroup: Option<Cgroup>,
+}
+
+/// A coordinator or node process of a test cluster.
+#[derive(Debug)]
+pub struct MemberProcess {
+    /// The member's name, such as `coordinator-1` or `node-1`.
+    pub name: String,
+    pub(super) kind: &'static str,
+    pub(super) config: PathBuf,
+    pub(super) log: PathBuf,
+    pub(super) child: Option<Child>,
+    /// The binary to run at the next start.
+    pub binary: PathBuf,
+    /// The client-facing address; empty for a coordinator.
+    pub query_addr: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    pub sandbox: MemberSandbox,
+}
+
+impl MemberProcess {
+    /// Writes the member's settings file. The process is not started.
+    pub(super) fn create(
+        dir: &Path,
+        (name, kind): (String, &'static str),
+        text: &str,
+        binary: PathBuf,
+        (query_addr, data, site): (String, PathBuf, MemberSandbox),
+    ) -> Result<MemberProcess> {
+        let config = dir.join(format!("{name}.toml"));
+        std::fs::write(&config, text)?;
+        let log = dir.join(format!("{name}.log"));
+        Ok(MemberProcess { name, kind, config, log, child: None, binary, query_addr, data_dir: data, sandbox: site })
+    }
+
+    /// Starts the process. It exits when the calling *thread* does, so call this from a thread that outlives the
+    /// cluster.
+    pub fn start(&mut self) -> Result<()> {
+        let log = File::options().create(true).append(true).open(&self.log)?;
+        let mut words = self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
+        words.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
+        command.stdout(log.try_clone()?).stderr(log).env("DOCENT_PARENT_PID", std::process::id().to_string());
+        if let Some(shim) = &self.sandbox.shim {
+            shim.preload_into(&mut command);
+        }
+        self.child = Some(command.spawn().with_context(|| format!("{} does not start", words[0]))?);
+        match (&self.sandbox.cgroup, self.pid()) {
+            (Some(cage), Some(pid)) => cage.add_process(pid),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes all of the member's data. Fails if the process is running.
+    pub fn wipe_data(&self) -> Result<()> {
+        ensure!(self.child.is_none(), "{} runs: its data cannot go", self.name);
+        match &self.sandbox.disk {
+            Some(disk) => disk.replace(),
+            None => Ok(std::fs::remove_dir_all(&self.data_dir)?),
+        }
+    }
+
+    fn data_copy_path(&self) -> PathBuf {
+        self.config.with_extension("copy")
+    }
+
+    /// Saves a copy of the running member's data directory next to its settings file.
+    pub fn copy_data(&self) -> Result<()> {
+        let (from, to) = (&self.data_dir, self.data_copy_path());
+        if to.exists() {
+            std::fs::remove_dir_all(&to)?;
+        }
+        // Pause the process so that the copy reflects a single point in time, like a VM snapshot.
+        self.signal(Signal::SIGSTOP)?;
+        let copied = run("cp", &["-a", "--sparse=always", path_str(from)?, path_str(&to)?]);
+        self.signal(Signal::SIGCONT)?;
+        copied.map(drop)
+    }
+
+    /// Replaces the data directory with the saved copy. Returns false if there is no copy. The process must not be
+    /// running.
+    pub fn restore_data(&self) -> Result<bool> {
+        let copy = self.data_copy_path();
+        if !copy.exists() {
+            return Ok(false);
+        }
+        ensure!(self.child.is_none(), "{} runs: its data cannot go", self.name);
+        std::fs::remove_dir_all(&self.data_dir)?;
+        run("cp", &["-a", "--sparse=always", path_str(&copy)?, path_str(&self.data_dir)?])?;
+        std::fs::remove_dir_all(&copy)?;
+        Ok(true)
+    }
+
+    /// Returns the process id, if the process was started and has not been reaped. Until then the id cannot be reused.
+    pub fn pid(&self) -> Option<i32> {
+        self.child.as_ref().and_then(|child| i32::try_from(child.id()).ok())
+    }
+
+    /// Sends SIGKILL and waits for the process to exit.
+    pub fn kill(&mut self) -> Result<()> {
+        if let Some(mut child) = self.child.take() {
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM, waits for the process to exit and returns its exit status.
+    pub fn terminate(&mut self) -> Result<std::process::ExitStatus> {
+        let mut child = self.child.take().context("not running")?;
+        kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGTERM)?;
+        Ok(child.wait()?)
+    }
+
+    /// Returns the exit status once if the process exited on its own. Returns `None` while it runs or if the test
+    /// stopped it.
+    pub fn take_exit_status(&mut self) -> Result<Option<std::process::ExitStatus>> {
+        let Some(child) = &mut self.child else { return Ok(None) };
+        let status = child.try_wait()?;
+        if status.is_some() {
+            self.child = None;
+        }
+        Ok(status)
+    }
+
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        let pid = self.pid().context("not running")?;
+        Ok(kill(Pid::from_raw(pid), signal)?)
+    }
+
+    pub fn log_path(&self) -> &Path {
+        &self.log
+    }
+
+    /// Returns the last `lines` lines of the member's log.
+    pub fn log_tail(&self, lines: usize) -> String {
+        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
+        let all: Vec<&str> = text.lines().collect();
+        all[all.len().saturating_sub(lines)..].join("\n")
+    }
+}
+
+impl Drop for MemberProcess {
+    fn drop(&mut self) {
+        // The error is ignored because the process may already have exited.
+        let _gone = self.kill();
+    }
+}

@@ -1,0 +1,451 @@
+//! A local test cluster of real processes.
+//!
+//! Each process is stopped by its own process id, and all files are in one temporary directory that is deleted with the
+//! cluster. Clusters on loopback can run concurrently. Clusters that use network namespaces or loop disks run one at a
+//! time (see [`lock_machine`]).
+//!
+//! By default a cluster runs on loopback with one directory per member and needs no privileges. With
+//! [`FaultFacilities`], each member gets its own network namespace, disk and clock, into which
+//! [`backend::LocalBackend`] injects faults.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`member`] | one process and its sandbox |
+//! | `ports` | reserving loopback ports |
+//! | [`capabilities`] | detecting which facilities this machine supports |
+//! | [`network`], [`network_rules`], [`delay_proxy`] | namespaces on a bridge, faults between them, and packet delay |
+//! | [`disk`] | a file system that can lose power, fill up or become read-only |
+//! | [`shim`] | clock jumps and drift, and slow or failing syncs |
+//! | [`cgroup`] | CPU and memory limits |
+//! | [`duplicating_proxy`] | delivering requests twice |
+//! | [`backend`] | the `docent_trial::FaultBackend` built from these parts |
+//! | [`host_tools`] | running system tools and compiling the C helpers |
+
+pub mod backend;
+pub mod capabilities;
+pub mod cgroup;
+pub mod delay_proxy;
+pub mod disk;
+pub mod duplicating_proxy;
+pub mod host_tools;
+pub mod member;
+pub mod network;
+pub mod network_rules;
+pub(crate) mod ports;
+pub mod shim;
+
+pub use capabilities::{FaultFacilities, HostCapabilities};
+pub use member::{MemberProcess, MemberSandbox};
+
+use crate::client::NodeClient;
+use anyhow::{Context, Result, bail, ensure};
+use disk::DiskImages;
+use duplicating_proxy::DuplicatingProxy;
+use network::BridgeNetwork;
+use nix::fcntl::{Flock, FlockArg};
+use ports::PortReservations;
+use shim::PreloadShim;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The fixed ports of members that have their own network namespace.
+const INTERNAL_PORT: u16 = 7_400;
+const QUERY_PORT: u16 = 7_501;
+
+/// The topology and settings of a test cluster.
+#[derive(Clone, Debug)]
+pub struct TestClusterOptions {
+    pub nodes: usize,
+    pub coordinators: usize,
+    /// Replicas of each shard.
+    pub replication: usize,
+    pub user_shards: usize,
+    pub item_shards: usize,
+    /// The key of the slot hash. It is fixed so that clusters of different sizes map ids to the same slots.
+    pub placement_key: String,
+    /// Extra lines appended to every node's settings file.
+    pub node_settings: String,
+    /// Extra lines appended to every coordinator's settings file.
+    pub coordinator_settings: String,
+    /// The members' initial binary; defaults to the binary under test.
+    pub binary: Option<PathBuf>,
+    /// Fault injection facilities for the members. The machine must support them (see
+    /// [`HostCapabilities::facilities`]).
+    pub facilities: FaultFacilities,
+    /// The zones, assigned to nodes round-robin. If empty, all nodes share one zone.
+    pub zones: Vec<String>,
+    /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
+    pub should_duplicate_requests: bool,
+}
+
+impl Default for TestClusterOptions {
+    fn default() -> Self {
+        TestClusterOptions {
+            nodes: 3,
+            coordinators: 3,
+            replication: 3,
+            user_shards: 8,
+            item_shards: 4,
+            placement_key: "000102030405060708090a0b0c0d0e0f".to_owned(),
+            node_settings: String::new(),
+            coordinator_settings: String::new(),
+            binary: None,
+            facilities: FaultFacilities::default(),
+            zones: Vec::new(),
+            should_duplicate_requests: false,
+        }
+    }
+}
+
+/// A running cluster.
+#[derive(Debug)]
+pub struct TestCluster {
+    /// The coordinators; index 0 is `coordinator-1`.
+    pub coordinators: Vec<MemberProcess>,
+    /// The nodes; index 0 is `node-1`.
+    pub nodes: Vec<MemberProcess>,
+    // Fields are dropped in declaration order. Disks and the network must outlive the members, and the directory must
+    // outlive them all.
+    disk_images: Option<DiskImages>,
+    network: Option<BridgeNetwork>,
+    duplicating_proxy: Option<DuplicatingProxy>,
+    dir: tempfile::TempDir,
+    /// The coordinators' internal addresses, as settings files list them.
+    coordinator_list: String,
+    /// The start-up options, also used for members added later.
+    options: TestClusterOptions,
+    /// The binary for new members.
+    binary: PathBuf,
+    ports: PortReservations,
+    /// Held if the cluster uses namespaces or disks, and shared with clusters created by `start_another`.
+    machine_lock: Option<Arc<Flock<File>>>,
+}
+
+/// Returns the path of the `docent` binary under test, which is searched for near the current executable.
+pub fn docent_binary() -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let found = own.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
+    found.with_context(|| {
+        format!("no docent binary beside {}: run `cargo build -p docent` with the same profile first", own.display())
+    })
+}
+
+/// Takes the lock on what exists once on a machine: fixed ports, network namespaces and mounts. Waits until it is free.
+///
+/// A cluster with namespaces or disks takes this lock itself, so its caller must not hold it. A cluster on loopback
+/// ignores it.
+pub fn lock_machine() -> Result<Flock<File>> {
+    let file = File::create(std::env::temp_dir().join("docent-lab.lock"))?;
+    Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
+}
+
+fn run_docent(arguments: &[&str]) -> Result<String> {
+    let output = Command::new(docent_binary()?).args(arguments).output()?;
+    ensure!(output.status.success(), "docent {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+impl TestCluster {
+    /// Starts a cluster and waits until every shard has a leader.
+    pub fn start(options: &TestClusterOptions) -> Result<TestCluster> {
+        TestCluster::build(options, None)
+    }
+
+    /// Starts another cluster, which shares this one's machine lock instead of waiting for it.
+    pub fn start_another(&self, options: &TestClusterOptions) -> Result<TestCluster> {
+        TestCluster::build(options, self.machine_lock.clone())
+    }
+
+    fn build(options: &TestClusterOptions, mut machine_lock: Option<Arc<Flock<File>>>) -> Result<TestCluster> {
+        if machine_lock.is_none() && (options.facilities.network || options.facilities.disks) {
+            machine_lock = Some(Arc::new(lock_machine()?));
+        }
+        let dir = disk::create_work_dir()?;
+        let mut lab = TestCluster {
+            coordinators: Vec::new(),
+            nodes: Vec::new(),
+            disk_images: options.facilities.disks.then(|| DiskImages::mount(&dir.path().join("images"))).transpose()?,
+            network: options.facilities.network.then(|| BridgeNetwork::build(dir.path())).transpose()?,
+            duplicating_proxy: options.should_duplicate_requests.then(DuplicatingProxy::build).transpose()?,
+            dir,
+            coordinator_list: String::new(),
+            options: options.clone(),
+            binary: options.binary.clone().map_or_else(docent_binary, Ok)?,
+            ports: PortReservations::default(),
+            machine_lock,
+        };
+        lab.prepare()?;
+        for member in lab.coordinators.iter_mut().chain(&mut lab.nodes) {
+            member.start()?;
+        }
+        lab.wait_ready(Duration::from_secs(90))?;
+        Ok(lab)
+    }
+
+    fn prepare(&mut self) -> Result<()> {
+        let secret = self.dir.path().join("secret");
+        run_docent(&["secret", "create", path_str(&secret)?])?;
+        let count = self.options.coordinators;
+        let ports = match self.network {
+            Some(_) => vec![INTERNAL_PORT, QUERY_PORT],
+            None => self.ports.reserve_many(count + 2 * self.options.nodes)?,
+        };
+        let sites = (0..count)
+            .map(|place| self.create_sandbox(&format!("coordinator-{}", place + 1)))
+            .collect::<Result<Vec<_>>>()?;
+        let port = |place: usize| if self.network.is_some() { INTERNAL_PORT } else { ports[place] };
+        let addrs: Vec<String> =
+            sites.iter().enumerate().map(|(at, (host, ..))| format!("{host}:{}", port(at))).collect();
+        self.coordinator_list = addrs.iter().map(|addr| format!("\"{addr}\"")).collect::<Vec<_>>().join(", ");
+        for (place, ((_, data, site), addr)) in sites.into_iter().zip(addrs).enumerate() {
+            self.write_coordinator(place + 1, &addr, data, site)?;
+        }
+        for place in 0..self.options.nodes {
+            let own = if self.network.is_some() {
+                [INTERNAL_PORT, QUERY_PORT]
+            } else {
+                [0, 1].map(|i| ports[count + 2 * place + i])
+            };
+            self.write_node(own, None)?;
+        }
+        Ok(())
+    }
+
+    /// Sets up a new member's host address, data directory and [`MemberSandbox`].
+    fn create_sandbox(&mut self, name: &str) -> Result<(String, PathBuf, MemberSandbox)> {
+        let dir = self.dir.path().to_owned();
+        let home = self.network.as_mut().map(BridgeNetwork::add_namespace).transpose()?;
+        let disk = self.disk_images.as_ref().map(|shelf| shelf.create_disk(&dir, name)).transpose()?;
+        let shim = self.options.facilities.shim.then(|| PreloadShim::build(&dir, name)).transpose()?;
+        let host = home.as_ref().map_or_else(|| "127.0.0.1".to_owned(), |home| home.address.to_string());
+        let data = disk.as_ref().map_or_else(|| dir.join(name), |disk| disk.root().join("data"));
+        Ok((host, data, MemberSandbox { namespace: home, disk, shim, cgroup: None }))
+    }
+
+    fn write_coordinator(&mut self, number: usize, addr: &str, data: PathBuf, site: MemberSandbox) -> Result<()> {
+        let (dir, options) = (self.dir.path(), &self.options);
+        let text = format!(
+            "id = {number}\ndata_dir = {data:?}\nlisten = \"{addr}\"\ncoordinators = [{}]\nsecret_file = {:?}\nexpect_nodes = {}\nreplication = {}\nuser_shards = {}\nitem_shards = {}\nplacement_key = \"{}\"\n{}{}\n",
+            self.coordinator_list,
+            dir.join("secret"),
+            options.nodes,
+            options.replication,
+            options.user_shards,
+            options.item_shards,
+            options.placement_key,
+            self.insecure_setting(),
+            options.coordinator_settings,
+        );
+        let name = (format!("coordinator-{number}"), "coordinator");
+        self.coordinators.push(MemberProcess::create(
+            dir,
+            name,
+            &text,
+            self.binary.clone(),
+            (String::new(), data, site),
+        )?);
+        Ok(())
+    }
+
+    /// Returns the setting that allows insecure listening in a namespace. This is safe because only this machine can
+    /// reach the bridge.
+    fn insecure_setting(&self) -> &'static str {
+        if self.network.is_some() { "insecure = true\n" } else { "" }
+    }
+
+    /// Creates a new join token for a node and returns the path of its file.
+    fn write_token(&self, name: &str) -> Result<PathBuf> {
+        let token = self.dir.path().join(format!("{name}.token"));
+        std::fs::write(
+            &token,
+            run_docent(&["token", "create", "--secret-file", path_str(&self.dir.path().join("secret"))?])?,
+        )?;
+        std::fs::set_permissions(&token, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+        Ok(token)
+    }
+
+    /// Adds a node and writes its settings file, without starting it.
+    fn write_node(&mut self, [internal, query]: [u16; 2], zone: Option<&str>) -> Result<()> {
+        let place = self.nodes.len();
+        let name = format!("node-{}", place + 1);
+        let (host, data, site) = self.create_sandbox(&name)?;
+        let token = self.write_token(&name)?;
+        let zones = &self.options.zones;
+        let zone = zone.or_else(|| zones.get(place % zones.len().max(1)).map(String::as_str));
+        let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
+        let query_addr = format!("{host}:{query}");
+        let internal = format!("{host}:{internal}");
+        let advertised = match &self.duplicating_proxy {
+            Some(repeater) => format!("advertise_internal = \"{}\"\n", repeater.listen_for(&internal)?),
+            None => String::new(),
+        };
+        let text = format!(
+            "data_dir = {data:?}\ninternal_listen = \"{internal}\"\n{advertised}query_listen = \"{query_addr}\"\ncoordinators = [{}]\ntoken_file = {token:?}\n{}{zone}{}\n",
+            self.coordinator_list,
+            self.insecure_setting(),
+            self.options.node_settings,
+        );
+        let binary = self.binary.clone();
+        self.nodes.push(MemberProcess::create(
+            self.dir.path(),
+            (name, "node"),
+            &text,
+            binary,
+            (query_addr, data, site),
+        )?);
+        Ok(())
+    }
+
+    /// Starts one more node, which joins the cluster, and waits until all are ready.
+    pub fn add_node(&mut self) -> Result<()> {
+        self.launch_node(None)?;
+        self.wait_ready(Duration::from_secs(90))
+    }
+
+    /// Starts one more node without waiting for it. If `zone` is `None`, the next configured zone is used.
+    pub fn launch_node(&mut self, zone: Option<&str>) -> Result<()> {
+        let ports = match self.network {
+            Some(_) => [INTERNAL_PORT, QUERY_PORT],
+            None => [self.ports.reserve()?, self.ports.reserve()?],
+        };
+        self.write_node(ports, zone)?;
+        self.nodes.iter_mut().last().context("no node was added")?.start()
+    }
+
+    /// Deletes a stopped node's data and gives it a new join token, so that it joins as a new node when restarted.
+    pub fn wipe_node(&mut self, place: usize) -> Result<()> {
+        self.write_token(&format!("node-{}", place + 1))?;
+        self.nodes[place].wipe_data()
+    }
+
+    /// Returns the bridge network, or `None` if the cluster runs on loopback.
+    pub fn network(&mut self) -> Option<&mut BridgeNetwork> {
+        self.network.as_mut()
+    }
+
+    /// Returns the proxy in front of the nodes, if any.
+    pub fn duplicating_proxy(&self) -> Option<&DuplicatingProxy> {
+        self.duplicating_proxy.as_ref()
+    }
+
+    /// Returns the cluster's temporary directory.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Returns a client for the node at `index`.
+    pub fn client(&self, index: usize) -> NodeClient {
+        NodeClient::new(&self.nodes[index].query_addr)
+    }
+
+    /// Returns the query addresses of all nodes, in the form that `--node` accepts.
+    pub fn addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.query_addr.clone()).collect()
+    }
+
+    /// Waits until every running node reports that it is ready. Fails, quoting the logs, on timeout or if a member
+    /// exits.
+    pub fn wait_ready(&mut self, within: Duration) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            self.ensure_no_member_exited()?;
+            let living = self.nodes.iter().filter(|node| node.child.is_some());
+            if living.clone().all(|node| NodeClient::new(&node.query_addr).is_ready()) {
+                return Ok(());
+            }
+            if start.elapsed() > within {
+                bail!("the cluster is not ready after {within:?}\n{}", self.log_tails(30));
+            }
+            std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+        }
+    }
+
+    fn ensure_no_member_exited(&mut self) -> Result<()> {
+        for member in self.coordinators.iter_mut().chain(&mut self.nodes) {
+            if let Some(child) = &mut member.child
+                && let Some(status) = child.try_wait()?
+            {
+                bail!("{} ended by itself ({status}):\n{}", member.name, member.log_tail(30));
+            }
+        }
+        Ok(())
+    }
+
+    /// Iterates over the coordinators, then the nodes.
+    pub fn members(&mut self) -> impl Iterator<Item = &mut MemberProcess> {
+        self.coordinators.iter_mut().chain(&mut self.nodes)
+    }
+
+    /// Kills every process with SIGKILL, restarts them all, and waits until the cluster is ready.
+    pub fn kill_all_and_restart(&mut self) -> Result<()> {
+        self.members().try_for_each(MemberProcess::kill)?;
+        self.members().try_for_each(MemberProcess::start)?;
+        self.wait_ready(Duration::from_secs(90))
+    }
+
+    /// Returns the last `lines` lines of every member's log.
+    pub fn log_tails(&self, lines: usize) -> String {
+        let members = self.coordinators.iter().chain(&self.nodes);
+        members.map(|member| format!("--- {}\n{}\n", member.name, member.log_tail(lines))).collect()
+    }
+
+    /// Runs the CLI against this cluster and returns its standard output. Fails on a non-zero exit status.
+    pub fn run_cli(&self, arguments: &[&str]) -> Result<String> {
+        let output = self.run_cli_unchecked(arguments)?;
+        ensure!(
+            output.status.success(),
+            "docent {arguments:?} ended with {}:\n{}{}",
+            output.status,
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Runs the CLI like [`TestCluster::run_cli`], but returns its output whatever the exit status.
+    pub fn run_cli_unchecked(&self, arguments: &[&str]) -> Result<std::process::Output> {
+        let nodes = self.addresses().join(",");
+        Ok(Command::new(docent_binary()?).args(arguments).env("DOCENT_NODES", nodes).output()?)
+    }
+
+    /// Starts the CLI against this cluster without waiting for it.
+    pub fn spawn_cli(&self, arguments: &[&str]) -> Result<Child> {
+        let nodes = self.addresses().join(",");
+        let mut command = Command::new(docent_binary()?);
+        command.args(arguments).env("DOCENT_NODES", nodes).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Ok(command.spawn()?)
+    }
+
+    /// Returns the total user and system CPU time of all running members, in seconds.
+    pub fn cpu_seconds(&self) -> Result<f64> {
+        let pids = self.coordinators.iter().chain(&self.nodes).filter_map(MemberProcess::pid);
+        pids.map(cpu_seconds).sum()
+    }
+
+    /// Returns every WARN, ERROR or panic line of the logs, prefixed with the member's name.
+    pub fn logged_problems(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for member in self.coordinators.iter().chain(&self.nodes) {
+            let text = std::fs::read_to_string(&member.log).unwrap_or_default();
+            let is_complaint =
+                |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
+            found.extend(text.lines().filter(is_complaint).map(|line| format!("{}: {line}", member.name)));
+        }
+        found
+    }
+}
+
+/// Returns a process's CPU time in seconds, from `/proc/PID/stat` (fields 14 and 15, in clock ticks of 1/100 s).
+pub fn cpu_seconds(pid: i32) -> Result<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let after_name = stat.rsplit(')').next().context("malformed stat")?;
+    let ticks: u64 = after_name.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
+    Ok(ticks as f64 / 100.0)
+}
+
+fn path_str(path: &Path) -> Result<&str> {
+    path.to_str().context("path is not UTF-8")
+}

@@ -1,0 +1,149 @@
+//! Describes network faults between pairs of members and translates them to nftables rules. This module does no I/O.
+//!
+//! Faults apply to one direction of a link and are enforced by the receiver, so a two-way partition needs both
+//! directions. Only rate limits are enforced by the sender.
+
+use super::INTERNAL_PORT;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+
+/// One direction of a link, as (sender, receiver).
+pub type LinkDirection = (Ipv4Addr, Ipv4Addr);
+
+/// The name of the nftables table in each member's namespace.
+const TABLE: &str = "inet docent_lab";
+
+/// Delay, reordering and duplication of packets in one direction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PacketDelay {
+    /// The delay added to every packet.
+    pub delay_ms: u32,
+    /// The maximum deviation from the delay, drawn uniformly in both directions. Jitter does not reorder packets.
+    pub jitter_ms: u32,
+    /// The percentage of packets that overtake all queued packets.
+    pub reorder_percent: u8,
+    /// The percentage of packets that are delivered twice.
+    pub duplicate_percent: u8,
+}
+
+/// A complete set of network faults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworkRules {
+    /// Directions in which all packets are dropped.
+    pub partitioned: BTreeSet<LinkDirection>,
+    /// Directions in which connections to the internal port are refused and existing ones are reset.
+    pub refused: BTreeSet<LinkDirection>,
+    /// The percentage of packets dropped in each direction.
+    pub loss_percent: BTreeMap<LinkDirection, u8>,
+    /// Each sender's rate limit in kilobytes per second. Packets above the limit are dropped.
+    pub rate_limits: BTreeMap<Ipv4Addr, u32>,
+    /// The delay, reordering and duplication in each direction.
+    pub delays: BTreeMap<LinkDirection, PacketDelay>,
+}
+
+impl NetworkRules {
+    /// Returns the script for `nft -f -` that replaces one member's table.
+    pub fn nftables_script(&self, member: Ipv4Addr) -> String {
+        let mut text = format!("table {TABLE}\ndelete table {TABLE}\n");
+        let (arrivals, departures) = (self.input_rules(member), self.output_rules(member));
+        if arrivals.is_empty() && departures.is_empty() {
+            return text;
+        }
+        let chain = |name: &str, hook: &str, lines: Vec<String>| {
+            let rules: String = lines.iter().map(|line| format!("    {line}\n")).collect();
+            format!("  chain {name} {{\n    type filter hook {hook} priority 0; policy accept;\n{rules}  }}\n")
+        };
+        let chains = chain("arrivals", "input", arrivals) + &chain("departures", "output", departures);
+        // Writing to a string cannot fail.
+        let _written = write!(text, "table {TABLE} {{\n{chains}}}\n");
+        text
+    }
+
+    fn input_rules(&self, member: Ipv4Addr) -> Vec<String> {
+        let cut = self.partitioned.iter().filter(|way| way.1 == member);
+        let cut = cut.map(|(from, _)| format!("ip saddr {from} counter drop"));
+        let loss = self.loss_percent.iter().filter(|(way, _)| way.1 == member);
+        let loss =
+            loss.map(|((from, _), percent)| format!("ip saddr {from} numgen random mod 100 < {percent} counter drop"));
+        let refused = self.refused.iter().filter(|way| way.1 == member);
+        let refused =
+            refused.map(|(from, _)| format!("ip saddr {from} tcp dport {INTERNAL_PORT} counter reject with tcp reset"));
+        cut.chain(refused).chain(loss).collect()
+    }
+
+    fn output_rules(&self, member: Ipv4Addr) -> Vec<String> {
+        let line = |kbytes: &u32| {
+            let burst = (kbytes / 10).max(4);
+            format!("oifname != \"lo\" limit rate over {kbytes} kbytes/second burst {burst} kbytes counter drop")
+        };
+        self.rate_limits.get(&member).map(line).into_iter().collect()
+    }
+
+    /// Returns the delay proxy's configuration, one line per direction: `FROM TO delay_us jitter_us reorder%
+    /// duplicate%`.
+    pub fn delay_proxy_config(&self) -> String {
+        let line = |((from, to), lag): (&LinkDirection, &PacketDelay)| {
+            let PacketDelay { delay_ms, jitter_ms, reorder_percent, duplicate_percent } = lag;
+            format!("{from} {to} {} {} {reorder_percent} {duplicate_percent}\n", delay_ms * 1_000, jitter_ms * 1_000)
+        };
+        self.delays.iter().map(line).collect()
+    }
+
+    /// Removes every fault that involves one of the given addresses.
+    pub fn heal(&mut self, whom: &BTreeSet<Ipv4Addr>) {
+        let stays = |way: &LinkDirection| !whom.contains(&way.0) && !whom.contains(&way.1);
+        self.partitioned.retain(|way| stays(way));
+        self.refused.retain(|way| stays(way));
+        self.loss_percent.retain(|way, _| stays(way));
+        self.rate_limits.retain(|member, _| !whom.contains(member));
+        self.delays.retain(|way, _| stays(way));
+    }
+
+    /// Returns true if there are no faults.
+    pub fn is_empty(&self) -> bool {
+        *self == NetworkRules::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(last: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 77, 3, last)
+    }
+
+    #[test]
+    fn a_direction_is_judged_by_its_receiver_alone() {
+        let mut rules = NetworkRules::default();
+        rules.partitioned.insert((at(11), at(12)));
+        rules.loss_percent.insert((at(13), at(12)), 25);
+        rules.refused.insert((at(11), at(12)));
+        let there = rules.nftables_script(at(12));
+        assert!(
+            there.contains("ip saddr 10.77.3.11 counter drop")
+                && there.contains("counter reject with tcp reset")
+                && there.contains("numgen random mod 100 < 25 counter drop")
+        );
+        assert_eq!(rules.nftables_script(at(11)), "table inet docent_lab\ndelete table inet docent_lab\n");
+    }
+
+    #[test]
+    fn healing_a_member_leaves_what_is_wrong_between_others() {
+        let mut rules =
+            NetworkRules { partitioned: [(at(11), at(12)), (at(12), at(13))].into(), ..NetworkRules::default() };
+        rules.rate_limits.insert(at(11), 100);
+        rules.heal(&[at(11)].into());
+        assert_eq!(rules, NetworkRules { partitioned: [(at(12), at(13))].into(), ..NetworkRules::default() });
+    }
+
+    #[test]
+    fn lags_are_told_in_microseconds() {
+        let mut rules = NetworkRules::default();
+        let lag = PacketDelay { delay_ms: 20, jitter_ms: 5, reorder_percent: 1, duplicate_percent: 2 };
+        rules.delays.insert((at(11), at(12)), lag);
+        assert_eq!(rules.delay_proxy_config(), "10.77.3.11 10.77.3.12 20000 5000 1 2\n");
+        assert!(!rules.is_empty());
+    }
+}

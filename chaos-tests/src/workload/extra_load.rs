@@ -1,0 +1,102 @@
+//! Extra load in the chaos phase: a growing catalog, and clients that flood a node with requests.
+
+use super::{RETRY_PAUSE, RETRY_TIMEOUT, SEED_BATCH_SIZE, WorkloadRunner, is_acked};
+use anyhow::{Result, ensure};
+use docent_trial::history::ClientCall;
+use socket2::SockRef;
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+/// The number of events per new item, which is enough for the next model to include the item.
+const EVENTS_PER_NEW_ITEM: u32 = 5;
+/// The number of requests that a flooding client pipelines. Their responses exceed any socket buffer.
+const PIPELINED_REQUESTS: usize = 500;
+/// The number of bytes that a slow client reads per second.
+const SLOW_READ_BYTES: usize = 1 << 10;
+/// The size of a fast client's read buffer.
+const FAST_READ_BYTES: usize = 1 << 16;
+
+impl WorkloadRunner<'_> {
+    /// Waits for the chaos phase, then writes the events of all new items.
+    pub(super) fn add_new_items(&self) -> Result<()> {
+        let events: Vec<ClientCall> =
+            (0..self.workload.newcomers * EVENTS_PER_NEW_ITEM).map(|number| self.new_item_event(number)).collect();
+        if events.is_empty() || !self.wait_for_chaos() {
+            return Ok(());
+        }
+        for (number, batch) in events.chunks(SEED_BATCH_SIZE).enumerate() {
+            let start = Instant::now();
+            while !self.send(number, batch, None).iter().all(is_acked) {
+                ensure!(start.elapsed() < RETRY_TIMEOUT, "the newcomers' events were not acked in {RETRY_TIMEOUT:?}");
+                std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds an event for a new item. New items are numbered after the workload's regular items.
+    fn new_item_event(&self, number: u32) -> ClientCall {
+        let (item, round) = (number / EVENTS_PER_NEW_ITEM, number % EVENTS_PER_NEW_ITEM);
+        self.with_prefix(ClientCall::Event {
+            event_id: format!("grown-{number}"),
+            user: format!("u{}", (item + round * 10) % self.workload.users),
+            item: format!("i{}", self.workload.items + item),
+            event_type: "like".to_owned(),
+        })
+    }
+
+    /// Pipelines hundreds of requests for long lists, from the start of the chaos phase until the load stops. If
+    /// `is_slow` is set, the responses are read very slowly.
+    pub(super) fn flood_with_requests(&self, number: usize, is_slow: bool) -> Result<()> {
+        if !self.wait_for_chaos() {
+            return Ok(());
+        }
+        let question = "GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(PIPELINED_REQUESTS);
+        while !self.read_pacer.is_stopped() {
+            let Ok((_, gateway)) = self.gateway_tracker.pick(number) else { continue };
+            // The connection ends if the node dies or evicts this client. The next iteration reconnects.
+            let read = if is_slow { Self::read_slowly } else { Self::read_fast };
+            let _ended = read(self, &gateway.addr, question.as_bytes());
+            std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+        }
+        Ok(())
+    }
+
+    fn read_fast(&self, addr: &str, question: &[u8]) -> std::io::Result<()> {
+        let mut stream = TcpStream::connect(addr)?;
+        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        stream.write_all(question)?;
+        let mut gulp = vec![0; FAST_READ_BYTES];
+        // Read until all responses have arrived and the read times out, or the node closes the connection.
+        while !self.read_pacer.is_stopped() && stream.read(&mut gulp)? > 0 {}
+        Ok(())
+    }
+
+    fn read_slowly(&self, addr: &str, question: &[u8]) -> std::io::Result<()> {
+        let mut stream = TcpStream::connect(addr)?;
+        // Without a small buffer the kernel would accept megabytes, and the node would see a flood of requests instead
+        // of a slow reader.
+        SockRef::from(&stream).set_recv_buffer_size(SLOW_READ_BYTES)?;
+        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        stream.write_all(question)?;
+        let mut sip = [0; SLOW_READ_BYTES];
+        while !self.read_pacer.is_stopped() {
+            match stream.read(&mut sip) {
+                Ok(0) => break,
+                Ok(_) => std::thread::sleep(Duration::from_secs(1)), // this is what it is for
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the chaos phase to start. Returns false if the run stops first.
+    fn wait_for_chaos(&self) -> bool {
+        while !self.read_pacer.has_chaos_started() && !self.read_pacer.is_stopped() {
+            std::thread::sleep(RETRY_PAUSE); // the phases are another thread's
+        }
+        self.read_pacer.has_chaos_started()
+    }
+}

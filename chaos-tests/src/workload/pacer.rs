@@ -1,0 +1,102 @@
+//! Open-loop request pacing with rate surges. Requests are sent on schedule whether or not earlier ones were answered.
+
+use docent_trial::workload::Workload;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Schedules the requests of one kind, such as reads or writes.
+#[derive(Debug)]
+pub struct RequestPacer {
+    rate: f64,
+    next: Mutex<(usize, Instant)>,
+    surges: Workload,
+    /// The start of the chaos phase, from which surges are timed.
+    chaos_started_at: OnceLock<Instant>,
+    is_stopped: AtomicBool,
+}
+
+/// The longest single sleep, which bounds the delay in stopping.
+const MAX_SLEEP: Duration = Duration::from_millis(20);
+
+impl RequestPacer {
+    /// Creates a pacer for `rate` requests per second, multiplied during the workload's surges.
+    pub fn new(rate: f64, workload: &Workload) -> RequestPacer {
+        let start = Instant::now() + Duration::from_millis(50);
+        let next = Mutex::new((0, start));
+        RequestPacer {
+            rate,
+            next,
+            surges: workload.clone(),
+            chaos_started_at: OnceLock::new(),
+            is_stopped: AtomicBool::new(false),
+        }
+    }
+
+    /// Marks the start of the chaos phase. Later calls have no effect.
+    pub fn start_chaos(&self) {
+        let _again = self.chaos_started_at.set(Instant::now());
+    }
+
+    /// Returns true if the chaos phase has started.
+    pub fn has_chaos_started(&self) -> bool {
+        self.chaos_started_at.get().is_some()
+    }
+
+    /// Stops issuing requests.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns true if the pacer has been stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::SeqCst)
+    }
+
+    /// Waits until the next request is due and returns its number and scheduled time, or `None` once stopped.
+    ///
+    /// The caller sleeps while holding the lock, so no worker claims a request that is due far in the future.
+    pub fn wait_for_next(&self) -> Option<(usize, Instant)> {
+        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            let (number, due) = *next;
+            let ahead = due.saturating_duration_since(Instant::now());
+            if self.is_stopped() {
+                return None;
+            }
+            if !ahead.is_zero() {
+                std::thread::sleep(ahead.min(MAX_SLEEP)); // until it is due: an open loop
+                continue;
+            }
+            let rate = self.rate
+                * self.chaos_started_at.get().map_or(1.0, |chaos| self.surges.factor_at(ms_between(*chaos, due)));
+            if rate > 0.0 {
+                *next = (number + 1, due + Duration::from_secs_f64(1.0 / rate));
+                return Some((number, due));
+            }
+            next.1 = due + MAX_SLEEP;
+        }
+    }
+}
+
+fn ms_between(from: Instant, to: Instant) -> u64 {
+    u64::try_from(to.saturating_duration_since(from).as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_trial::workload::LoadSurge;
+
+    #[test]
+    fn a_surge_brings_requests_closer_together_and_then_no_more() {
+        let surge = LoadSurge { at_ms: 0, for_ms: 100, factor: 10.0 };
+        let pace = RequestPacer::new(50.0, &Workload { surges: vec![surge], ..Workload::default() });
+        pace.start_chaos();
+        let due: Vec<Instant> = (0..80).filter_map(|_| pace.wait_for_next()).map(|(_, due)| due).collect();
+        let gaps: Vec<u128> = due.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
+        assert_eq!((gaps.first(), gaps.last()), (Some(&2), Some(&20)));
+        pace.stop();
+        assert!(pace.wait_for_next().is_none());
+    }
+}

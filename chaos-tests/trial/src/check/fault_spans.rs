@@ -1,0 +1,154 @@
+//! Derives each fault's time span and affected members from a history's fault records.
+
+use crate::backend::{InjectionResult, RunPhase};
+use crate::fault::{Fault, FaultKind, FaultLayer};
+use crate::history::{FaultRecord, History};
+use crate::names::MemberName;
+use crate::target::FaultTarget;
+use std::collections::BTreeSet;
+
+/// The period during which a fault was active.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FaultSpan {
+    pub fault: Fault,
+    /// The affected members. The set is empty if the injection was indeterminate, and checkers then assume all members.
+    pub affected_members: BTreeSet<MemberName>,
+    /// The time at which injection began.
+    pub from_us: u64,
+    /// The time the fault was undone; `None` if not recorded.
+    pub until_us: Option<u64>,
+    /// True if the fault was definitely injected.
+    pub is_certain: bool,
+}
+
+impl FaultSpan {
+    /// Returns true if the fault was active at any time in the given closed interval.
+    pub fn overlaps(&self, from_us: u64, until_us: u64) -> bool {
+        self.from_us <= until_us && self.until_us.is_none_or(|until| from_us <= until)
+    }
+}
+
+/// Returns the span of every fault that was or may have been injected, in recording order.
+///
+/// A span ends with its step's `is_end` record, with another fault that undoes it, or with the end of the heal phase.
+pub fn fault_spans(history: &History) -> Vec<FaultSpan> {
+    let healed = history.phase_start_us(RunPhase::Converge);
+    let mut spans: Vec<(Option<usize>, FaultSpan)> = Vec::new();
+    for mark in &history.faults {
+        let (on, is_certain) = match &mark.applied {
+            InjectionResult::Installed { on, .. } => (on.clone(), true),
+            InjectionResult::Indeterminate { .. } => (BTreeSet::new(), false),
+            InjectionResult::Skipped { .. } => continue,
+        };
+        close_undone_spans(&mut spans, mark, &on, is_certain);
+        if !mark.is_end && mark.fault.kind() != FaultKind::Heal && mark.fault.kind() != FaultKind::Continue {
+            let fault = mark.fault.clone();
+            let is_over = is_momentary(mark.fault.kind());
+            let until_us = is_over.then_some(mark.at_us);
+            spans.push((
+                mark.step,
+                FaultSpan { fault, affected_members: on, from_us: mark.from_us, until_us, is_certain },
+            ));
+        }
+    }
+    for (_, span) in &mut spans {
+        let healed = healed.filter(|healed| *healed >= span.from_us && span.fault.kind() != FaultKind::KillPermanently);
+        span.until_us = span.until_us.or(healed);
+    }
+    spans.into_iter().map(|(_, span)| span).collect()
+}
+
+fn close_undone_spans(
+    spans: &mut [(Option<usize>, FaultSpan)],
+    mark: &FaultRecord,
+    on: &BTreeSet<MemberName>,
+    is_certain: bool,
+) {
+    if !is_certain {
+        return;
+    }
+    for (step, span) in spans.iter_mut().filter(|(_, span)| span.until_us.is_none()) {
+        let is_same_step = mark.is_end && mark.step.is_some() && *step == mark.step;
+        let is_everybody = matches!(&mark.fault, Fault::Heal { on: FaultTarget::All, .. });
+        let covers = is_everybody || (!span.affected_members.is_empty() && span.affected_members.is_subset(on));
+        let covers = covers && span.fault.kind() != FaultKind::KillPermanently;
+        if is_same_step || (covers && undoes(&mark.fault, span.fault.kind())) {
+            span.until_us = Some(mark.at_us);
+        }
+    }
+}
+
+/// Returns true if the fault ends as soon as it is injected, so that it excuses no later failure.
+fn is_momentary(kind: FaultKind) -> bool {
+    let is_once = matches!(
+        kind,
+        FaultKind::Reset | FaultKind::ClockJump | FaultKind::BitRot | FaultKind::TransferLeader | FaultKind::Activate
+    );
+    let is_start = matches!(
+        kind,
+        FaultKind::Restart | FaultKind::RestartWith | FaultKind::Wipe | FaultKind::Replace | FaultKind::Join
+    );
+    is_once || is_start || matches!(kind, FaultKind::RollBack | FaultKind::LosePermanently | FaultKind::RestoreDisk)
+}
+
+/// Returns true if `fault` ends an active fault of the given kind on the same members.
+fn undoes(fault: &Fault, kind: FaultKind) -> bool {
+    match fault {
+        Fault::Heal { layer: FaultLayer::Everything, .. } => true,
+        Fault::Heal { layer, .. } => *layer == kind.layer(),
+        Fault::Continue(_) => kind == FaultKind::Pause,
+        Fault::Restart(_) | Fault::RestartWith { .. } => matches!(kind, FaultKind::Kill | FaultKind::PowerLoss),
+        Fault::Resume(_) => kind == FaultKind::Drain,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history_builder::{HistoryBuilder, discard};
+    use super::*;
+
+    fn lasted(tell: impl FnOnce(&mut HistoryBuilder)) -> Vec<(u64, Option<u64>)> {
+        let mut story = HistoryBuilder::new();
+        tell(&mut story);
+        fault_spans(&story.history).into_iter().map(|span| (span.from_us, span.until_us)).collect()
+    }
+
+    #[test]
+    fn a_fault_lasts_until_what_undoes_it_for_its_members() {
+        let (one, two) = ([MemberName::node(1)], [MemberName::node(2)]);
+        let both = |undo: &str, on: &[MemberName]| {
+            lasted(|story| discard(story.fault(3, "pause node-1", &one).fault(8, undo, on)))
+        };
+        assert_eq!(both("continue node-1", &one), [(3, Some(8))]);
+        assert_eq!(both("continue node-2", &two), [(3, None)]);
+        assert_eq!(both("heal node-1 network", &one), [(3, None)]);
+        assert_eq!(both("heal node-1 process", &one), [(3, Some(8))]);
+        assert_eq!(both("heal all everything", &[]), [(3, Some(8))]);
+    }
+
+    #[test]
+    fn a_restart_excuses_nothing_after_it_is_done() {
+        let one = [MemberName::node(1)];
+        let spans = lasted(|story| discard(story.fault(3, "kill node-1", &one).fault(8, "restart node-1", &one)));
+        assert_eq!(spans, [(3, Some(8)), (8, Some(8))]);
+    }
+
+    #[test]
+    fn what_nothing_ends_lasts_until_the_cluster_is_healed() {
+        let spans = lasted(|story| {
+            discard(story.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge))
+        });
+        assert_eq!(spans, [(3, Some(50))]);
+    }
+
+    #[test]
+    fn what_may_have_happened_lasts_and_what_was_skipped_does_not() {
+        let mut story = HistoryBuilder::new();
+        story.fault(3, "kill node-1", &[]).fault(4, "kill node-2", &[]);
+        story.history.faults[0].applied = InjectionResult::indeterminate("no answer");
+        story.history.faults[1].applied = InjectionResult::skipped("no such node");
+        let spans = fault_spans(&story.history);
+        assert_eq!((spans.len(), spans[0].is_certain), (1, false));
+    }
+}

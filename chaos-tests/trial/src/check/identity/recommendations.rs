@@ -1,0 +1,83 @@
+//! Rules for recommendations: responses obey the person's restrictions, and stored recommendations follow merges and
+//! erasures. Storing is best effort, so a recommendation must only persist once a read has returned it.
+
+use super::person::PersonHistory;
+use super::records::RecordRead;
+use crate::check::ViolationCollector;
+use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome};
+
+/// Nothing is stored while one of these flags is off.
+const FLAGS_TO_STORE: [ConsentFlag; 2] = [ConsentFlag::Collect, ConsentFlag::Recommend];
+
+pub(super) fn check_response(person: &PersonHistory<'_>, query: &IdentityOperation, findings: &mut ViolationCollector) {
+    let IdentityOutcome::Answer { items, is_personal, has_user_state, .. } = &query.outcome else { return };
+    let seen = RecordRead::from_operation(query);
+    if *is_personal && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, seen.from_us) {
+        seen.report(findings, "personal after opt-out", format!("the answer is personal after {opt_out}"));
+    }
+    if !has_user_state {
+        return;
+    }
+    let blocks = person.blocks_in_force(&query.user, seen.from_us, seen.until_us);
+    for block in items.iter().filter_map(|item| blocks.get(item.as_str())) {
+        seen.report(findings, "blocked item shown", format!("the answer has the item of {block}"));
+    }
+}
+
+pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation, findings: &mut ViolationCollector) {
+    let IdentityOutcome::StoredAnswers(stored) = &read.outcome else { return };
+    let seen = RecordRead::from_operation(read);
+    let mut unexplained = stored.len();
+    let mut unknown_queries = 0;
+    for query in person.calls(IdentityCall::Recommend {}) {
+        let IdentityOutcome::Answer { recommendation_id, .. } = &query.outcome else {
+            unknown_queries += 1;
+            continue;
+        };
+        if stored.contains(recommendation_id) {
+            unexplained = unexplained.saturating_sub(1);
+            check_may_be_stored(person, query, &seen, findings);
+        } else if must_be_stored(person, query, recommendation_id, read) {
+            seen.report(findings, "stored answer lost", format!("the answer to {query} was stored and is missing"));
+        }
+    }
+    if unexplained > unknown_queries {
+        seen.report(findings, "foreign answer", format!("{stored:?} has more answers than this person got"));
+    }
+}
+
+fn check_may_be_stored<'a>(
+    person: &PersonHistory<'a>,
+    query: &'a IdentityOperation,
+    seen: &RecordRead,
+    findings: &mut ViolationCollector,
+) {
+    for flag in FLAGS_TO_STORE {
+        if let Some(opt_out) = person.opt_out_in_force(&query.user, flag, query.called_us) {
+            seen.report(findings, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
+        }
+    }
+    // Recommendations are stored in the background. One that arrives after an erasure is recognized by its timestamp,
+    // which is unreliable under clock skew.
+    if !person.has_clock_skew
+        && let Some(erasure) = person.erasure_covering(query, seen.from_us)
+    {
+        seen.report(findings, "erased answer kept", format!("the answer to {query} is stored after {erasure}"));
+    }
+}
+
+/// Returns true if an earlier read returned the recommendation for this person, and nothing may have removed it since.
+fn must_be_stored(
+    person: &PersonHistory<'_>,
+    query: &IdentityOperation,
+    answer_id: &String,
+    read: &IdentityOperation,
+) -> bool {
+    let was_stored = person.calls(IdentityCall::ReadAnswers {}).any(|earlier| {
+        let shows_it = matches!(&earlier.outcome, IdentityOutcome::StoredAnswers(ids) if ids.contains(answer_id));
+        shows_it && person.has_reached(earlier, &read.user, read.called_us)
+    });
+    let may_have_opted_out =
+        FLAGS_TO_STORE.into_iter().any(|flag| person.calls(IdentityCall::OptOut { flag }).next().is_some());
+    was_stored && !may_have_opted_out && !person.may_be_erased_by_timestamp(query.called_us, read.returned_us)
+}

@@ -1,0 +1,62 @@
+//! Checks that seen items are not recommended again. They form a grow-only set that responses must exclude.
+
+use super::super::ViolationCollector;
+use super::super::register_writes::{RegisterWrite, RegisterWrites};
+use crate::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedDegradationKind};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Reports recommendations of items for which the user has an acked event. Users who were erased or may have opted out
+/// are left to the consent checker.
+pub(in super::super) fn check(history: &History, findings: &mut ViolationCollector) {
+    let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
+    let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();
+    let mut erased: BTreeSet<&str> = BTreeSet::new();
+    let of_taken_back = |operation: &'_ ClientOperation| match &operation.call {
+        ClientCall::TakeBack { event_id, .. } => Some(event_id.clone()),
+        _ => None,
+    };
+    let taken_back: BTreeSet<String> = history.operations.iter().filter_map(of_taken_back).collect();
+    for operation in history.operations.iter().filter(|one| !matches!(one.outcome, CallOutcome::Rejected(_))) {
+        match (&operation.call, operation.response()) {
+            (ClientCall::Event { event_id, .. }, _) if taken_back.contains(event_id) => {}
+            (ClientCall::Event { user, item, .. }, Some(CallResponse::Event { outcome, .. }))
+                if outcome.is_stored() =>
+            {
+                let acked = (operation.acked_us().unwrap_or(u64::MAX), operation.id);
+                let first = seen.entry((user, item)).or_insert(acked);
+                *first = acked.min(*first);
+            }
+            (ClientCall::SetConsent { user, consent }, _) => consents.entry(user).or_default().push(RegisterWrite {
+                id: operation.id,
+                called_us: operation.called_us,
+                acked_us: operation.acked_us(),
+                value: consent.recommend,
+            }),
+            (ClientCall::EraseUser { user }, _) => drop(erased.insert(user)),
+            _ => {}
+        }
+    }
+    let consents: BTreeMap<&str, RegisterWrites<bool>> =
+        consents.into_iter().map(|(user, writes)| (user, RegisterWrites::new(writes))).collect();
+    for operation in &history.operations {
+        let (ClientCall::Recommend { user, .. }, Some(listing)) = (&operation.call, operation.recommendation()) else {
+            continue;
+        };
+        let returned = operation.returned_us.unwrap_or(u64::MAX);
+        let may_be_out = consents.get(user.as_str()).is_some_and(|writers| {
+            writers.visible_writes(operation.called_us, returned).0.iter().any(|write| !write.value)
+        });
+        if may_be_out || erased.contains(user.as_str()) || listing.has_degradation(RecordedDegradationKind::UserState) {
+            continue;
+        }
+        findings.checked_count += 1;
+        for item in &listing.items {
+            let Some((acked, event)) = seen.get(&(user.as_str(), item.id.as_str())) else { continue };
+            if *acked < operation.called_us {
+                let what =
+                    format!("{} is recommended to {user} by {} after an acked event of it", item.id, operation.gateway);
+                findings.add("seen item shown", what, vec![*event, operation.id], operation.returned_us);
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Checks a single response: version, order, length, scores, and equality with the brute-force result if that is known.
+
+use super::super::ViolationCollector;
+use crate::history::{
+    ClientCall, ClientOperation, History, Observation, RecordedItem, RecordedItemSource, RecordedRecommendation,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Validates responses against reference data from the whole history.
+pub(super) struct ResponseValidator<'a> {
+    /// The lowest and highest score that each model version can produce.
+    score_ranges: BTreeMap<u64, (f32, f32)>,
+    /// Items that a user may have seen or blocked at some time.
+    seen_or_blocked: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// Items that may have been taken down or removed at some time.
+    removed_items: BTreeSet<&'a str>,
+}
+
+impl<'a> ResponseValidator<'a> {
+    pub(super) fn from_history(history: &'a History) -> ResponseValidator<'a> {
+        let mut form = ResponseValidator {
+            score_ranges: BTreeMap::new(),
+            seen_or_blocked: BTreeMap::new(),
+            removed_items: BTreeSet::new(),
+        };
+        for sighting in &history.observations {
+            if let Observation::ScoreRange { version, min, max } = &sighting.what {
+                form.score_ranges.insert(*version, (*min, *max));
+            }
+        }
+        for operation in &history.operations {
+            match &operation.call {
+                ClientCall::Event { user, item, .. } => {
+                    drop(form.seen_or_blocked.entry(user).or_default().insert(item))
+                }
+                ClientCall::SetBlocks { user, items } => {
+                    form.seen_or_blocked.entry(user).or_default().extend(items.iter().map(String::as_str));
+                }
+                ClientCall::TakeDown { item } | ClientCall::DeleteItem { item } => {
+                    drop(form.removed_items.insert(item))
+                }
+                _ => {}
+            }
+        }
+        form
+    }
+
+    pub(super) fn check(&self, operation: &ClientOperation, findings: &mut ViolationCollector) {
+        let Some(listing) = operation.recommendation() else { return };
+        let mut tell = |kind: &str, what: String| findings.add(kind, what, vec![operation.id], operation.returned_us);
+        let gateway = operation.gateway;
+        if listing.version.is_none() {
+            tell("no version", format!("an answer of {gateway} does not say of which version it is"));
+        }
+        let ids: BTreeSet<&str> = listing.items.iter().map(|item| item.id.as_str()).collect();
+        if ids.len() < listing.items.len() {
+            tell("repeated item", format!("an answer of {gateway} has an item twice"));
+        }
+        if let Some((before, after)) = find_out_of_order(&listing.items) {
+            let what = format!("{} ({}) comes before {} ({})", before.id, before.score, after.id, after.score);
+            tell("out of order", what);
+        }
+        let (n, excluded) = requested_size_and_exclusions(&operation.call);
+        if listing.items.len() > n {
+            tell("too many items", format!("{} items where {n} were asked for", listing.items.len()));
+        }
+        if let Some(shown) = excluded.and_then(|excluded| excluded.iter().find(|id| ids.contains(id.as_str()))) {
+            tell("excluded item shown", format!("{shown} was excluded by the query"));
+        }
+        if let Some(least) =
+            self.min_available_items(operation, listing).filter(|least| listing.items.len() < n.min(*least))
+        {
+            let what =
+                format!("{} items where {n} were asked for and at least {least} are allowed", listing.items.len());
+            tell("too few items", what);
+        }
+        if let Some(item) = self.find_out_of_range_score(listing) {
+            let version = listing.version.unwrap_or_default();
+            tell(
+                "mixed versions",
+                format!("{} has the score {}, which version {version} cannot give", item.id, item.score),
+            );
+        }
+        if let Some(oracle) = listing.oracle.as_ref().filter(|_| listing.has_full_coverage())
+            && let Some(what) = describe_difference(&listing.items, oracle)
+        {
+            tell("not the best", what);
+        }
+    }
+
+    /// Returns an item whose score is outside the range of the response's version, which indicates mixed versions.
+    fn find_out_of_range_score<'l>(&self, listing: &'l RecordedRecommendation) -> Option<&'l RecordedItem> {
+        let (min, max) = self.score_ranges.get(&listing.version?)?;
+        let is_of_model = |item: &&RecordedItem| item.source != RecordedItemSource::Popular;
+        listing.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
+    }
+
+    /// Returns a lower bound on the items available to a response with full coverage, or `None` if it is unknown.
+    fn min_available_items(&self, operation: &ClientOperation, listing: &RecordedRecommendation) -> Option<usize> {
+        let held = usize::try_from(listing.coverage.as_ref().filter(|_| listing.has_full_coverage())?.items).ok()?;
+        let (_, excluded) = requested_size_and_exclusions(&operation.call);
+        let touched = match &operation.call {
+            ClientCall::Recommend { user, .. } => self.seen_or_blocked.get(user.as_str()).map_or(0, BTreeSet::len),
+            ClientCall::Popular { .. } => 0,
+            _ => return None,
+        };
+        Some(held.saturating_sub(touched + self.removed_items.len() + excluded.map_or(0, BTreeSet::len)))
+    }
+}
+
+/// Returns the requested number of items and the exclusions.
+fn requested_size_and_exclusions(call: &ClientCall) -> (usize, Option<&BTreeSet<String>>) {
+    match call {
+        ClientCall::Recommend { n, exclude, .. } => (*n as usize, Some(exclude)),
+        ClientCall::Similar { n, .. } | ClientCall::Popular { n } => (*n as usize, None),
+        _ => (usize::MAX, None),
+    }
+}
+
+/// Returns the first adjacent items of the same source that are not sorted by descending score and then ascending id.
+fn find_out_of_order(items: &[RecordedItem]) -> Option<(&RecordedItem, &RecordedItem)> {
+    let is_wrong = |before: &RecordedItem, after: &RecordedItem| {
+        before.source == after.source
+            && (after.score > before.score
+                || (after.score == before.score && after.id < before.id)
+                || before.score.is_nan())
+    };
+    items.windows(2).find_map(|pair| is_wrong(&pair[0], &pair[1]).then_some((&pair[0], &pair[1])))
+}
+
+/// Describes the first difference from the brute-force result, comparing ids and the bits of scores.
+fn describe_difference(items: &[RecordedItem], oracle: &[RecordedItem]) -> Option<String> {
+    if items.len() != oracle.len() {
+        return Some(format!("{} items; by brute force {}", items.len(), oracle.len()));
+    }
+    let is_other = |(item, truth): &(&RecordedItem, &RecordedItem)| {
+        item.id != truth.id || item.score.to_bits() != truth.score.to_bits()
+    };
+    let (place, (item, truth)) = items.iter().zip(oracle).enumerate().find(|(_, pair)| is_other(pair))?;
+    Some(format!("at place {place} {} ({}); by brute force {} ({})", item.id, item.score, truth.id, truth.score))
+}

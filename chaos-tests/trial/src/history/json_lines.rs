@@ -1,0 +1,262 @@
+//! Reads and writes a history as JSON Lines: one record per line, with the header first. See `docs/histories.md`.
+
+use super::{History, HistoryHeader, HistoryRecord};
+use std::io::{self, BufRead, Write};
+
+/// The version of the history format. A history of any other version is rejected.
+pub const HISTORY_FORMAT_VERSION: u32 = 1;
+/// Bounds the reader's memory use. It is far above the size of any real record.
+const MAX_LINE_BYTES: usize = 4 << 20;
+
+/// An error in reading a history.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HistoryReadError {
+    /// A line is not a valid record.
+    #[error("line {line} of the history is no record: {why}")]
+    InvalidRecord {
+        /// One-based line number.
+        line: usize,
+        why: String,
+    },
+    /// The input could not be read.
+    #[error("line {line} of the history cannot be read")]
+    Io {
+        /// One-based line number.
+        line: usize,
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// Reads records one at a time, keeping only the current line in memory.
+#[derive(Debug)]
+pub struct HistoryReader<R> {
+    from: R,
+    line: usize,
+    is_finished: bool,
+}
+
+impl<R: BufRead> HistoryReader<R> {
+    pub fn new(from: R) -> HistoryReader<R> {
+        HistoryReader { from, line: 0, is_finished: false }
+    }
+
+    /// Reads all records into a history.
+    ///
+    /// # Errors
+    /// Fails with the line number if a line is unreadable or invalid, or if the header is missing, repeated or of
+    /// another format version.
+    pub fn read_history(mut self) -> Result<History, HistoryReadError> {
+        let bad = |line: usize, why: String| HistoryReadError::InvalidRecord { line, why };
+        let header = match self.next().transpose()? {
+            Some(HistoryRecord::Header(header)) => header,
+            _ => return Err(bad(1, "the first record is the header".to_owned())),
+        };
+        if header.format != HISTORY_FORMAT_VERSION {
+            return Err(bad(1, format!("its format is {}; known is {HISTORY_FORMAT_VERSION}", header.format)));
+        }
+        let mut history = History::new(header);
+        while let Some(record) = self.next().transpose()? {
+            if matches!(record, HistoryRecord::Header(_)) {
+                return Err(bad(self.line, "there is one header".to_owned()));
+            }
+            history.push(record);
+        }
+        Ok(history)
+    }
+
+    fn read_record(&mut self) -> Result<Option<HistoryRecord>, HistoryReadError> {
+        loop {
+            self.line += 1;
+            let mut bytes = Vec::new();
+            let mut bounded = io::Read::take(&mut self.from, MAX_LINE_BYTES as u64 + 1);
+            let count = bounded
+                .read_until(b'\n', &mut bytes)
+                .map_err(|source| HistoryReadError::Io { line: self.line, source })?;
+            let bad = |why: String| HistoryReadError::InvalidRecord { line: self.line, why };
+            if count == 0 {
+                return Ok(None);
+            }
+            if count > MAX_LINE_BYTES {
+                return Err(bad(format!("it is longer than {MAX_LINE_BYTES} bytes")));
+            }
+            if !bytes.trim_ascii().is_empty() {
+                return serde_json::from_slice(&bytes).map(Some).map_err(|error| bad(error.to_string()));
+            }
+        }
+    }
+}
+
+impl<R: BufRead> Iterator for HistoryReader<R> {
+    type Item = Result<HistoryRecord, HistoryReadError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_finished {
+            return None;
+        }
+        let record = self.read_record().transpose();
+        self.is_finished = !matches!(record, Some(Ok(_)));
+        record
+    }
+}
+
+/// Writes one record, followed by a newline.
+///
+/// # Errors
+/// Returns any error of the underlying writer.
+pub fn write_record(to: &mut impl Write, record: &HistoryRecord) -> io::Result<()> {
+    serde_json::to_writer(&mut *to, record)?;
+    to.write_all(b"\n")
+}
+
+impl History {
+    /// Writes all records, with the header first.
+    ///
+    /// # Errors
+    /// Returns any error of the underlying writer.
+    pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
+        write_record(
+            to,
+            &HistoryRecord::Header(HistoryHeader { format: HISTORY_FORMAT_VERSION, ..self.header.clone() }),
+        )?;
+        self.phases.iter().try_for_each(|mark| write_record(to, &HistoryRecord::Phase(*mark)))?;
+        self.faults.iter().try_for_each(|mark| write_record(to, &HistoryRecord::Fault(mark.clone())))?;
+        self.operations
+            .iter()
+            .try_for_each(|operation| write_record(to, &HistoryRecord::Operation(operation.clone())))?;
+        self.observations.iter().try_for_each(|sighting| write_record(to, &HistoryRecord::Observed(sighting.clone())))
+    }
+
+    /// Reads a complete history.
+    ///
+    /// # Errors
+    /// See [`HistoryReader::read_history`].
+    pub fn read(from: impl BufRead) -> Result<History, HistoryReadError> {
+        HistoryReader::new(from).read_history()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{
+        CallError, CallOutcome, CallResponse, ClientCall, LogLevel, Observation, ObservationKind, RecordedEventOutcome,
+        TimedObservation,
+    };
+    use super::*;
+    use crate::backend::{InjectionResult, RunPhase};
+    use crate::check::history_builder::{HistoryBuilder, blocks, consent, event, header, recorded_recommendation};
+    use crate::names::{GroupName, MemberName};
+    use crate::target::ClusterRoles;
+    use proptest::prelude::*;
+
+    fn story() -> History {
+        let mut story = HistoryBuilder::new();
+        story.phase(0, RunPhase::Baseline).phase(5, RunPhase::Chaos).fault(
+            6,
+            "kill leader-of:users/1",
+            &[MemberName::node(2)],
+        );
+        story
+            .event((0, 1), "a", RecordedEventOutcome::Accepted, "users/0@1t4")
+            .done((2, 3), consent(false))
+            .done((2, 3), blocks(&["i1"]));
+        story.unknown((4, 5), event("b")).rejected((4, 5), ClientCall::RollBack {});
+        let scored = recorded_recommendation(super::super::RecordedItemSource::Model, &["i1", "i2"]);
+        story.recommendation(
+            (6, 7),
+            "u1",
+            super::super::RecordedRecommendation { oracle: Some(scored.items.clone()), ..scored },
+        );
+        story.call(
+            (8, 9),
+            ClientCall::ReadCatalog {},
+            CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index: 4 }),
+        );
+        story.export(&["a"]);
+        let (group, member) = (GroupName::Metadata, MemberName::coordinator(1));
+        story
+            .observe(9, Observation::Leader { group, term: 3, member })
+            .observe(9, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
+        story.observe(9, Observation::Log { member, level: LogLevel::Warn, line: "x \" y".to_owned() });
+        story
+            .observe(9, Observation::Scene { scene: ClusterRoles::default() })
+            .observe(9, Observation::ScoreRange { version: 1, min: 0.1, max: 1e30 });
+        let mut history = story.history;
+        history.faults[0].applied = InjectionResult::indeterminate("no answer");
+        history.operations[0].returned_us = None;
+        history.operations[3].outcome =
+            CallOutcome::Unknown(CallError { is_of_gateway: true, ..CallError::new("reset", "gone") });
+        history
+    }
+
+    #[test]
+    fn a_history_is_read_as_it_was_written() {
+        let (history, mut lines) = (story(), Vec::new());
+        history.write(&mut lines).unwrap();
+        assert_eq!(History::read(&lines[..]).unwrap(), history);
+    }
+
+    /// External checkers rely on the encodings in `docs/histories.md`, so these must not change within a format
+    /// version.
+    #[test]
+    fn the_form_of_records_is_frozen() {
+        let line = |record: &HistoryRecord| serde_json::to_string(record).unwrap();
+        let mut history = story();
+        let operation = HistoryRecord::Operation(history.operations.swap_remove(0));
+        assert_eq!(
+            line(&operation),
+            r#"{"record":"operation","id":0,"client":1,"gateway":"node-1","call":{"do":"event","event_id":"a","user":"u1","item":"item-of-a","type":"click"},"called_us":0,"returned_us":null,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/0@1t4"}}}}"#
+        );
+        assert_eq!(
+            line(&HistoryRecord::Fault(history.faults.remove(0))),
+            r#"{"record":"fault","from_us":6,"at_us":6,"step":null,"fault":"kill leader-of:users/1","is_end":false,"applied":"indeterminate","why":"no answer"}"#
+        );
+        let seen = TimedObservation {
+            at_us: 9,
+            what: Observation::Exported { event_id: "a".into(), user: "u".into(), item: "i".into() },
+        };
+        assert_eq!(
+            line(&HistoryRecord::Observed(seen)),
+            r#"{"record":"observed","at_us":9,"seen":"exported","event_id":"a","user":"u","item":"i"}"#
+        );
+        assert_eq!(
+            line(&HistoryRecord::Phase(history.phases.remove(0))),
+            r#"{"record":"phase","at_us":0,"phase":"baseline"}"#
+        );
+    }
+
+    #[test]
+    fn what_is_no_history_is_refused_by_line() {
+        let text = |lines: &[&str]| lines.join("\n");
+        let header = serde_json::to_string(&HistoryRecord::Header(header())).unwrap();
+        let newer = header.replace("\"format\":1", "\"format\":9");
+        let cases = [
+            (String::new(), "line 1"),
+            (text(&["{}"]), "line 1"),
+            (newer, "format is 9"),
+            (text(&[&header, "", "{\"record\":\"operation\"}"]), "line 3"),
+            (text(&[&header, "{\"record\":\"dance\"}"]), "line 2"),
+            (text(&[&header, &header]), "one header"),
+        ];
+        for (text, wanted) in cases {
+            let error = History::read(text.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(wanted), "{error}");
+        }
+        let endless = std::io::BufReader::new(std::io::repeat(b'x'));
+        assert!(History::read(endless).unwrap_err().to_string().contains("longer than"), "a line is bounded");
+    }
+
+    proptest! {
+        #[test]
+        fn a_reader_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..400), cut in 0..4_000usize, at in 0..4_000usize) {
+            let _any = History::read(&bytes[..]);
+            let mut lines = Vec::new();
+            story().write(&mut lines).unwrap();
+            lines.truncate(cut.max(1));
+            let place = at % lines.len();
+            lines[place] = bytes.first().copied().unwrap_or(b'{');
+            let _damaged = History::read(&lines[..]);
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! A backend's observations of its cluster, other than the responses to clients.
+
+use super::{IdentityOperation, RecordedUserSnapshot};
+use crate::names::{GroupName, MemberName};
+use crate::target::ClusterRoles;
+use crate::text::named;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+named! {
+    /// The severity of a log line.
+    "level" LogLevel {
+        Info = "info",
+        /// A problem occurred and was handled.
+        Warn = "warn",
+        /// An operator must act.
+        Error = "error",
+        /// A thread panicked.
+        Panic = "panic",
+    }
+}
+
+named! {
+    /// A kind of occurrence that a scenario can require, so that a run cannot pass vacuously.
+    /// [`crate::check::coverage`] counts those that follow from the history; the backend reports the others with
+    /// [`RecordRead::Seen`].
+    "sight" ObservationKind {
+        /// Elections after each group's first, counted from [`RecordRead::Leader`].
+        Elections = "elections",
+        /// Log truncations on followers.
+        Truncations = "truncations",
+        /// Raft snapshots that were installed.
+        SnapshotInstalls = "snapshot-installs",
+        /// Changes of a group's membership, counted from [`RecordRead::Membership`].
+        MembershipChanges = "membership-changes",
+        /// Writes proposed to a leader that had lost its majority.
+        MinorityLeaderWrites = "minority-leader-writes",
+        /// Unsynced writes that were lost.
+        LostUnsyncedWrites = "lost-unsynced-writes",
+        /// Torn records that were truncated.
+        TornWrites = "torn-writes",
+        /// Messages that the network lost.
+        MessagesLost = "messages-lost",
+        /// Messages that were delivered twice.
+        MessagesDuplicated = "messages-duplicated",
+        /// Messages that were delivered out of order.
+        MessagesReordered = "messages-reordered",
+        /// Messages that were queued on a saturated link.
+        MessagesQueued = "messages-queued",
+        /// Restarts of members.
+        Restarts = "restarts",
+        /// Syncs that failed.
+        SyncErrors = "sync-errors",
+        /// Replica moves, counted from [`RecordRead::Move`].
+        Moves = "moves",
+        /// Training jobs that succeeded.
+        Trainings = "trainings",
+        /// Attempts of training jobs after the first.
+        TrainingRetries = "training-retries",
+        /// Groups that were quarantined because of corrupt records, and recreated.
+        Quarantines = "quarantines",
+        /// Injected faults of any kind.
+        Faults = "faults",
+        /// Events that were acked.
+        EventsAcked = "events-acked",
+        /// Resent events that were recognized as duplicates.
+        Duplicates = "duplicates",
+        /// Calls whose outcome is not known.
+        UnknownOutcomes = "unknowns",
+        /// Calls that were rejected.
+        Rejections = "refusals",
+        /// Queries that succeeded.
+        Queries = "queries",
+        /// Responses that were based on the user's own vector.
+        PersonalizedResponses = "personal-answers",
+        /// Responses that reported a degradation.
+        DegradedResponses = "degraded-answers",
+        /// Opt-outs that were acked.
+        OptOuts = "opt-outs",
+        /// Block lists that were acked.
+        Blocks = "blocks",
+        /// Take-downs that were acked.
+        TakeDowns = "take-downs",
+        /// Erasures that were acked.
+        Erasures = "erasures",
+        /// Events that were deleted.
+        DeletedEvents = "taken-back",
+        /// Changes of the schema that were acked.
+        SchemaChanges = "schema-changes",
+        /// Events of erased users that were resent and rejected.
+        LateEvents = "late-events",
+        /// Deletions of items that were acked.
+        Deletions = "deletions",
+        /// Activations and rollbacks that were acked.
+        Activations = "activations",
+        /// Distinct model versions that served responses.
+        Versions = "versions",
+        /// Events acked after everything was healed.
+        FreshWrites = "fresh-writes",
+        /// Replicas whose state was compared.
+        Digests = "digests",
+        /// Responses that were compared with a brute-force result.
+        OracleResponses = "oracle-answers",
+        /// Merges that were acked.
+        Merges = "merges",
+        /// Merges that were rejected because they conflict with another.
+        RejectedMerges = "refused-merges",
+        /// Merges whose outcome the client did not learn.
+        InterruptedMerges = "interrupted-merges",
+        /// Recommendations that were read back from the store.
+        StoredRecommendations = "stored-answers",
+        /// Backups and exports that succeeded while clients were writing.
+        SnapshotsUnderLoad = "snapshots-under-load",
+    }
+}
+
+/// A fact about the cluster that the backend records for the checkers.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "seen", rename_all = "snake_case")]
+pub enum Observation {
+    /// A replica reports that it is the leader.
+    Leader { group: GroupName, term: u64, member: MemberName },
+    /// A replica reports its term and log indexes.
+    Replica {
+        group: GroupName,
+        member: MemberName,
+        /// The replica id, which is never reused; 0 if unknown.
+        #[serde(default)]
+        replica: u64,
+        term: u64,
+        /// The index of its last log entry.
+        last: u64,
+        /// Its commit index.
+        committed: u64,
+        /// The index of the last entry that it applied.
+        applied: u64,
+        /// The index of the last entry purged from its log; `None` if there is none or it is unknown.
+        #[serde(default)]
+        purged: Option<u64>,
+        /// The index of the last entry in its Raft snapshot; `None` if there is none or it is unknown.
+        #[serde(default)]
+        snapshot: Option<u64>,
+    },
+    /// A replica applied an entry.
+    Applied {
+        group: GroupName,
+        member: MemberName,
+        /// The replica id; 0 if unknown.
+        #[serde(default)]
+        replica: u64,
+        index: u64,
+        term: u64,
+        /// A hash of the entry's content.
+        hash: String,
+    },
+    /// A digest of a replica's state at a log index.
+    Digest {
+        group: GroupName,
+        member: MemberName,
+        /// The replica id; 0 if unknown.
+        #[serde(default)]
+        replica: u64,
+        /// The log index at which the digest was computed.
+        index: u64,
+        /// A digest of all stored bytes.
+        digest: String,
+    },
+    /// The committed membership of a group.
+    Membership {
+        group: GroupName,
+        /// The log index of the membership entry.
+        index: u64,
+        voters: BTreeSet<MemberName>,
+        #[serde(default)]
+        learners: BTreeSet<MemberName>,
+        /// True during joint consensus, when two sets of voters must agree.
+        is_joint: bool,
+    },
+    /// A replica move is in progress, has completed or was cancelled.
+    Move {
+        shard: GroupName,
+        /// The source node; `None` if the move only adds a replica.
+        #[serde(default)]
+        from: Option<MemberName>,
+        to: MemberName,
+        /// True if the move has completed or was cancelled.
+        is_over: bool,
+    },
+    /// A shard that permanently lost its majority was recovered from one surviving replica. Writes that were
+    /// acknowledged beyond the end of the survivor's log are lost.
+    Recovered {
+        shard: GroupName,
+        /// The last index in the survivor's log.
+        last: u64,
+    },
+    /// Reports whether any replica of a group can serve requests.
+    Served {
+        group: GroupName,
+        /// False only if the backend is certain that every replica is down, paused or partitioned from all gateways.
+        /// The value holds until the next such observation.
+        is_served: bool,
+    },
+    /// The range of a version's scores, if the backend scaled its vectors so that mixed versions are detectable.
+    ScoreRange { version: u64, min: f32, max: f32 },
+    /// A line of a member's log.
+    Log {
+        member: MemberName,
+        level: LogLevel,
+        /// The whole line.
+        line: String,
+    },
+    /// A member's log was read to its end, and at least every line of [`LogLevel::Warn`] or above was recorded.
+    LogEnd {
+        member: MemberName,
+        /// Total number of lines in the log.
+        lines: u64,
+    },
+    /// An event in the export that is taken during the audit.
+    Exported { event_id: String, user: String, item: String },
+    /// The export was complete.
+    ExportEnd {
+        /// The number of exported events.
+        events: u64,
+    },
+    /// A call of the identity workload has returned.
+    IdentityOperation { operation: IdentityOperation },
+    /// A backup or an export has succeeded.
+    UserSnapshot { snapshot: RecordedUserSnapshot },
+    /// A backup reported success and cannot be restored.
+    UnreadableBackup { why: String },
+    /// Adds `count` occurrences of a kind that cannot be derived from the other records.
+    Seen { what: ObservationKind, count: u64 },
+    /// The members' roles, recorded whenever they change.
+    Scene { scene: ClusterRoles },
+    /// A remark for the reader of the report.
+    Note { text: String },
+}

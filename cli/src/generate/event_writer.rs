@@ -1,0 +1,191 @@
+//! Events as lines of a file.
+
+use crate::json::write as form;
+use docent_proto::v1::Event;
+use std::io::Write;
+
+/// The form of event files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum EventFileFormat {
+    /// One JSON object per line.
+    #[default]
+    Jsonl,
+    /// Comma-separated with a header.
+    Csv,
+}
+
+/// Columns of event files in CSV.
+pub const EVENT_COLUMNS: [&str; 10] = [
+    "event_id",
+    "user_id",
+    "item_id",
+    "type",
+    "value",
+    "timestamp",
+    "session_id",
+    "recommendation_id",
+    "position",
+    "context",
+];
+
+/// Writes events as lines; `docent import` reads them back unchanged.
+pub struct EventWriter {
+    format: EventFileFormat,
+    has_started: bool,
+}
+
+impl EventWriter {
+    /// Lines of a new file.
+    pub fn new(format: EventFileFormat) -> EventWriter {
+        EventWriter { format, has_started: false }
+    }
+
+    /// Writes one event; before the first one the header, where the format has one.
+    pub fn write(&mut self, out: &mut dyn Write, event: &Event) -> std::io::Result<()> {
+        let is_first = !std::mem::replace(&mut self.has_started, true);
+        match self.format {
+            EventFileFormat::Jsonl => writeln!(out, "{}", form::event(event)),
+            EventFileFormat::Csv => {
+                if is_first {
+                    writeln!(out, "{}", EVENT_COLUMNS.join(","))?;
+                }
+                writeln!(out, "{}", format_csv_record(event)?)
+            }
+        }
+    }
+
+    /// Writes the header of a file without events, so that it can be imported like any other.
+    pub fn finish(self, out: &mut dyn Write) -> std::io::Result<()> {
+        match self.format {
+            EventFileFormat::Csv if !self.has_started => writeln!(out, "{}", EVENT_COLUMNS.join(",")),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn format_csv_record(event: &Event) -> std::io::Result<String> {
+    // The import trims cells, so it would take two ids that differ in white space for one.
+    let texts =
+        [&event.event_id, &event.user_id, &event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];
+    if texts.iter().any(|text| text.trim() != text.as_str()) {
+        let message = "an id or a type begins or ends with white space, which CSV does not keep; use --format jsonl";
+        return Err(std::io::Error::other(message));
+    }
+    // Times as text: a number below 100,000,000,000 would be read back as seconds.
+    let time = |ms| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string());
+    let context = if event.context.is_empty() { String::new() } else { serde_json::to_string(&event.context)? };
+    let fields = [
+        quote_csv_field(&event.event_id),
+        quote_csv_field(&event.user_id),
+        quote_csv_field(&event.item_id),
+        quote_csv_field(&event.r#type),
+        event.value.map(|value| value.to_string()).unwrap_or_default().into(),
+        event.timestamp_ms.map(time).unwrap_or_default().into(),
+        quote_csv_field(&event.session_id),
+        quote_csv_field(&event.recommendation_id),
+        event.position.map(|position| position.to_string()).unwrap_or_default().into(),
+        quote_csv_field(&context),
+    ];
+    Ok(fields.join(","))
+}
+
+/// A field as in RFC 4180.
+fn quote_csv_field(text: &str) -> std::borrow::Cow<'_, str> {
+    match text.contains([',', '"', '\n', '\r']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")).into(),
+        false => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::generate::dataset::{GeneratorSettings, SyntheticDataset};
+    use crate::generate::events::EventGenerator;
+    use crate::import::csv::{CsvDialect, CsvEventSource};
+    use crate::import::events::{EventDefaults, JsonlEventSource};
+    use crate::import::file::InputFile;
+    use crate::import::records::QuoteStyle;
+    use crate::import::row::ImportSource;
+    use crate::import::time::TimestampParser;
+    use std::sync::Arc;
+
+    fn world() -> Arc<SyntheticDataset> {
+        Arc::new(SyntheticDataset::new(GeneratorSettings { users: 40, items: 200, events: 2_000, seed: 42 }).unwrap())
+    }
+
+    fn bytes(format: EventFileFormat) -> Vec<u8> {
+        let (mut lines, mut out) = (EventWriter::new(format), Vec::new());
+        EventGenerator::new(world()).for_each(|event| lines.write(&mut out, &event).unwrap());
+        out
+    }
+
+    #[test]
+    fn the_same_settings_give_the_same_bytes_for_ever() {
+        assert_eq!(bytes(EventFileFormat::Jsonl), bytes(EventFileFormat::Jsonl));
+        let mut all = blake3::Hasher::new();
+        all.update(&bytes(EventFileFormat::Jsonl));
+        let world = world();
+        for rank in 0..200 {
+            all.update(form::item(&world.item(rank), false).to_string().as_bytes());
+        }
+        for user in 0..40 {
+            all.update(form::profile(&world.profile(user)).to_string().as_bytes());
+        }
+        // Frozen: whoever changes it also raises GENERATOR_VERSION.
+        assert_eq!(
+            all.finalize().to_hex().as_str(),
+            "42b0f84e2977a9cfe3539278f789ca027052292c7ef6e6b772c7eaa8470c950d"
+        );
+    }
+
+    #[test]
+    fn what_is_written_is_read_back_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        for format in [EventFileFormat::Jsonl, EventFileFormat::Csv] {
+            let path = dir.path().join("events");
+            std::fs::write(&path, bytes(format)).unwrap();
+            let input = InputFile::open(&path).unwrap();
+            let defaults = EventDefaults {
+                event_type: String::new(),
+                timestamp_ms: None,
+                timestamp_parser: TimestampParser::default(),
+                now_ms: 2_000_000_000_000,
+                unrated: None,
+            };
+            let mut source: Box<dyn ImportSource<Record = Event>> = match format {
+                EventFileFormat::Jsonl => Box::new(JsonlEventSource::open(input, &[], defaults).unwrap()),
+                EventFileFormat::Csv => {
+                    Box::new(CsvEventSource::open(input, &CsvDialect::default(), defaults).unwrap())
+                }
+            };
+            for event in EventGenerator::new(world()) {
+                assert_eq!(source.next_row().unwrap().unwrap().record, Ok(event));
+            }
+            assert_eq!(source.next_row().unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn ids_with_delimiters_survive_csv() {
+        let odd = |text: &str| text.to_owned();
+        let event = Event {
+            user_id: odd("a,b"),
+            item_id: odd("say \"hi\""),
+            session_id: odd("two\nlines"),
+            ..Event::default()
+        };
+        let mut out = Vec::new();
+        EventWriter::new(EventFileFormat::Csv).write(&mut out, &event).unwrap();
+        let (_, line) = std::str::from_utf8(&out).unwrap().split_once('\n').unwrap();
+        let fields = crate::import::records::split_fields(line.trim_end(), ",", QuoteStyle::default()).unwrap();
+        assert_eq!((fields[1].as_str(), fields[2].as_str(), fields[6].as_str()), ("a,b", "say \"hi\"", "two\nlines"));
+    }
+
+    #[test]
+    fn an_id_that_csv_would_not_give_back_is_refused() {
+        let event = Event { user_id: "ann ".to_owned(), ..Event::default() };
+        assert!(EventWriter::new(EventFileFormat::Csv).write(&mut Vec::new(), &event).is_err());
+        assert!(EventWriter::new(EventFileFormat::Jsonl).write(&mut Vec::new(), &event).is_ok());
+    }
+}

@@ -1,0 +1,418 @@
+//! Events of delimited files.
+
+use crate::error::{CliError, Result};
+use crate::import::columns::{self, ColumnMapping};
+use crate::import::events::{EventDefaults, EventFileContext};
+use crate::import::file::InputFile;
+use crate::import::multi_item::{CellEvents, MultiItemFormat};
+use crate::import::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
+use crate::import::row::{ImportSource, RejectReason, SourceRow};
+use crate::import::time;
+use crate::import::warnings::ImportWarnings;
+use crate::json::read;
+use crate::output;
+use docent_proto::v1::Event;
+use std::collections::BTreeMap;
+
+/// Parsing options for a delimited file.
+#[derive(Clone, Debug)]
+pub struct CsvDialect {
+    /// Between fields; empty: what divides the first line into most of them.
+    pub delimiter: String,
+    pub quotes: QuoteStyle,
+    /// Whether the first line names the columns.
+    pub has_header: bool,
+    /// `field -> column`.
+    pub map: Vec<(String, String)>,
+    /// Columns to keep as context.
+    pub context_columns: Vec<String>,
+    /// Whether a cell has several items.
+    pub multi_item: MultiItemFormat,
+}
+
+impl Default for CsvDialect {
+    fn default() -> Self {
+        CsvDialect {
+            delimiter: String::new(),
+            quotes: QuoteStyle::default(),
+            has_header: true,
+            map: Vec::new(),
+            context_columns: Vec::new(),
+            multi_item: MultiItemFormat::default(),
+        }
+    }
+}
+
+impl CsvDialect {
+    /// The records of a file.
+    pub(crate) fn open_records(&self, input: &InputFile) -> Result<DelimitedReader> {
+        let mut lines = input.lines()?;
+        if !self.delimiter.is_empty() {
+            return Ok(DelimitedReader::new(lines, &self.delimiter, self.quotes)
+                .with_partition(input.partition(), self.has_header));
+        }
+        let unreadable = |error: std::io::Error| CliError::failed(format!("cannot read {}: {error}", input.name()));
+        let first = lines.next_line().map_err(unreadable)?;
+        let text = first.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
+        let delimiter = records::detect_delimiter(text, self.quotes);
+        lines.push_back_lines(first.into_iter());
+        Ok(DelimitedReader::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
+    }
+
+    /// The columns of a file, whose header is read where it has one.
+    pub(super) fn read_columns(
+        &self,
+        input: &InputFile,
+        records: &mut DelimitedReader,
+        known: &[columns::FieldSynonyms],
+        required: &[&str],
+    ) -> Result<ColumnMapping> {
+        match self.has_header {
+            true => {
+                let header = records::read_header(records, input.name())?;
+                ColumnMapping::from_header(input.name(), &header, known, required, &self.map)
+            }
+            false => ColumnMapping::from_column_numbers(input.name(), known, required, &self.map),
+        }
+    }
+}
+
+/// Events of a delimited file.
+pub struct CsvEventSource {
+    file: EventFileContext,
+    records: DelimitedReader,
+    columns: ColumnMapping,
+    context_columns: Vec<(String, usize)>,
+    multi_item: MultiItemFormat,
+    /// Whether values are opinions.
+    has_ratings: bool,
+    /// The events of the current record that are not yet returned, and its line.
+    pending: CellEvents,
+    line: u64,
+}
+
+impl CsvEventSource {
+    /// Reads the header. Values that are opinions make events of type `rating`, unless a column or `--type` says otherwise.
+    ///
+    /// # Errors
+    /// A file without a column for users or items, or without one that is mapped.
+    pub fn open(input: InputFile, dialect: &CsvDialect, defaults: EventDefaults) -> Result<CsvEventSource> {
+        let mut records = dialect.open_records(&input)?;
+        let columns = dialect.read_columns(&input, &mut records, &columns::EVENT_FIELDS, &["user_id", "item_id"])?;
+        let others = columns.unmapped_columns();
+        let mut context = Vec::new();
+        for name in &dialect.context_columns {
+            match others.iter().find(|(other, _)| other == columns::strip_type_suffix(name)) {
+                Some(column) => context.push(column.clone()),
+                None => {
+                    return Err(CliError::usage(format!(
+                        "--context {name}: {} has no free column {name:?}",
+                        input.name()
+                    )));
+                }
+            }
+        }
+        let is_mapped = dialect.map.iter().any(|(field, _)| field == "value");
+        let value = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
+        let is_rated = value.is_some_and(|(_, column)| columns::is_rating_column(&column, is_mapped));
+        let (origin, several) = (EventFileContext::new(input, defaults), dialect.multi_item.clone());
+        Ok(CsvEventSource {
+            file: origin,
+            records,
+            columns,
+            context_columns: context,
+            multi_item: several,
+            has_ratings: is_rated,
+            pending: CellEvents::default(),
+            line: 0,
+        })
+    }
+
+    fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
+        if let Some(width) = self.columns.width()
+            && fields.len() != width
+        {
+            return Err(RejectReason::for_line(format!(
+                "{} where the header has {width}",
+                output::pluralize(fields.len() as u64, "field")
+            )));
+        }
+        let text = |field: &str| self.columns.cell(fields, field).unwrap_or_default().to_owned();
+        let mut context: BTreeMap<String, String> = match self.columns.cell(fields, "context") {
+            None => BTreeMap::new(),
+            Some(object) => read::parse_value(object.as_bytes())
+                .ok()
+                .and_then(|value| serde_json::from_value(value).ok())
+                .ok_or_else(|| {
+                    RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it")
+                })?,
+        };
+        for (name, at) in &self.context_columns {
+            match fields.get(*at).map(|text| text.trim()) {
+                None | Some("") => {}
+                Some(text) => drop(context.insert(name.clone(), text.to_owned())),
+            }
+        }
+        Ok(Event {
+            event_id: text("event_id"),
+            user_id: text("user_id"),
+            item_id: text("item_id"),
+            r#type: text("type"),
+            value: parse_number(self.columns.cell(fields, "value"), "value")?,
+            timestamp_ms: match self.columns.cell(fields, "timestamp") {
+                None => None,
+                Some(text) => Some(
+                    self.file
+                        .defaults
+                        .timestamp_parser
+                        .parse(text)
+                        .map_err(|why| RejectReason::for_field("timestamp", why))?,
+                ),
+            },
+            session_id: text("session_id"),
+            recommendation_id: text("recommendation_id"),
+            position: parse_number(self.columns.cell(fields, "position"), "position")?,
+            context,
+            import: 0,
+        })
+    }
+}
+
+fn parse_number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Option<T>, RejectReason> {
+    match text.map(|text| (text, text.parse::<T>())) {
+        None => Ok(None),
+        Some((_, Ok(number))) => Ok(Some(number)),
+        Some((text, Err(_))) => Err(RejectReason::for_field(
+            field,
+            format!("{:?} is not a number in the supported range", time::truncate_for_message(text)),
+        )),
+    }
+}
+
+impl ImportSource for CsvEventSource {
+    type Record = Event;
+
+    fn name(&self) -> &str {
+        self.file.input.name()
+    }
+
+    fn total_size(&self) -> u64 {
+        self.file.input.size_bytes()
+    }
+
+    fn position(&self) -> u64 {
+        self.file.input.position()
+    }
+
+    fn plan_notes(&self) -> Vec<String> {
+        let (name, fields) = (self.file.input.name(), self.columns.mapped_fields());
+        let mut plan = vec![format!("{name}: {}", columns::describe_mapping(&fields))];
+        let has = |wanted: &str| fields.iter().any(|(field, _)| *field == wanted);
+        if !has("timestamp") {
+            plan.push(self.file.missing_time_note());
+        }
+        if !has("type") && !self.has_ratings && !self.multi_item.has_types() && self.file.defaults.event_type.is_empty()
+        {
+            plan.push(self.file.missing_type_note());
+        }
+        let kept: Vec<&str> = self.context_columns.iter().map(|(name, _)| name.as_str()).collect();
+        let unused: Vec<String> = self
+            .columns
+            .unmapped_columns()
+            .into_iter()
+            .map(|(name, _)| name)
+            .filter(|name| !kept.contains(&name.as_str()))
+            .collect();
+        if !unused.is_empty() {
+            plan.push(format!("{name}: not used: {}; --context keeps columns with their events", unused.join(", ")));
+        }
+        plan
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.file.warnings.clone()
+    }
+
+    fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
+        loop {
+            match self.pending.next(&self.multi_item) {
+                Some(Ok(event)) => return Ok(Some(self.file.complete_event(event, self.has_ratings, self.line))),
+                Some(Err(reason)) => return Ok(Some(SourceRow { line: self.line, record: Err(reason) })),
+                None => {}
+            }
+            let record = self.records.next_record().map_err(|error| self.file.read_error(&error))?;
+            let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
+            self.line = line;
+            match fields.and_then(|fields| self.multi_item.split_event(self.parse_event(&fields)?)) {
+                Ok(events) => self.pending = events,
+                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::time::TimestampParser;
+
+    fn input(text: &[u8]) -> (tempfile::TempDir, InputFile) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events");
+        std::fs::write(&path, text).unwrap();
+        let input = InputFile::open(&path).unwrap();
+        (dir, input)
+    }
+
+    fn defaults() -> EventDefaults {
+        let (times, now_ms) = (TimestampParser::default(), 2_000_000_000_000);
+        EventDefaults {
+            event_type: String::new(),
+            timestamp_ms: Some(7),
+            timestamp_parser: times,
+            now_ms,
+            unrated: None,
+        }
+    }
+
+    fn rows(text: &str, dialect: &CsvDialect, defaults: EventDefaults) -> Vec<SourceRow<Event>> {
+        let (_dir, input) = input(text.as_bytes());
+        let mut csv = CsvEventSource::open(input, dialect, defaults).unwrap();
+        std::iter::from_fn(|| csv.next_row().unwrap()).collect()
+    }
+
+    fn reason(row: &SourceRow<Event>) -> (u64, String) {
+        (row.line, row.record.as_ref().expect_err("a bad line").to_string())
+    }
+
+    fn csv(text: &str, dialect: &CsvDialect) -> Vec<SourceRow<Event>> {
+        rows(text, dialect, defaults())
+    }
+
+    fn ids(text: &str) -> Vec<String> {
+        let rows = csv(text, &CsvDialect::default());
+        rows.into_iter().filter_map(|row| Some(row.record.ok()?.event_id)).collect()
+    }
+
+    #[test]
+    fn a_rating_file_becomes_events_of_type_rating() {
+        let rows = csv("userId,movieId,rating,timestamp\r\n1,31,2.5,964982703\r\n", &CsvDialect::default());
+        let event = rows[0].record.as_ref().unwrap();
+        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.r#type.as_str()), ("1", "31", "rating"));
+        assert_eq!((event.value, event.timestamp_ms), (Some(2.5), Some(964_982_703_000)));
+    }
+
+    #[test]
+    fn every_bad_line_is_named_and_costs_no_other() {
+        let long = "x".repeat(257);
+        let text = format!(
+            "\u{feff}user,item,value,ts\nu,i,1,5\n,i,1,5\nu,,1,5\nu,{long},1,5\nu,i,NaN,5\nu,i,many,5\nu,i,1,later\nu,i,1,-5\nu,i,1,2000086400001\nu,i,1\n\nu,i,,\n"
+        );
+        let rows = csv(&text, &CsvDialect::default());
+        assert!(rows[0].record.is_ok());
+        let want = [
+            (3, "user_id: "),
+            (4, "item_id: "),
+            (5, "item_id: item id has 257"),
+            (6, "value: "),
+            (7, "value: \"many\""),
+            (8, "timestamp: \"later\""),
+            (9, "timestamp: timestamp lies before 1970"),
+            (10, "timestamp: timestamp lies more than a day in the future"),
+            (11, "3 fields where the header has 4"),
+        ];
+        for (row, (line, start)) in rows[1..].iter().zip(want) {
+            let got = reason(row);
+            assert!(got.0 == line && got.1.starts_with(start), "line {line}: {got:?}");
+        }
+        let last = rows.last().unwrap();
+        assert_eq!((last.line, rows.len()), (13, 11));
+        assert_eq!(last.record.as_ref().unwrap().timestamp_ms, Some(7));
+    }
+
+    #[test]
+    fn an_id_that_looks_like_a_float_is_kept_with_a_warning() {
+        let (_dir, input) = input(b"user_id,item_id\n101.0,v1.0\n");
+        let mut csv = CsvEventSource::open(input, &CsvDialect::default(), defaults()).unwrap();
+        assert_eq!(csv.next_row().unwrap().unwrap().record.unwrap().user_id, "101.0");
+        let remarks: Vec<String> = csv.warnings().counts().into_keys().collect();
+        assert!(matches!(&remarks[..], [remark] if remark.starts_with("user_id ends in .0")), "{remarks:?}");
+    }
+
+    #[test]
+    fn a_dialect_maps_columns_and_keeps_context() {
+        let dialect = CsvDialect {
+            delimiter: "\t".to_owned(),
+            map: vec![("user_id".to_owned(), "who".to_owned())],
+            context_columns: vec!["weather".to_owned()],
+            ..CsvDialect::default()
+        };
+        let rows = csv("who\titem\tweather\tcity\nu\ti\tsunny\tBonn\n", &dialect);
+        let event = rows[0].record.as_ref().unwrap();
+        assert_eq!(event.user_id, "u");
+        assert_eq!(event.context, BTreeMap::from([("weather".to_owned(), "sunny".to_owned())]));
+        let map = vec![("user_id".to_owned(), "2".to_owned()), ("item_id".to_owned(), "1".to_owned())];
+        let rows = csv("i,u\n", &CsvDialect { has_header: false, map, ..CsvDialect::default() });
+        assert_eq!(rows[0].record.as_ref().unwrap().user_id, "u");
+    }
+
+    #[test]
+    fn a_line_keeps_its_id_when_its_file_is_corrected_or_grows() {
+        let first = ids("user_id,item_id,timestamp\na,x,2026-01-01\na,y,not yet\na,z,2026-01-02\n");
+        let corrected =
+            ids("user_id,item_id,timestamp\na,w,2026-01-04\na,x,2026-01-01\na,y,2026-01-03\na,z,2026-01-02\n");
+        assert_eq!((first.len(), corrected.len()), (2, 4));
+        assert_eq!(first, [corrected[1].clone(), corrected[3].clone()]);
+        let rated = ids("user_id,item_id,stars,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
+        assert!(
+            rated[0] == rated[1] && !rated.contains(&first[0]),
+            "a corrected opinion takes the place of the wrong one"
+        );
+        let priced = ids("user_id,item_id,price,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
+        assert_eq!(priced[0], priced[1], "a price that nobody asked for says nothing");
+    }
+
+    #[test]
+    fn what_is_made_of_a_file_is_told_before_it_is_sent() {
+        let plan = |text: &str, dialect: &CsvDialect| {
+            let (_dir, input) = input(text.as_bytes());
+            let name = input.name().to_owned();
+            CsvEventSource::open(input, dialect, defaults())
+                .unwrap()
+                .plan_notes()
+                .join("\n")
+                .replace(&format!("{name}: "), "")
+        };
+        let rees46 = "event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,t1\n";
+        let told = plan(rees46, &CsvDialect::default());
+        assert!(told.starts_with("timestamp is event_time, type is event_type, item_id is product_id, user_id is user_id\nnot used: price"), "{told}");
+        let map = vec![("value".to_owned(), "Book-Rating".to_owned())];
+        let told = plan("User-ID;ISBN;Book-Rating\nr1;novel;1\n", &CsvDialect { map, ..CsvDialect::default() });
+        assert!(told.contains("every event gets the time"), "{told}");
+    }
+
+    #[test]
+    fn what_was_not_rated_is_no_bad_rating() {
+        let text = "User-ID;ISBN;Book-Rating\n1;a;0\n1;b;8\n1;c;\n";
+        let rows = rows(text, &CsvDialect::default(), EventDefaults { unrated: Some(0.0), ..defaults() });
+        let said: Vec<_> =
+            rows.into_iter().map(|row| row.record.unwrap()).map(|event| (event.r#type, event.value)).collect();
+        let interaction = ("interaction".to_owned(), None);
+        assert_eq!(said, [interaction.clone(), ("rating".to_owned(), Some(8.0)), interaction]);
+    }
+
+    #[test]
+    fn a_cell_of_several_items_is_an_event_each() {
+        let endings =
+            [("-1", "click"), ("-0", "impression")].map(|(ending, kind)| (ending.to_owned(), kind.to_owned()));
+        let several = MultiItemFormat { separator: " ".to_owned(), item_suffixes: endings.into() };
+        let map = [("user_id", "1"), ("item_id", "2")].map(|(field, column)| (field.to_owned(), column.to_owned()));
+        let dialect = CsvDialect { has_header: false, map: map.into(), multi_item: several, ..CsvDialect::default() };
+        let rows = csv("u\tN5-1 N3-0  N7\nv\t\n", &dialect);
+        let said: Vec<_> = rows[..2].iter().map(|row| row.record.as_ref().unwrap()).collect();
+        assert_eq!((&*said[0].item_id, &*said[0].r#type), ("N5", "click"));
+        assert_eq!((&*said[1].item_id, &*said[1].r#type), ("N3", "impression"));
+        assert!(reason(&rows[2]).1.contains("\"N7\" has none of the endings -1, -0"), "{:?}", rows[2]);
+        assert_eq!((reason(&rows[3]).0, rows.len()), (2, 4));
+    }
+}

@@ -1,0 +1,431 @@
+//! Items and users of CSV and JSONL files, and MovieLens's movies.
+
+use crate::error::{CliError, Result};
+use crate::import::columns::{self, ColumnMapping};
+use crate::import::csv::CsvDialect;
+use crate::import::file::InputFile;
+use crate::import::object_mapper::ObjectMapper;
+use crate::import::object_reader::ObjectReader;
+use crate::import::records::{DelimitedReader, DelimitedRecord};
+use crate::import::row::{
+    EntityUpdate, ImportEntity, ImportSource, RejectReason, SourceRow, check_item, check_user, warn_if_float_id,
+};
+use crate::import::time::{self, TimestampParser};
+use crate::import::warnings::ImportWarnings;
+use crate::import::{cells, convert};
+use crate::json::read::JsonObject;
+use crate::output;
+use docent_proto::v1::{Consent, Item, User};
+use docent_runtime::{Clock, SystemClock};
+use docent_types::limits::MAX_TEXT_BYTES;
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+
+/// Reads one thing of a record.
+type CsvEntityParser<T> = fn(&TableRow<'_>) -> Result<EntityUpdate<T>, RejectReason>;
+/// Reads one thing of a line.
+type JsonEntityParser<T> = fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<T>, RejectReason>;
+/// Checks a thing, and gives its id and what is worth a remark.
+type EntityValidator<T> = fn(&T) -> Result<(&str, Option<&'static str>), RejectReason>;
+
+/// The first ids of a file are remembered, in 18 MB, to warn when one comes again.
+const MAX_TRACKED_IDS: usize = 1_500_000;
+
+/// A cell is split into at most this many categories, which is far more than an item may have.
+const MAX_PARSED_CATEGORIES: usize = 10_000;
+
+pub(super) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
+
+enum EntityReader<T> {
+    Csv { records: DelimitedReader, columns: ColumnMapping, others: Vec<(String, usize)>, read: CsvEntityParser<T> },
+    Jsonl { reader: ObjectReader, read: JsonEntityParser<T> },
+}
+
+/// One record of a delimited file, with what is needed to read it.
+pub(super) struct TableRow<'a> {
+    pub(super) columns: &'a ColumnMapping,
+    /// The names and indexes of the columns that become attributes.
+    pub(super) attribute_columns: &'a [(String, usize)],
+    pub(super) fields: &'a [String],
+    pub(super) timestamp_parser: &'a TimestampParser,
+    pub(super) warnings: &'a ImportWarnings,
+}
+
+/// Parsing options for a file of items or users.
+#[derive(Clone, Debug, Default)]
+pub struct EntityReadOptions {
+    /// Of a delimited file; `map` is for JSON lines too.
+    pub dialect: CsvDialect,
+    pub timestamp_parser: TimestampParser,
+}
+
+/// Items or users of one file.
+pub struct EntitySource<T> {
+    input: InputFile,
+    reader: EntityReader<T>,
+    validate: EntityValidator<T>,
+    mapper: ObjectMapper,
+    /// Hashes of the ids so far.
+    seen_ids: HashSet<u64>,
+    hasher: RandomState,
+}
+
+/// Checks an item; gives its id and what is worth a remark.
+pub(super) fn validate_item(item: &Item) -> Result<(&str, Option<&'static str>), RejectReason> {
+    check_item(item)?;
+    let now_ms = SystemClock::default().now_ms();
+    let remark = if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
+        Some("the item is not shown yet: its time (available_from, else published) is in the future")
+    } else if item.expires_ms.is_some_and(|until| until <= now_ms) {
+        Some("the item is not shown any more: expires_at has passed")
+    } else {
+        None
+    };
+    Ok((&item.item_id, remark))
+}
+
+fn validate_user(user: &User) -> Result<(&str, Option<&'static str>), RejectReason> {
+    check_user(user).map(|()| (user.user_id.as_str(), None))
+}
+
+/// Items of a delimited file; columns that mean no field become attributes. Categories are separated by `|`.
+pub fn open_items_csv(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<Item>> {
+    open_csv(input, reading, (&columns::ITEM_FIELDS, "item_id"), (item_from_row, validate_item))
+}
+
+/// Items of a file with a JSON object a line.
+pub fn open_items_jsonl(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<Item>> {
+    columns::check_map(&reading.dialect.map, &columns::ITEM_FIELDS)?;
+    let form = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_item };
+    Ok(EntitySource::new(input, form, validate_item, reading))
+}
+
+/// Users of a delimited file; every other column becomes an attribute.
+pub fn open_users_csv(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<User>> {
+    open_csv(input, reading, (&columns::USER_FIELDS, "user_id"), (user_from_row, validate_user))
+}
+
+/// Users of a file with a JSON object a line.
+pub fn open_users_jsonl(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<User>> {
+    columns::check_map(&reading.dialect.map, &columns::USER_FIELDS)?;
+    let form = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_user };
+    Ok(EntitySource::new(input, form, validate_user, reading))
+}
+
+/// MovieLens's `movies.csv`: movieId, title (year), genres.
+pub fn open_movielens_movies(input: InputFile) -> Result<EntitySource<Item>> {
+    open_csv(input, &EntityReadOptions::default(), (&columns::ITEM_FIELDS, "item_id"), (movie_from_row, validate_item))
+}
+
+fn open_csv<T>(
+    input: InputFile,
+    reading: &EntityReadOptions,
+    (known, required): (&[columns::FieldSynonyms], &str),
+    (read, check): (CsvEntityParser<T>, EntityValidator<T>),
+) -> Result<EntitySource<T>> {
+    let dialect = &reading.dialect;
+    let mut records = dialect.open_records(&input)?;
+    let columns = dialect.read_columns(&input, &mut records, known, &[required])?;
+    let others = columns.unmapped_columns();
+    Ok(EntitySource::new(input, EntityReader::Csv { records, columns, others, read }, check, reading))
+}
+
+impl<T> EntitySource<T> {
+    fn new(
+        input: InputFile,
+        form: EntityReader<T>,
+        check: EntityValidator<T>,
+        EntityReadOptions { dialect, timestamp_parser: times }: &EntityReadOptions,
+    ) -> EntitySource<T> {
+        let objects = ObjectMapper {
+            map: dialect.map.clone(),
+            timestamp_parser: times.clone(),
+            warnings: ImportWarnings::default(),
+        };
+        EntitySource {
+            input,
+            reader: form,
+            validate: check,
+            mapper: objects,
+            seen_ids: HashSet::new(),
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// Warns of an id that came before, because a table with a line for each property does not mean that the last one
+    /// wins.
+    fn warn_if_duplicate(&mut self, id: u64) {
+        let is_repeated =
+            if self.seen_ids.len() < MAX_TRACKED_IDS { !self.seen_ids.insert(id) } else { self.seen_ids.contains(&id) };
+        if is_repeated {
+            self.mapper.warnings.record("the line has the id of an earlier one, whose values it overwrites");
+        }
+    }
+}
+
+/// Null markers in database dumps.
+const NULL_MARKERS: [&str; 3] = ["", "NULL", "\\N"];
+
+impl TableRow<'_> {
+    /// Returns a field's cell, unless it is empty or a null marker.
+    fn cell(&self, field: &str) -> Option<&str> {
+        self.columns.cell(self.fields, field).filter(|text| !NULL_MARKERS.contains(text))
+    }
+
+    /// Returns an id or a free text, for which `NULL` may be a real value.
+    fn text(&self, field: &str) -> String {
+        self.columns.cell(self.fields, field).filter(|text| *text != "\\N").unwrap_or_default().to_owned()
+    }
+
+    fn time(&self, field: &str) -> Result<Option<i64>, RejectReason> {
+        self.cell(field)
+            .map(|text| self.timestamp_parser.parse(text).map_err(|why| RejectReason::for_field(field, why)))
+            .transpose()
+    }
+
+    /// Adds the attributes to a record. An empty cell removes its attribute.
+    fn build_update<T: ImportEntity>(&self, record: T) -> EntityUpdate<T> {
+        let mut update = EntityUpdate::new(record);
+        for (name, at) in self.attribute_columns {
+            let Some(text) = self.fields.get(*at).map(|text| text.trim()) else { continue };
+            if NULL_MARKERS.contains(&text) {
+                update.remove_attribute(name.clone());
+                continue;
+            }
+            // Only a vector may be this long, and it has to be in its stored form before its length is checked.
+            let vector = if text.len() > MAX_TEXT_BYTES { convert::join_numbers(text) } else { None };
+            update.record.attributes_mut().insert(name.clone(), vector.unwrap_or_else(|| text.to_owned()));
+        }
+        update
+    }
+}
+
+/// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
+pub(super) fn parse_categories(text: &str) -> Option<Vec<String>> {
+    let names = match cells::parse_list(text) {
+        Some(elements) => cells::element_names(&elements)?,
+        None => {
+            text.split('|').filter(|name| !name.is_empty()).take(MAX_PARSED_CATEGORIES).map(str::to_owned).collect()
+        }
+    };
+    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != "(no genres listed)");
+    Some(names.map(str::to_owned).collect())
+}
+
+pub(super) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
+    let published_ms = match row.cell("published") {
+        Some("0000") => None,
+        text => match text.and_then(time::parse_year) {
+            None => row.time("published")?,
+            year => year,
+        },
+    };
+    let categories = parse_categories(row.cell("categories").unwrap_or_default());
+    let are_categories_readable = categories.is_some();
+    if !are_categories_readable {
+        row.warnings.record(NAMELESS_CATEGORIES);
+    }
+    let mut update = row.build_update(Item {
+        item_id: row.text("item_id"),
+        title: row.text("title"),
+        categories: categories.unwrap_or_default(),
+        description: row.text("description"),
+        published_ms,
+        available_from_ms: row.time("available_from")?,
+        expires_ms: row.time("expires_at")?,
+        is_taken_down: row.cell("is_taken_down").map_or(Ok(false), parse_taken_down)?,
+        ..Item::default()
+    });
+    update.remove_empty_fields(|field| {
+        row.columns.has_cell(row.fields, field) && (field != "categories" || are_categories_readable)
+    });
+    Ok(update)
+}
+
+/// A cell that says yes or no.
+pub(super) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
+    cells::parse_flag(text).ok_or_else(|| {
+        RejectReason::for_field(
+            "is_taken_down",
+            format!("{:?} is neither true nor false", time::truncate_for_message(text)),
+        )
+    })
+}
+
+fn movie_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
+    let mut update = item_from_row(&TableRow { attribute_columns: &[], ..*row })?;
+    update.record.published_ms = title_year(&update.record.title).and_then(time::year_start_ms);
+    Ok(update)
+}
+
+/// The year at the end of `Toy Story (1995)` or `Series (1995-1999)`.
+fn title_year(title: &str) -> Option<i16> {
+    let (_, year) = title.trim_end().strip_suffix(')')?.rsplit_once('(')?;
+    let digits = year.get(..4)?;
+    let is_year = digits.bytes().all(|b| b.is_ascii_digit()) && !year[4..].starts_with(|c: char| c.is_alphanumeric());
+    is_year.then(|| digits.parse().ok())?
+}
+
+fn user_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<User>, RejectReason> {
+    Ok(row.build_update(User { user_id: row.text("user_id"), consent: Some(FULL_CONSENT), ..User::default() }))
+}
+
+/// The consent of an imported user whose record has none. This is safe because an import never lifts an opt-out.
+pub const FULL_CONSENT: Consent = Consent { collect: true, recommend: true, train: true };
+
+impl<T: ImportEntity> ImportSource for EntitySource<T> {
+    type Record = EntityUpdate<T>;
+
+    fn name(&self) -> &str {
+        self.input.name()
+    }
+
+    fn total_size(&self) -> u64 {
+        self.input.size_bytes()
+    }
+
+    fn position(&self) -> u64 {
+        self.input.position()
+    }
+
+    fn plan_notes(&self) -> Vec<String> {
+        let EntityReader::Csv { columns, .. } = &self.reader else { return Vec::new() };
+        vec![format!("{}: {}", self.input.name(), columns::describe_mapping(&columns.mapped_fields()))]
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.mapper.warnings.clone()
+    }
+
+    fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
+        let io = |error: std::io::Error| CliError::failed(format!("cannot read {}: {error}", self.input.name()));
+        let (line, thing) = match &mut self.reader {
+            EntityReader::Csv { records, columns, others, read } => {
+                let Some(DelimitedRecord { line, fields }) = records.next_record().map_err(io)? else {
+                    return Ok(None);
+                };
+                let whole = |fields: Vec<String>| match columns.width() {
+                    Some(width) if fields.len() != width => Err(RejectReason::for_line(format!(
+                        "{} where the header has {width}",
+                        output::pluralize(fields.len() as u64, "field")
+                    ))),
+                    _ => {
+                        let ObjectMapper { timestamp_parser: times, warnings: remarks, .. } = &self.mapper;
+                        read(&TableRow {
+                            columns,
+                            attribute_columns: others,
+                            fields: &fields,
+                            timestamp_parser: times,
+                            warnings: remarks,
+                        })
+                    }
+                };
+                (line, fields.and_then(whole))
+            }
+            EntityReader::Jsonl { reader, read } => {
+                let Some(SourceRow { line, record }) = reader.next_object()? else { return Ok(None) };
+                (line, record.and_then(|object| read(&self.mapper, object)))
+            }
+        };
+        let checked = thing.and_then(|thing| {
+            let (id, remark) = (self.validate)(&thing.record)?;
+            thing.check_removals()?;
+            warn_if_float_id("the id", id, &self.mapper.warnings);
+            Ok((self.hasher.hash_one(id), remark, thing))
+        });
+        let record = checked.map(|(id, remark, thing)| {
+            self.warn_if_duplicate(id);
+            remark.into_iter().for_each(|remark| self.mapper.warnings.record(remark));
+            thing
+        });
+        Ok(Some(SourceRow { line, record }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn input(text: &str) -> (tempfile::TempDir, InputFile) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("things");
+        std::fs::write(&path, text).unwrap();
+        let input = InputFile::open(&path).unwrap();
+        (dir, input)
+    }
+
+    fn all<T: ImportEntity>(mut things: EntitySource<T>) -> Vec<SourceRow<T>> {
+        let rows = std::iter::from_fn(|| things.next_row().unwrap());
+        rows.map(|SourceRow { line, record }| SourceRow { line, record: record.map(|update| update.record) }).collect()
+    }
+
+    #[test]
+    fn an_empty_cell_removes_a_field_and_a_missing_column_keeps_it() {
+        let (_dir, input) = input("id,title,expires_at,sale,stock\nlamp,,\\N,NULL,3\n");
+        let update =
+            open_items_csv(input, &EntityReadOptions::default()).unwrap().next_row().unwrap().unwrap().record.unwrap();
+        assert_eq!(update.removed_fields, ["title", "expires_at"]);
+        assert_eq!(update.removed_attributes, ["sale"]);
+    }
+
+    #[test]
+    fn categories_may_be_a_printed_list() {
+        let (_dir, input) =
+            input("id,genres\n1,\"[{'id': 16, 'name': 'Animation'}, {'name': 'Drama'}]\"\n2,[]\n3,[{'id': 1}]\n");
+        let things = open_items_csv(input, &EntityReadOptions::default()).unwrap();
+        let remarks = things.warnings();
+        let categories: Vec<String> =
+            all(things).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
+        assert_eq!(categories, ["Animation|Drama", "", ""]);
+        assert_eq!(remarks.counts(), [(NAMELESS_CATEGORIES.to_owned(), 1)].into());
+    }
+
+    #[test]
+    fn a_movie_has_its_title_year_and_genres() {
+        let (_dir, input) = input(
+            "movieId,title,genres\n1,Toy Story (1995),Adventure|Comedy\n11,\"American President, The (1995)\",Drama\n\
+             7,\"Say \"\"Hi\"\" \",(no genres listed)\n8,Metropolis (1927),Sci-Fi\n9,Series (1995-1999),Drama\n9,broken\n",
+        );
+        let rows = all(open_movielens_movies(input).unwrap());
+        let items: Vec<&Item> = rows[..5].iter().map(|row| row.record.as_ref().unwrap()).collect();
+        assert_eq!(items[0].categories, ["Adventure", "Comedy"]);
+        assert_eq!(items[0].published_ms, time::year_start_ms(1995));
+        assert_eq!(items[1].title, "American President, The (1995)");
+        assert_eq!(
+            (items[2].title.as_str(), items[2].categories.len(), items[2].published_ms),
+            ("Say \"Hi\"", 0, None)
+        );
+        assert!(items[3].published_ms.unwrap() < 0, "before 1970");
+        assert_eq!(items[4].published_ms, time::year_start_ms(1995));
+        assert!(rows[5].record.as_ref().unwrap_err().message.contains("2 fields"));
+    }
+
+    #[test]
+    fn columns_that_mean_nothing_become_attributes() {
+        let (_dir, input) = input("id,country,age\nu1,de,\nu2,fr,30-39\n");
+        let rows = all(open_users_csv(input, &EntityReadOptions::default()).unwrap());
+        let user = rows[1].record.as_ref().unwrap();
+        assert_eq!((user.user_id.as_str(), user.attributes["country"].as_str()), ("u2", "fr"));
+        assert_eq!(rows[0].record.as_ref().unwrap().attributes.len(), 1);
+    }
+
+    #[test]
+    fn an_item_outside_the_limits_is_refused_by_line() {
+        let (_dir, input) = input(
+            "{\"item_id\":\"i\",\"categories\":[\"\"]}\n{\"item_id\":\"i\",\"title\":{}}\n{\"item_id\":\"ok\"}\n",
+        );
+        let rows = all(open_items_jsonl(input, &EntityReadOptions::default()).unwrap());
+        assert_eq!(rows[0].record.as_ref().unwrap_err().field.as_deref(), Some("categories"));
+        assert_eq!(rows[1].record.as_ref().unwrap_err().field.as_deref(), Some("title"));
+        assert!(rows[2].record.is_ok());
+    }
+
+    #[test]
+    fn a_line_that_replaces_an_earlier_one_is_told() {
+        let (_dir, input) = input("itemid,property,value\ng1,available,0\ng1,available,1\ng2,available,1\n");
+        let things = open_items_csv(input, &EntityReadOptions::default()).unwrap();
+        let remarks = things.warnings();
+        assert_eq!(all(things).len(), 3);
+        assert_eq!(remarks.counts().into_values().collect::<Vec<_>>(), [1]);
+    }
+}

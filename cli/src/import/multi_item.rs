@@ -1,0 +1,76 @@
+//! Cells with several items, each perhaps with an ending that says what became of it: `N5-1 N3-0`.
+
+use crate::import::row::RejectReason;
+use crate::import::time;
+use docent_proto::v1::Event;
+
+/// Items of one cell, which are held at once: an answer has fewer.
+const MAX_CELL_ITEMS: usize = 10_000;
+
+/// The format of cells that hold several items.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MultiItemFormat {
+    /// Between items; empty: a cell is one item.
+    pub separator: String,
+    /// Endings of items that are no part of their ids, each with the type of its events.
+    pub item_suffixes: Vec<(String, String)>,
+}
+
+/// The events of one cell. They are made one at a time, because each has a copy of the line's other fields.
+#[derive(Debug, Default)]
+pub struct CellEvents {
+    template: Event,
+    items: std::vec::IntoIter<String>,
+}
+
+impl CellEvents {
+    /// Returns the event of the next item.
+    pub fn next(&mut self, format: &MultiItemFormat) -> Option<Result<Event, RejectReason>> {
+        let item_id = self.items.next()?;
+        let is_last = self.items.len() == 0;
+        let template = if is_last { std::mem::take(&mut self.template) } else { self.template.clone() };
+        Some(format.apply_type_suffix(Event { item_id, ..template }))
+    }
+}
+
+impl MultiItemFormat {
+    /// Whether endings say the type of events.
+    pub fn has_types(&self) -> bool {
+        !self.item_suffixes.is_empty()
+    }
+
+    /// An event for each item that `event` names.
+    pub fn split_event(&self, mut event: Event) -> Result<CellEvents, RejectReason> {
+        let cell = std::mem::take(&mut event.item_id);
+        let items: Vec<String> = if self.separator.is_empty() {
+            vec![cell]
+        } else {
+            let items = cell.split(&self.separator).map(str::trim).filter(|item| !item.is_empty());
+            items.take(MAX_CELL_ITEMS + 1).map(str::to_owned).collect()
+        };
+        match items.len() {
+            0 => Err(RejectReason::for_field("item_id", "the cell names no item")),
+            1..=MAX_CELL_ITEMS => Ok(CellEvents { template: event, items: items.into_iter() }),
+            _ => Err(RejectReason::for_field("item_id", format!("the cell names more than {MAX_CELL_ITEMS} items"))),
+        }
+    }
+
+    fn apply_type_suffix(&self, mut event: Event) -> Result<Event, RejectReason> {
+        if self.item_suffixes.is_empty() {
+            return Ok(event);
+        }
+        let found =
+            self.item_suffixes.iter().find_map(|(ending, kind)| Some((event.item_id.strip_suffix(ending)?, kind)));
+        let Some((item, kind)) = found else {
+            let endings: Vec<&str> = self.item_suffixes.iter().map(|(ending, _)| ending.as_str()).collect();
+            let message = format!(
+                "{:?} has none of the endings {}",
+                time::truncate_for_message(&event.item_id),
+                endings.join(", ")
+            );
+            return Err(RejectReason::for_field("item_id", message));
+        };
+        (event.item_id, event.r#type) = (item.to_owned(), kind.clone());
+        Ok(event)
+    }
+}

@@ -1,0 +1,331 @@
+//! JSON objects in anybody's words: `--map` and common names say which key is which field, as in a delimited file.
+
+use crate::import::columns::{self, FieldSynonyms};
+use crate::import::parquet::unreadable_reason;
+use crate::import::row::{EntityUpdate, RejectReason};
+use crate::import::time::{self, TimestampParser};
+use crate::import::warnings::ImportWarnings;
+use crate::import::{cells, entities};
+use crate::json::read::{self, JsonObject};
+use docent_proto::v1::{Event, Item, User};
+use serde_json::{Value, json};
+
+/// Reads objects of one file.
+#[derive(Clone, Debug, Default)]
+pub struct ObjectMapper {
+    /// `field -> key`; a key of an inner object is written with dots: `user.id`.
+    pub map: Vec<(String, String)>,
+    pub timestamp_parser: TimestampParser,
+    /// Keys that are not used.
+    pub warnings: ImportWarnings,
+}
+
+impl ObjectMapper {
+    /// An event, and whether its value is an opinion by the name of its key.
+    ///
+    /// # Errors
+    /// The field at fault.
+    pub fn read_event(&self, object: JsonObject) -> Result<(Event, bool), RejectReason> {
+        let mut found = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
+        let is_rating =
+            found.source_key("value").is_some_and(|key| columns::is_rating_column(key, self.is_mapped("value")));
+        found.convert_field("value", |value| match value.as_str().map(str::trim) {
+            None => Ok(value),
+            Some("") => Ok(Value::Null),
+            Some(text) => text
+                .parse::<f64>()
+                .map(|number| json!(number))
+                .map_err(|_| format!("{:?} is not a number", time::truncate_for_message(text))),
+        })?;
+        found.convert_field("timestamp", |value| self.parse_time(value))?;
+        // Tables often keep JSON in a column of text.
+        found.convert_field("context", |value| match &value {
+            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
+            Value::String(text) => read::parse_value(text.as_bytes()).map_err(|reason| reason.message),
+            _ => Ok(value),
+        })?;
+        // Decimals and partition columns are text, and data frames write 3 as 3.0.
+        found.convert_field("position", |value| {
+            let digits = match &value {
+                Value::String(text) => Some(text.clone()),
+                Value::Number(number) => read::integer_digits(number).ok(),
+                _ => None,
+            };
+            Ok(digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from))
+        })?;
+        found.unmapped.keys().for_each(|key| self.warnings.record(format!("the field {key} is not used")));
+        Ok((read::event_from_object(found.fields)?, is_rating))
+    }
+
+    /// An item; keys that mean no field become attributes.
+    ///
+    /// # Errors
+    /// The field at fault.
+    pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
+        let mut found = self.map_fields(
+            object,
+            &columns::ITEM_FIELDS,
+            &["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"],
+        )?;
+        found.convert_field("published", |value| {
+            let year = match &value {
+                Value::String(text) => time::parse_year(text),
+                Value::Number(number) => {
+                    read::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
+                }
+                _ => None,
+            };
+            year.map_or_else(|| self.parse_time(value), |ms| Ok(json!(ms)))
+        })?;
+        for field in ["available_from", "expires_at"] {
+            found.convert_field(field, |value| self.parse_time(value))?;
+        }
+        found.convert_field("is_taken_down", |value| match &value {
+            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
+            Value::String(text) => entities::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
+            Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
+            _ => Ok(value),
+        })?;
+        if let Some(value) = found.fields.remove("categories") {
+            match coerce_categories(value) {
+                Some(categories) => drop(found.fields.insert("categories".to_owned(), categories)),
+                None => self.warnings.record(entities::NAMELESS_CATEGORIES),
+            }
+        }
+        for field in ["title", "description"] {
+            found.convert_field(field, |value| Ok(coerce_to_text(value)))?;
+        }
+        let keys: Vec<String> = found.fields.keys().cloned().collect();
+        let mut update = found.into_update(read::item_from_object, &self.warnings)?;
+        update.remove_empty_fields(|field| {
+            let exported_name = match field {
+                "published" => "published_ms",
+                "available_from" => "available_from_ms",
+                "expires_at" => "expires_ms",
+                same => same,
+            };
+            keys.iter().any(|key| key == field || key == exported_name)
+        });
+        Ok(update)
+    }
+
+    /// A user; keys that mean no field become attributes.
+    ///
+    /// # Errors
+    /// The field at fault.
+    pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
+        let mut found = self.map_fields(
+            object,
+            &columns::USER_FIELDS,
+            &["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"],
+        )?;
+        // Others may call something else so.
+        let is_ours = |key: &str, value: &Value| if key == "merged" { value.is_array() } else { value.is_string() };
+        for key in ["merged_into", "merged"] {
+            if let Some(value) = found.fields.remove(key) {
+                let into = if is_ours(key, &value) { &mut found.fields } else { &mut found.unmapped };
+                into.insert(key.to_owned(), value);
+            }
+        }
+        found.into_update(read::user_from_object, &self.warnings)
+    }
+
+    fn is_mapped(&self, field: &str) -> bool {
+        self.map.iter().any(|(mapped, _)| mapped == field)
+    }
+
+    fn parse_time(&self, value: Value) -> Result<Value, String> {
+        match &value {
+            Value::Number(number) => self.timestamp_parser.parse(&number.to_string()).map(|ms| json!(ms)),
+            Value::String(text) if !text.trim().is_empty() => self.timestamp_parser.parse(text).map(|ms| json!(ms)),
+            Value::String(_) => Ok(Value::Null),
+            _ => Ok(value),
+        }
+    }
+
+    /// Sorts the keys of a line into fields and the rest. Keys of `own` are as our exports write them.
+    fn map_fields(
+        &self,
+        mut rest: JsonObject,
+        known: &[FieldSynonyms],
+        own: &[&str],
+    ) -> Result<MappedObject, RejectReason> {
+        let mut ours: JsonObject = own.iter().filter_map(|key| rest.remove_entry(*key)).collect();
+        let mut keys = Vec::new();
+        for (field, key) in &self.map {
+            if let Some(value) = take_nested(&mut rest, key) {
+                ours.insert(field.clone(), value);
+                keys.push((field.clone(), key.clone()));
+            }
+        }
+        for (field, synonyms) in known.iter().filter(|(field, _)| !self.is_mapped(field)) {
+            let named = |name: &str| rest.keys().find(|key| columns::normalize_name(key) == name).cloned();
+            let key = if rest.contains_key(*field) {
+                Some((*field).to_owned())
+            } else {
+                synonyms.iter().copied().flatten().find_map(|name| named(name))
+            };
+            if let Some((key, value)) = key.and_then(|key| rest.remove_entry(&key)) {
+                ours.insert((*field).to_owned(), value);
+                keys.push(((*field).to_owned(), key));
+            }
+        }
+        let found = MappedObject { fields: ours, unmapped: rest, source_keys: keys };
+        for (field, value) in &found.fields {
+            if let Some(reason) = unreadable_reason(value) {
+                return Err(RejectReason::for_field(found.source_key(field).unwrap_or(field), reason));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// The keys of one object.
+struct MappedObject {
+    /// By our names.
+    fields: JsonObject,
+    unmapped: JsonObject,
+    /// Each field's key in the file.
+    source_keys: Vec<(String, String)>,
+}
+
+impl MappedObject {
+    fn source_key(&self, field: &str) -> Option<&str> {
+        self.source_keys.iter().find(|(name, _)| name == field).map(|(_, key)| key.as_str())
+    }
+
+    fn convert_field(
+        &mut self,
+        field: &str,
+        change: impl FnOnce(Value) -> Result<Value, String>,
+    ) -> Result<(), RejectReason> {
+        if let Some(value) = self.fields.remove(field) {
+            let value = change(value).map_err(|why| RejectReason::for_field(field, why))?;
+            self.fields.insert(field.to_owned(), value);
+        }
+        Ok(())
+    }
+
+    /// Turns the remaining keys into attributes, and reads the record with `read_record`. Null removes an attribute,
+    /// and so does an empty text or list outside the `attributes` object.
+    fn into_update<T>(
+        mut self,
+        read_record: fn(JsonObject) -> Result<T, RejectReason>,
+        remarks: &ImportWarnings,
+    ) -> Result<EntityUpdate<T>, RejectReason> {
+        let own_attributes = self.fields.entry("attributes").or_insert(Value::Null);
+        let is_verbatim = own_attributes.is_object() && self.unmapped.is_empty();
+        if own_attributes.is_null() {
+            *own_attributes = Value::Object(JsonObject::new());
+        }
+        let mut removed = Vec::new();
+        // If it is not an object, `read_record` says so.
+        if let Value::Object(attributes) = own_attributes {
+            for (key, value) in self.unmapped {
+                if let Some(reason) = unreadable_reason(&value) {
+                    remarks.record(format!("the field {key} is not used: {reason}"));
+                } else if value.is_object() || value.is_array() && read::join_list(&value).is_none() {
+                    remarks.record(format!("the field {key} is not used: it is not a single value"));
+                } else {
+                    let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
+                    attributes.entry(key).or_insert(if is_empty { Value::Null } else { value });
+                }
+            }
+            removed.extend(attributes.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()));
+        }
+        let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(read_record(self.fields)?) };
+        removed.into_iter().for_each(|name| update.remove_attribute(name));
+        Ok(update)
+    }
+}
+
+/// Takes a key, or one of an inner object.
+fn take_nested(object: &mut JsonObject, path: &str) -> Option<Value> {
+    if let Some(value) = object.remove(path) {
+        return Some(value);
+    }
+    let (key, rest) = path.split_once('.')?;
+    take_nested(object.get_mut(key)?.as_object_mut()?, rest)
+}
+
+/// Numbers as text, and a list of texts as lines.
+fn coerce_to_text(value: Value) -> Value {
+    match value {
+        Value::Number(number) => json!(number.to_string()),
+        Value::Array(lines) if lines.iter().all(Value::is_string) => {
+            json!(lines.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n"))
+        }
+        other => other,
+    }
+}
+
+/// Turns categories into a list of names; a text is read as in a delimited file. Returns `None` for objects without
+/// names.
+fn coerce_categories(value: Value) -> Option<Value> {
+    match value {
+        Value::String(text) => entities::parse_categories(&text).map(Value::from),
+        Value::Array(elements) => cells::element_names(&elements).map(Value::from),
+        Value::Number(number) => Some(json!([read::integer_digits(&number).unwrap_or_else(|_| number.to_string())])),
+        other => Some(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &[u8]) -> JsonObject {
+        read::parse_object(line).unwrap()
+    }
+
+    fn objects(map: &[(&str, &str)]) -> ObjectMapper {
+        let map = map.iter().map(|(field, key)| ((*field).to_owned(), (*key).to_owned())).collect();
+        ObjectMapper { map, ..ObjectMapper::default() }
+    }
+
+    #[test]
+    fn a_review_in_others_words_is_an_event_and_what_is_left_is_told() {
+        let line = br#"{"rating":"5.0","title":"Good","asin":"B1","parent_asin":"B0","user_id":"j1","timestamp":1600000000,"ok":true}"#;
+        let objects = objects(&[]);
+        let (event, is_rating) = objects.read_event(parse(line)).unwrap();
+        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.value), ("j1", "B0", Some(5.0)));
+        assert_eq!((event.timestamp_ms, is_rating), (Some(1_600_000_000_000), true));
+        let told: Vec<String> = objects.warnings.counts().into_keys().collect();
+        assert_eq!(told, ["the field asin is not used", "the field ok is not used", "the field title is not used"]);
+    }
+
+    #[test]
+    fn a_map_reaches_into_objects_and_wins() {
+        let objects = objects(&[("user_id", "who.id"), ("item_id", "what")]);
+        let (event, is_rating) =
+            objects.read_event(parse(br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#)).unwrap();
+        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), is_rating), ("7", "x", false));
+        assert_eq!(objects.read_event(parse(b"{}")).unwrap_err().field.as_deref(), Some("user_id"));
+    }
+
+    #[test]
+    fn a_context_and_a_position_may_be_written_as_text() {
+        let line = br#"{"user_id":1.0,"item_id":"i","context":"{\"page\":\"home\"}","position":"3"}"#;
+        let (event, _) = objects(&[]).read_event(parse(line)).unwrap();
+        assert_eq!((&*event.user_id, &*event.context["page"], event.position), ("1", "home", Some(3)));
+    }
+
+    #[test]
+    fn null_removes_a_field_and_a_missing_key_keeps_it() {
+        let line = br#"{"id":"a","name":null,"expires_ms":null,"sale":null,"tag":"","attributes":{"a":null,"b":""}}"#;
+        let update = objects(&[]).read_item(parse(line)).unwrap();
+        assert_eq!(update.removed_fields, ["title", "expires_at"]);
+        assert_eq!(update.removed_attributes, ["a", "sale", "tag"]);
+        assert_eq!(update.record.attributes, [("b".to_owned(), String::new())].into());
+    }
+
+    #[test]
+    fn what_means_no_field_of_an_item_is_an_attribute() {
+        let line = br#"{"parent_asin":"B0","title":"Lamp","categories":[["Home","Light"]],"price":9.5,"images":[{}],"year":1999}"#;
+        let objects = objects(&[]);
+        let item = objects.read_item(parse(line)).unwrap().record;
+        assert_eq!((item.item_id.as_str(), item.categories.len(), item.attributes["price"].as_str()), ("B0", 2, "9.5"));
+        assert_eq!(item.published_ms, time::year_start_ms(1999));
+        assert_eq!(objects.warnings.counts().len(), 1);
+    }
+}

@@ -1,0 +1,401 @@
+//! One batch over the wire, and what became of each of its records.
+
+use crate::client::{CallRetryPolicy, ClusterClient};
+use crate::import::registry::ActiveImport;
+use crate::import::row::{EntityUpdate, RejectReason};
+use docent_proto::v1;
+use docent_types::{Error, ErrorKind};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The result of sending one record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecordOutcome {
+    /// Stored durably.
+    Accepted,
+    /// Already stored.
+    Duplicate,
+    /// The user does not allow collection.
+    NotCollected,
+    /// It is of an item that was deleted or a user who was erased.
+    Deleted,
+    /// Can never succeed.
+    Rejected(RejectReason),
+    /// Nobody knows, or nothing was done: send it again, safely, under the same id.
+    Retry {
+        /// The retry delay, if the cluster gave one.
+        after: Option<Duration>,
+        /// The cause, reported if retries time out.
+        reason: String,
+    },
+}
+
+/// The result of sending a batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BatchResult {
+    /// One a record, in order.
+    pub outcomes: Vec<RecordOutcome>,
+    /// The cluster's warnings about accepted records, each with a record count.
+    pub warnings: Vec<(String, u64)>,
+}
+
+impl From<Vec<RecordOutcome>> for BatchResult {
+    fn from(outcomes: Vec<RecordOutcome>) -> BatchResult {
+        BatchResult { outcomes, warnings: Vec::new() }
+    }
+}
+
+/// Sends batches of one kind of record.
+pub trait BatchSender<T>: Send + Sync {
+    /// An outcome for each record of `batch`, in its order. `node`: which node to ask first. An error concerns the whole batch.
+    fn send_batch<'a>(&'a self, node: usize, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>>;
+}
+
+/// The destination cluster and the delivery options.
+#[derive(Clone, Copy)]
+pub struct ImportTarget<'a> {
+    pub cluster: &'a ClusterClient,
+    /// Whether deleted items and erased users come back; else they are left out.
+    pub restore_deleted: bool,
+    /// Removes the fields of items and users that their lines do not mention.
+    pub replace: bool,
+    /// Set for the files of one export. Items and users are stored exactly as they are, and those that only events name
+    /// were deleted.
+    pub is_export: bool,
+    /// Nothing is sent, and every record that could be counts as accepted.
+    pub is_dry_run: bool,
+    /// Events are taken back instead: accepted is what was there, duplicate what was not.
+    pub is_undo: bool,
+    /// The import's entry in the register, whose number its events have.
+    pub registry_entry: Option<&'a ActiveImport<'a>>,
+}
+
+/// Users whose events are taken back at once.
+const MAX_CONCURRENT_UNDO_USERS: usize = 8;
+
+impl<'a> ImportTarget<'a> {
+    /// The cluster, for records of no export.
+    pub fn new(cluster: &'a ClusterClient) -> ImportTarget<'a> {
+        ImportTarget {
+            cluster,
+            restore_deleted: false,
+            replace: false,
+            is_export: false,
+            is_dry_run: false,
+            is_undo: false,
+            registry_entry: None,
+        }
+    }
+
+    /// Returns 0 if the import has no number.
+    async fn import_number(&self) -> u32 {
+        match self.registry_entry {
+            Some(entry) => entry.number().await,
+            None => 0,
+        }
+    }
+
+    /// Turns the response to a batch of `count` updates into their outcomes.
+    fn to_update_result(
+        &self,
+        response: Result<v1::ImportUpdatesResponse, Error>,
+        count: usize,
+    ) -> Result<BatchResult, Error> {
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return reject_invalid_record(error, "updates", count),
+        };
+        let left_out = response.left_out.into_iter().map(|index| (index, RecordOutcome::Deleted));
+        let rejected = response.rejected.into_iter().map(|update| {
+            let error = Error::from(update.error.unwrap_or_default());
+            (update.index, RecordOutcome::Rejected(error.into()))
+        });
+        let mut outcomes = vec![RecordOutcome::Accepted; count];
+        for (index, outcome) in left_out.chain(rejected) {
+            let unknown = || Error::new(ErrorKind::Internal, format!("a result for update {index} of {count}"));
+            *outcomes.get_mut(index as usize).ok_or_else(unknown)? = outcome;
+        }
+        let mut remarks = Vec::new();
+        if response.removals > 0 {
+            let cause = if self.replace { "--replace" } else { "an empty cell or a null" };
+            remarks.push((format!("{cause} removed stored values"), u64::from(response.removals)));
+        }
+        Ok(BatchResult { outcomes, warnings: remarks })
+    }
+
+    /// Takes back what an import of the same batch added. The cluster says how many of a user's events there were, not which.
+    async fn delete_events(&self, node: usize, batch: &[v1::Event]) -> Result<BatchResult, Error> {
+        let mut users: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        (0..).zip(batch).for_each(|(at, event)| users.entry(&event.user_id).or_default().push(at));
+        let of_user = |(user, places): (&str, Vec<usize>)| {
+            let event_ids: Vec<String> = places.iter().map(|at| batch[*at].event_id.clone()).collect();
+            let (user_id, item_id) = (user.to_owned(), String::new());
+            let request = v1::DeleteUserEventsRequest { user_id, event_ids, item_id };
+            async move {
+                let send = |mut client: crate::client::GrpcClient| {
+                    let request = request.clone();
+                    async move { client.delete_user_events(request).await }
+                };
+                match self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await {
+                    Ok(response) => Ok((places, response.events)),
+                    Err(error) if error.kind == ErrorKind::NotFound => Ok((places, 0)),
+                    Err(error) => Err(error),
+                }
+            }
+        };
+        let taken: Vec<(Vec<usize>, u64)> =
+            futures::stream::iter(users).map(of_user).buffer_unordered(MAX_CONCURRENT_UNDO_USERS).try_collect().await?;
+        let mut outcomes = vec![RecordOutcome::Duplicate; batch.len()];
+        for (places, events) in taken {
+            places.into_iter().take(events as usize).for_each(|at| outcomes[at] = RecordOutcome::Accepted);
+        }
+        Ok(outcomes.into())
+    }
+}
+
+impl BatchSender<v1::Event> for ImportTarget<'_> {
+    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_dry_run {
+                return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
+            }
+            if self.is_undo {
+                return self.delete_events(node, batch).await;
+            }
+            let import = self.import_number().await;
+            let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
+            let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
+            let send = |mut client: crate::client::GrpcClient| {
+                let (request, is_export) = (request.clone(), self.is_export);
+                async move {
+                    if is_export { client.import_events(request).await } else { client.ingest_events(request).await }
+                }
+            };
+            to_event_batch_result(
+                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await?,
+                batch.len(),
+            )
+        }
+        .boxed()
+    }
+}
+
+fn to_event_batch_result(response: v1::IngestEventsResponse, events: usize) -> Result<BatchResult, Error> {
+    if response.results.len() != events {
+        let message = format!("{} results for {events} events", response.results.len());
+        return Err(Error::new(ErrorKind::Internal, message));
+    }
+    let outcomes = response.results.into_iter().map(to_record_outcome).collect();
+    Ok(BatchResult { outcomes, warnings: response.warnings.into_iter().map(|w| (w.message, w.events)).collect() })
+}
+
+fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
+    let error = result.error.unwrap_or_default();
+    let kind = ErrorKind::from_name(&error.kind);
+    let again =
+        |kind: ErrorKind| kind.is_retryable() || matches!(kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded);
+    match result.outcome.as_str() {
+        "accepted" => RecordOutcome::Accepted,
+        "duplicate" => RecordOutcome::Duplicate,
+        "not_collected" => RecordOutcome::NotCollected,
+        "erased" => RecordOutcome::Deleted,
+        "rejected" if !again(kind) => {
+            let field = (!error.field.is_empty()).then_some(error.field);
+            RecordOutcome::Rejected(RejectReason { field, message: error.message })
+        }
+        // `unknown`, a refusal that may pass, and outcomes of a newer cluster: the same id makes another attempt safe.
+        _ => {
+            let after = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
+            RecordOutcome::Retry { after, reason: error.message }
+        }
+    }
+}
+
+/// A batch is taken whole, but for the ids that were left out. Where the cluster refuses one record (`items[3].title`), that one is taken out
+/// and the rest is sent again.
+fn to_entity_batch_result(
+    left_out: Result<Vec<String>, Error>,
+    list: &str,
+    ids: &[&String],
+) -> Result<BatchResult, Error> {
+    let left_out = match left_out {
+        Ok(left_out) => left_out,
+        Err(error) => return reject_invalid_record(error, list, ids.len()),
+    };
+    let left_out: BTreeSet<&String> = left_out.iter().collect();
+    let outcome = |id| if left_out.contains(id) { RecordOutcome::Deleted } else { RecordOutcome::Accepted };
+    Ok(ids.iter().copied().map(outcome).collect::<Vec<_>>().into())
+}
+
+/// Rejects the record that an error names, and has the others sent again. Any other error is the whole batch's.
+fn reject_invalid_record(error: Error, list: &str, records: usize) -> Result<BatchResult, Error> {
+    let culprit = (error.kind == ErrorKind::Invalid)
+        .then(|| error.field.as_deref().and_then(|field| parse_record_path(field, list)))
+        .flatten();
+    let Some((at, field)) = culprit.filter(|(at, _)| *at < records) else { return Err(error) };
+    let mut outcomes =
+        vec![RecordOutcome::Retry { after: Some(Duration::ZERO), reason: error.message.clone() }; records];
+    outcomes[at] = RecordOutcome::Rejected(RejectReason { field, message: error.message });
+    Ok(outcomes.into())
+}
+
+/// `items[3].title` is record 3 and field `title`.
+fn parse_record_path(path: &str, list: &str) -> Option<(usize, Option<String>)> {
+    let (at, rest) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
+    Some((at.parse().ok()?, rest.strip_prefix('.').map(str::to_owned)))
+}
+
+impl BatchSender<v1::Item> for ImportTarget<'_> {
+    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Item]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_dry_run {
+                return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
+            }
+            let send = |mut client: crate::client::GrpcClient| {
+                let restore_deleted = self.restore_deleted;
+                let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
+                async move { client.import_items(request).await }
+            };
+            let left_out = self
+                .cluster
+                .call_starting_at(node, CallRetryPolicy::Idempotent, send)
+                .await
+                .map(|response| response.left_out);
+            to_entity_batch_result(left_out, "items", &batch.iter().map(|item| &item.item_id).collect::<Vec<_>>())
+        }
+        .boxed()
+    }
+}
+
+impl BatchSender<v1::User> for ImportTarget<'_> {
+    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::User]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_dry_run {
+                return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
+            }
+            let send = |mut client: crate::client::GrpcClient| {
+                let restore_deleted = self.restore_deleted;
+                let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
+                async move { client.import_users(request).await }
+            };
+            let left_out = self
+                .cluster
+                .call_starting_at(node, CallRetryPolicy::Idempotent, send)
+                .await
+                .map(|response| response.left_out);
+            to_entity_batch_result(left_out, "users", &batch.iter().map(|user| &user.user_id).collect::<Vec<_>>())
+        }
+        .boxed()
+    }
+}
+
+impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
+    fn send_batch<'a>(
+        &'a self,
+        node: usize,
+        batch: &'a [EntityUpdate<v1::Item>],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_dry_run || self.is_export {
+                return self.send_batch(node, &complete_records(batch)).await;
+            }
+            let updates = batch.iter().map(|update| v1::ItemUpdate {
+                item: Some(update.record.clone()),
+                removed_fields: update.removed_fields.iter().map(|field| (*field).to_owned()).collect(),
+                removed_attributes: update.removed_attributes.clone(),
+            });
+            let import = self.import_number().await;
+            let ImportTarget { replace, restore_deleted, .. } = *self;
+            let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
+            let send = |mut client: crate::client::GrpcClient| {
+                let request = request.clone();
+                async move { client.import_item_updates(request).await }
+            };
+            self.to_update_result(
+                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await,
+                batch.len(),
+            )
+        }
+        .boxed()
+    }
+}
+
+impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
+    fn send_batch<'a>(
+        &'a self,
+        node: usize,
+        batch: &'a [EntityUpdate<v1::User>],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_dry_run || self.is_export {
+                return self.send_batch(node, &complete_records(batch)).await;
+            }
+            let updates = batch.iter().map(|update| v1::UserUpdate {
+                user: Some(update.record.clone()),
+                removed_attributes: update.removed_attributes.clone(),
+            });
+            let ImportTarget { replace, restore_deleted, .. } = *self;
+            let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
+            let send = |mut client: crate::client::GrpcClient| {
+                let request = request.clone();
+                async move { client.import_user_updates(request).await }
+            };
+            self.to_update_result(
+                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await,
+                batch.len(),
+            )
+        }
+        .boxed()
+    }
+}
+
+/// The lines of an export are whole records, which replace what is stored.
+fn complete_records<T: Clone>(batch: &[EntityUpdate<T>]) -> Vec<T> {
+    batch.iter().map(|update| update.record.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_bad_record_of_a_put_is_taken_out() {
+        let ids = ["a", "b", "c"].map(str::to_owned);
+        let ids = ids.iter().collect::<Vec<_>>();
+        let error = Error::invalid("items[1].title", "title has 9000 bytes");
+        let outcomes = to_entity_batch_result(Err(error), "items", &ids).unwrap().outcomes;
+        assert!(matches!(&outcomes[1], RecordOutcome::Rejected(reason) if reason.field.as_deref() == Some("title")));
+        assert!(matches!(&outcomes[0], RecordOutcome::Retry { .. }));
+        for field in ["items[9].title", "items", "users[1].x"] {
+            assert!(to_entity_batch_result(Err(Error::invalid(field, "x")), "items", &ids).is_err(), "{field}");
+        }
+        let outcomes = to_entity_batch_result(Ok(vec!["b".to_owned()]), "items", &ids).unwrap().outcomes;
+        assert_eq!(outcomes, [RecordOutcome::Accepted, RecordOutcome::Deleted, RecordOutcome::Accepted]);
+    }
+
+    #[test]
+    fn only_what_can_never_succeed_is_rejected() {
+        let result = |outcome: &str, kind: &str| v1::EventResult {
+            outcome: outcome.to_owned(),
+            log_position: String::new(),
+            error: Some(v1::ErrorDetail {
+                kind: kind.to_owned(),
+                retry_after_ms: Some(5),
+                ..v1::ErrorDetail::default()
+            }),
+        };
+        assert!(matches!(to_record_outcome(result("rejected", "invalid")), RecordOutcome::Rejected(_)));
+        for (name, kind) in
+            [("unknown", "unknown"), ("rejected", "overloaded"), ("rejected", "unavailable"), ("new", "")]
+        {
+            let after = Some(Duration::from_millis(5));
+            assert_eq!(
+                to_record_outcome(result(name, kind)),
+                RecordOutcome::Retry { after, reason: String::new() },
+                "{name} {kind}"
+            );
+        }
+    }
+}

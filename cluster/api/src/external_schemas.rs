@@ -1,0 +1,173 @@
+//! Schemas of JSON that `docent-types` reads and writes itself: enumerations, training settings, event types. It does not know
+//! utoipa. Names come from its serde types, so a new variant is here by itself; descriptions are ours.
+
+use crate::serde_names;
+use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
+use docent_types::{health, metadata, placement, query, schema, shard};
+use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+macro_rules! enumerations {
+    ($($(#[doc = $line:literal])+ $name:ident: $type:ty;)+) => {$(
+        $(#[doc = $line])+
+        pub(crate) enum $name {}
+
+        impl PartialSchema for $name {
+            fn schema() -> RefOr<Schema> {
+                let description = concat!($($line),+).trim_start();
+                let names = serde_names::for_type::<$type>().iter().copied();
+                ObjectBuilder::new()
+                    .schema_type(Type::String)
+                    .enum_values(Some(names))
+                    .description(Some(description))
+                    .into()
+            }
+        }
+
+        impl ToSchema for $name {}
+    )+};
+}
+
+enumerations! {
+    /// Origin of an item: the live model, popularity, similarity to another item, or a pin.
+    ItemSource: query::ItemSource;
+    /// Reason that an item is or is not in a list; the first that applies.
+    ExplainVerdict: query::ExplainVerdict;
+    /// Whether rows are of users or of items.
+    Keyspace: shard::Keyspace;
+    /// Stage of a model's life. Replicas fetch a `validated` one; a `staged` one can be activated; answers use the `live` one; a
+    /// `retired` one was live.
+    ModelState: metadata::ModelState;
+    /// State of a job. A `queued` one waits for the job before it.
+    JobState: metadata::JobState;
+    /// Part of a node in the placement. A `draining` one gives its replicas away; a `removed` one will not come back.
+    NodeState: placement::NodeState;
+    /// Cause of a move: an operator's command, a lost replica, a draining node, or the balance between nodes.
+    MoveCause: placement::MoveCause;
+    /// Kind of a problem.
+    HealthProblemKind: health::HealthProblemKind;
+    /// Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which
+    /// overrides earlier feedback. `neutral` and `impression` (the item was only shown): no feedback.
+    Meaning: schema::FeedbackKind;
+}
+
+/// The value type of a field.
+#[derive(Clone, Copy)]
+enum FieldKind {
+    Number,
+    Flag,
+}
+
+type FieldSpec = (&'static str, FieldKind, &'static str);
+
+/// An object of optional fields that knows no others.
+fn object(fields: &[FieldSpec]) -> ObjectBuilder {
+    let none = AdditionalProperties::FreeForm(false);
+    let object = ObjectBuilder::new().schema_type(Type::Object).additional_properties(Some(none));
+    fields.iter().fold(object, |object, (name, kind, description)| {
+        let schema_type = match kind {
+            FieldKind::Number => Type::Number,
+            FieldKind::Flag => Type::Boolean,
+        };
+        let field = ObjectBuilder::new().schema_type(schema_type).description(Some(*description));
+        object.property(*name, field)
+    })
+}
+
+/// Schema of `docent_types::training::RawSettings`.
+pub(crate) enum TrainSettings {}
+
+impl TrainSettings {
+    /// With the keys of `families`.
+    pub(crate) fn schema_for_algorithms(families: &AlgorithmRegistry) -> RefOr<Schema> {
+        let field = |range: SettingRange, help: String| {
+            let schema_type = match range {
+                SettingRange::Flag => Type::Boolean,
+                SettingRange::Integer { .. } => Type::Integer,
+                SettingRange::Number { .. } | SettingRange::Positive { .. } => Type::Number,
+                SettingRange::Choice(_) => Type::String,
+            };
+            ObjectBuilder::new().schema_type(schema_type).description(Some(help))
+        };
+        let shared = COMMON_SETTINGS.iter().map(|row| (row, row.to_string()));
+        let own = families.keys().into_iter().map(|(row, owners, help)| (row, format!("{owners}: {help}")));
+        let first = object(&[]).property(ALGORITHM_KEY, field(SettingRange::Choice(&[]), families.help()));
+        let all = shared.chain(own).fold(first, |all, (row, help)| all.property(row.key, field(row.range, help)));
+        all.description(Some("Training settings. All are optional; a setting of a different algorithm is rejected."))
+            .into()
+    }
+}
+
+/// The shared keys; the document puts [`TrainSettings::of`] in their place.
+impl PartialSchema for TrainSettings {
+    fn schema() -> RefOr<Schema> {
+        TrainSettings::schema_for_algorithms(&AlgorithmRegistry::from_iter([]))
+    }
+}
+
+impl ToSchema for TrainSettings {}
+
+/// Schema of `docent_types::schema::form::EventTypeSpec`.
+pub(crate) enum EventType {}
+
+const EVENT_TYPE: [FieldSpec; 4] = [
+    ("weight", FieldKind::Number, "Weight in training, above 0. Default: 1"),
+    (
+        "likes_from",
+        FieldKind::Number,
+        "positive types: lowest value that counts as a like. Default: derived from the scale",
+    ),
+    ("dislikes_below", FieldKind::Number, "positive types: lower values are dislikes. Default: derived from the scale"),
+    ("counts_as_popular", FieldKind::Flag, "Counts towards popularity. Default: true for positive types"),
+];
+
+fn scale() -> RefOr<Schema> {
+    let description = "Minimum and maximum value. Default: unbounded";
+    ArrayBuilder::new().items(f64::schema()).min_items(Some(2)).max_items(Some(2)).description(Some(description)).into()
+}
+
+fn hides() -> RefOr<Schema> {
+    let description = "How long an event hides its item from the user: `never`, `always`, or a number of days, as in \
+                       `90 days` or 90. Default: `never`";
+    AnyOfBuilder::new().item(String::schema()).item(u32::schema()).description(Some(description)).into()
+}
+
+impl PartialSchema for EventType {
+    fn schema() -> RefOr<Schema> {
+        object(&EVENT_TYPE)
+            .property("meaning", Meaning::schema())
+            .property("scale", scale())
+            .property("hides", hides())
+            .required("meaning")
+            .description(Some("Meaning of the events of a type."))
+            .into()
+    }
+}
+
+impl ToSchema for EventType {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::schema::spec::EventTypeSpec;
+
+    /// Checks that a schema has the fields of `T`.
+    fn compare<T: for<'de> serde::Deserialize<'de>>(schema: RefOr<Schema>) {
+        let schema = serde_json::to_value(schema).unwrap();
+        let mut read = serde_names::for_type::<T>().to_vec();
+        read.sort_unstable();
+        assert_eq!(schema["properties"].as_object().unwrap().keys().collect::<Vec<_>>(), read);
+    }
+
+    #[test]
+    fn fields_are_those_that_are_read() {
+        compare::<EventTypeSpec>(EventType::schema());
+    }
+
+    #[test]
+    fn an_enumeration_has_the_names_of_its_type() {
+        let schema = serde_json::to_value(JobState::schema()).unwrap();
+        assert_eq!(schema["enum"], serde_json::json!(["queued", "running", "succeeded", "failed", "cancelled"]));
+    }
+}

@@ -1,0 +1,54 @@
+//! Metrics of one group, all under `docent_raft_`, labelled with the shard.
+
+use std::time::Duration;
+
+use docent_types::ShardId;
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+
+/// Handles made once a group, so that the write path allocates no labels.
+#[derive(Clone)]
+pub(crate) struct RaftMetrics {
+    pub(crate) proposals_committed: Counter,
+    pub(crate) proposals_rejected: Counter,
+    pub(crate) proposals_unknown: Counter,
+    propose_seconds: Histogram,
+    pub(crate) apply_batch_size: Histogram,
+    pub(crate) leader_changes: Counter,
+    pub(crate) is_leader: Gauge,
+    pub(crate) term: Gauge,
+    pub(crate) applied_index: Gauge,
+    pub(crate) snapshots_built: Counter,
+    pub(crate) snapshots_failed: Counter,
+    pub(crate) snapshots_installed: Counter,
+    pub(crate) snapshots_sent: Counter,
+}
+
+impl RaftMetrics {
+    pub(crate) fn for_group(group: u64) -> Self {
+        // As people and commands name it; the one group that is no shard has the catalog.
+        let shard = ShardId::from_group(group).map_or_else(|| "metadata".to_owned(), |shard| shard.to_string());
+        let proposals = |outcome: &'static str| counter!("docent_raft_proposals_total", "shard" => shard.clone(), "outcome" => outcome);
+        let snapshots =
+            |what: &'static str| counter!("docent_raft_snapshots_total", "shard" => shard.clone(), "event" => what);
+        Self {
+            proposals_committed: proposals("committed"),
+            proposals_rejected: proposals("rejected"),
+            proposals_unknown: proposals("unknown"),
+            propose_seconds: histogram!("docent_raft_propose_seconds", "shard" => shard.clone()),
+            apply_batch_size: histogram!("docent_raft_apply_batch_commands", "shard" => shard.clone()),
+            leader_changes: counter!("docent_raft_leader_changes_total", "shard" => shard.clone()),
+            is_leader: gauge!("docent_raft_is_leader", "shard" => shard.clone()),
+            term: gauge!("docent_raft_term", "shard" => shard.clone()),
+            applied_index: gauge!("docent_raft_applied_index", "shard" => shard.clone()),
+            snapshots_built: snapshots("built"),
+            snapshots_failed: snapshots("failed"),
+            snapshots_installed: snapshots("installed"),
+            snapshots_sent: snapshots("sent"),
+        }
+    }
+
+    pub(crate) fn record_proposal(&self, outcome: &Counter, took: Duration) {
+        outcome.increment(1);
+        self.propose_seconds.record(took);
+    }
+}

@@ -1,0 +1,308 @@
+//! The real [`PeerClient`]: pooled channels, one connection a member and class of traffic, so that gradients and exports never stand
+//! before a query, nor either before a vote.
+
+use crate::admission;
+use crate::bulk::BulkClient;
+use crate::handler::RpcHandler;
+use crate::identity::ProcessIdentity;
+use crate::peer_client::{BulkResponse, ChunkStream, PeerClient};
+use crate::wire;
+use bytes::Bytes;
+use docent_proto::internal::ServiceId;
+use docent_proto::transport::Envelope;
+use docent_proto::transport::internal_client::InternalClient;
+use docent_runtime::net::NetworkProvider;
+use docent_runtime::{BackgroundRuntime, Deadline};
+use docent_types::limits::MAX_MESSAGE_BYTES;
+use docent_types::{Error, ErrorKind, NodeId, Result};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryFutureExt};
+use hyper_util::rt::TokioIo;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+/// The timeout for connecting to a member.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Traffic that must not wait for another's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TrafficClass {
+    /// Votes and heartbeats.
+    Raft,
+    /// Log entries.
+    Log,
+    /// Queries, writes, the coordinator.
+    Query,
+    /// Parts, exports, snapshots.
+    Bulk,
+    /// Training, which steps back behind all others.
+    Training,
+}
+
+impl TrafficClass {
+    fn for_service(service: ServiceId) -> TrafficClass {
+        match service {
+            ServiceId::Coordinator | ServiceId::Shard | ServiceId::MetadataWatch => TrafficClass::Query,
+            ServiceId::Parts | ServiceId::Export => TrafficClass::Bulk,
+            ServiceId::Train => TrafficClass::Training,
+        }
+    }
+
+    /// The ping timeout. It is longer for low-priority training and for log entries, which delay pings on a slow link;
+    /// the heartbeat connection detects dead peers in those cases.
+    fn ping_timeout(self) -> Duration {
+        Duration::from_secs(if matches!(self, TrafficClass::Training | TrafficClass::Log) { 10 } else { 2 })
+    }
+
+    fn window_bytes(self) -> u32 {
+        match self {
+            TrafficClass::Raft | TrafficClass::Log | TrafficClass::Query => wire::DEFAULT_WINDOW_BYTES,
+            TrafficClass::Bulk => wire::BULK_WINDOW_BYTES,
+            TrafficClass::Training => wire::TRAINING_WINDOW_BYTES,
+        }
+    }
+}
+
+/// Calls other members over pooled channels; calls to this process go straight to its own handlers.
+#[derive(Clone)]
+pub struct GrpcPeerClient {
+    inner: Arc<GrpcPeerClientInner>,
+}
+
+struct GrpcPeerClientInner {
+    identity: Arc<ProcessIdentity>,
+    net: Arc<dyn NetworkProvider>,
+    background: BackgroundRuntime,
+    local_handlers: Mutex<BTreeMap<u32, Arc<dyn RpcHandler>>>,
+    channels: Mutex<BTreeMap<(String, TrafficClass), Channel>>,
+    bulk_client: Arc<BulkClient>,
+}
+
+impl std::fmt::Debug for GrpcPeerClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Peers").field("identity", &self.inner.identity).finish_non_exhaustive()
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl GrpcPeerClient {
+    /// Peers of the process that `identity` names, over `net`. What training sends and receives is carried in the `background`.
+    pub fn new(
+        identity: Arc<ProcessIdentity>,
+        net: Arc<dyn NetworkProvider>,
+        background: BackgroundRuntime,
+    ) -> GrpcPeerClient {
+        let readers = BulkClient::new(net.clone(), background.clone());
+        let shared = GrpcPeerClientInner {
+            identity,
+            net,
+            background,
+            local_handlers: Mutex::default(),
+            channels: Mutex::default(),
+            bulk_client: readers,
+        };
+        GrpcPeerClient { inner: Arc::new(shared) }
+    }
+
+    /// Serves calls to this process's own node id by `handler`, without a socket.
+    pub fn serve_locally(&self, service: ServiceId, handler: Arc<dyn RpcHandler>) {
+        locked(&self.inner.local_handlers).insert(service as u32, handler);
+    }
+
+    /// The identity and address book.
+    pub fn identity(&self) -> &Arc<ProcessIdentity> {
+        &self.inner.identity
+    }
+
+    /// A call to an address instead of a node: how a new node finds its cluster.
+    pub async fn call_address(&self, addr: &str, service: ServiceId, body: Bytes, deadline: Deadline) -> Result<Bytes> {
+        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
+        let mut client = client(self.channel(addr, TrafficClass::for_service(service))?);
+        let call = async {
+            let reply = client.call(admission::member_request(&self.inner.identity, envelope)).await;
+            let reply = reply.map_err(|status| wire::status_to_error(addr, &status))?;
+            wire::reply_to_result(reply.into_inner())
+        };
+        deadline.run_with_timeout(&format!("the call to {addr}"), call).await
+    }
+
+    /// A fetch from an address instead of a node.
+    pub async fn fetch_address(
+        &self,
+        addr: &str,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<ChunkStream> {
+        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
+        let mut client = client(self.channel(addr, TrafficClass::for_service(service))?);
+        let request = admission::member_request(&self.inner.identity, envelope);
+        let open = async { client.fetch(request).await.map_err(|status| wire::status_to_error(addr, &status)) };
+        let stream = deadline.run_with_timeout(&format!("the stream from {addr}"), open).await?.into_inner();
+        let addr = addr.to_owned();
+        let chunks = stream.map(move |reply| match reply {
+            Ok(reply) => wire::reply_to_result(reply),
+            Err(status) => Err(wire::status_to_error(&addr, &status)),
+        });
+        Ok(chunks.boxed())
+    }
+
+    /// The channel to a member; connects when first used and again after a failure.
+    pub(crate) fn channel_to(&self, node: NodeId, hint: Option<&str>, class: TrafficClass) -> Result<Channel> {
+        match (self.address(node), hint) {
+            (Err(_), Some(hint)) => self.channel(hint, class),
+            (known, _) => self.channel(&known?, class),
+        }
+    }
+
+    /// Drops a member's connection: the next call makes a new one.
+    pub(crate) fn drop_connection(&self, node: NodeId, hint: Option<&str>, class: TrafficClass) {
+        let addr = self.address(node).ok().or(hint.map(str::to_owned));
+        if let Some(addr) = addr {
+            locked(&self.inner.channels).remove(&(addr, class));
+        }
+    }
+
+    /// Whether the machine of a member says that nobody listens at its port. Silence is no answer.
+    pub(crate) async fn is_connection_refused(&self, node: NodeId, hint: &str) -> bool {
+        let addr = self.address(node).unwrap_or_else(|_| hint.to_owned());
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.inner.net.connect(&addr)).await;
+        matches!(connected, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
+    }
+
+    fn address(&self, node: NodeId) -> Result<String> {
+        let unknown = || Error::new(ErrorKind::Unavailable, format!("the address of node {node} is not known yet"));
+        self.inner.identity.address(node).ok_or_else(unknown)
+    }
+
+    fn channel(&self, addr: &str, class: TrafficClass) -> Result<Channel> {
+        let mut channels = locked(&self.inner.channels);
+        if let Some(channel) = channels.get(&(addr.to_owned(), class)) {
+            return Ok(channel.clone());
+        }
+        let (net, target) = (self.inner.net.clone(), addr.to_owned());
+        let connector = tower::service_fn(move |_: Uri| net.connect(&target).map_ok(TokioIo::new));
+        let mut endpoint = endpoint(addr, class)?;
+        if let (TrafficClass::Training, Some(runtime)) = (class, self.inner.background.handle()) {
+            endpoint = endpoint.executor(BackgroundExecutor(runtime.clone()));
+        }
+        let channel = endpoint.connect_with_connector_lazy(connector);
+        channels.insert((addr.to_owned(), class), channel.clone());
+        Ok(channel)
+    }
+
+    /// The way to a member, and what is sent on it.
+    fn prepare_call(
+        &self,
+        to: NodeId,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<(Channel, Envelope)> {
+        let channel = self.channel_to(to, None, TrafficClass::for_service(service))?;
+        Ok((channel, wire::build_envelope(&self.inner.identity, service, body, deadline)))
+    }
+
+    fn local_handler(&self, to: NodeId, service: ServiceId) -> Option<Arc<dyn RpcHandler>> {
+        (self.inner.identity.node() == Some(to))
+            .then(|| locked(&self.inner.local_handlers).get(&(service as u32)).cloned())
+            .flatten()
+    }
+}
+
+/// Runs the tasks of a connection.
+struct BackgroundExecutor(Handle);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for BackgroundExecutor {
+    fn execute(&self, task: F) {
+        let _detached = self.0.spawn(task);
+    }
+}
+
+/// Configures a connection. Pings detect a hung peer within about four seconds, or twelve on training and log
+/// connections.
+fn endpoint(addr: &str, class: TrafficClass) -> Result<Endpoint> {
+    let endpoint = Endpoint::from_shared(format!("http://{addr}"))
+        .map_err(|error| Error::invalid("address", format!("{addr:?} is not an address: {error}")))?;
+    Ok(endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(Duration::from_secs(2))
+        .keep_alive_timeout(class.ping_timeout())
+        .initial_stream_window_size(class.window_bytes())
+        .initial_connection_window_size(16 << 20)
+        .max_frame_size(wire::MAX_FRAME_BYTES))
+}
+
+pub(crate) fn client(channel: Channel) -> InternalClient<Channel> {
+    InternalClient::new(channel)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+impl PeerClient for GrpcPeerClient {
+    fn call(
+        &self,
+        to: NodeId,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<Bytes>> {
+        if let Some(handler) = self.local_handler(to, service) {
+            return async move { deadline.run_with_timeout("the local call", handler.call(body, deadline)).await }
+                .boxed();
+        }
+        let peers = self.clone();
+        async move {
+            let (channel, envelope) = peers.prepare_call(to, service, body, deadline)?;
+            let call = async {
+                let request = admission::member_request(&peers.inner.identity, envelope);
+                let reply = client(channel).call(request).await.map_err(|status| wire::status_to_error(to, &status))?;
+                wire::reply_to_result(reply.into_inner())
+            };
+            deadline.run_with_timeout(&format!("the call to node {to}"), call).await
+        }
+        .boxed()
+    }
+
+    fn fetch(
+        &self,
+        to: NodeId,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<ChunkStream>> {
+        if let Some(handler) = self.local_handler(to, service) {
+            return async move { deadline.run_with_timeout("the local stream", handler.fetch(body, deadline)).await }
+                .boxed();
+        }
+        let peers = self.clone();
+        async move { peers.fetch_address(&peers.address(to)?, service, body, deadline).await }.boxed()
+    }
+
+    fn read_bulk(
+        &self,
+        to: NodeId,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<BulkResponse>> {
+        if let Some(handler) = self.local_handler(to, service) {
+            return async move { deadline.run_with_timeout("the local read", handler.read_bulk(body, deadline)).await }
+                .boxed();
+        }
+        let peers = self.clone();
+        async move {
+            let addr = peers.address(to)?;
+            let envelope = wire::build_envelope(&peers.inner.identity, service, body, deadline);
+            let read = peers.inner.bulk_client.read(to, &addr, &envelope);
+            deadline.run_with_timeout(&format!("the read from node {to}"), read).await
+        }
+        .boxed()
+    }
+}

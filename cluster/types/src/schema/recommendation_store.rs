@@ -1,0 +1,69 @@
+//! The `[recommendations]` table of the schema, which turns the recommendation store on.
+
+use super::{DAY_MS, MAX_TYPES, defaults};
+use crate::error::{Error, Result};
+use crate::event;
+use crate::limits::{MAX_STORED_DAYS, MAX_STORED_RECOMMENDATIONS};
+use serde::{Deserialize, Serialize};
+
+/// Settings of the recommendation store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RecommendationStoreSettings {
+    pub keep_days: u32,
+    /// Impressions without a positive event after which an item steps back; 0 for never.
+    #[serde(default = "default_fatigue")]
+    pub fatigue: u32,
+    /// Event types that count as purchases.
+    #[serde(default = "default_purchases")]
+    pub purchases: Vec<String>,
+}
+
+fn default_fatigue() -> u32 {
+    10
+}
+
+fn default_purchases() -> Vec<String> {
+    defaults::PURCHASE_TYPES.map(str::to_owned).into()
+}
+
+impl RecommendationStoreSettings {
+    /// Fills in the defaults.
+    pub fn new(keep_days: u32, fatigue: Option<u32>, purchases: Option<Vec<String>>) -> RecommendationStoreSettings {
+        let (fatigue, purchases) =
+            (fatigue.unwrap_or_else(default_fatigue), purchases.unwrap_or_else(default_purchases));
+        RecommendationStoreSettings { keep_days, fatigue, purchases }
+    }
+
+    /// The time before which answers have expired.
+    pub fn retention_start_ms(&self, now_ms: i64) -> i64 {
+        now_ms.saturating_sub(i64::from(self.keep_days) * DAY_MS)
+    }
+
+    pub(super) fn validate(&self) -> Result<()> {
+        if !(1..=MAX_STORED_DAYS).contains(&self.keep_days) {
+            return Err(Error::invalid("keep_days", format!("keep_days must be 1 to {MAX_STORED_DAYS}")));
+        }
+        if self.fatigue > MAX_STORED_RECOMMENDATIONS {
+            return Err(Error::invalid("fatigue", format!("fatigue must be 0 (off) to {MAX_STORED_RECOMMENDATIONS}")));
+        }
+        if !(1..=MAX_TYPES).contains(&self.purchases.len()) {
+            return Err(Error::invalid("purchases", format!("purchases must name 1 to {MAX_TYPES} event types")));
+        }
+        self.purchases.iter().try_for_each(|name| event::validate_name("purchases", name))
+    }
+}
+
+/// Describes a change of the declaration in one line.
+pub(super) fn describe_change(
+    old: Option<&RecommendationStoreSettings>,
+    new: Option<&RecommendationStoreSettings>,
+) -> Option<String> {
+    let text = |declared: Option<&RecommendationStoreSettings>| match declared {
+        Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) => {
+            format!("keep_days {keep_days}, fatigue {fatigue}, purchases {}", purchases.join(" "))
+        }
+        None => "not stored".to_owned(),
+    };
+    (old != new).then(|| format!("recommendations: {} -> {}", text(old), text(new)))
+}

@@ -1,0 +1,54 @@
+//! The register of imports.
+
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, not_bootstrapped};
+use docent_types::import::{ImportEntry, MAX_IMPORTS};
+
+impl CoordinatorState {
+    /// Enters an import under the next number, or what became of a known one. A restored backup brings numbers of its own.
+    pub(super) fn record_import(&mut self, mut import: ImportEntry) -> ApplyResult {
+        import.validate()?;
+        if self.metadata.cluster.is_none() {
+            return Err(not_bootstrapped());
+        }
+        if import.number == 0 {
+            import.number = self.bookkeeping.last_import_number.saturating_add(1);
+        }
+        let number = import.number;
+        self.bookkeeping.last_import_number = self.bookkeeping.last_import_number.max(number);
+        if self.metadata.imports.get(&number) == Some(&import) {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Import(number)));
+        }
+        let imports = &mut self.metadata_mut().imports;
+        imports.insert(number, import);
+        while imports.len() > MAX_IMPORTS {
+            imports.pop_first();
+        }
+        Ok(CommandEffect::Changed(CommandOutput::Import(number)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::metadata::property_tests::MetadataFixture;
+    use crate::metadata::{CommandOutput, CoordinatorCommand};
+    use docent_types::import::{ImportEntry, MAX_IMPORTS};
+
+    #[test]
+    fn numbers_are_given_once_whatever_a_restored_backup_brings() {
+        let mut log = MetadataFixture::with_nodes(2);
+        let mut record = |number: u32| {
+            let import = ImportEntry { number, source: "csv f".to_owned(), ..ImportEntry::default() };
+            log.apply(CoordinatorCommand::RecordImport(import))
+        };
+        assert_eq!(record(0), Ok(CommandOutput::Import(1)));
+        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "of the backup");
+        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "a restore that goes on");
+        assert_eq!(record(0), Ok(CommandOutput::Import(8)));
+        for _ in 0..MAX_IMPORTS {
+            record(0).unwrap();
+        }
+        let kept = &log.state.metadata().imports;
+        assert_eq!((kept.len(), kept.keys().next()), (MAX_IMPORTS, Some(&9)));
+        assert!(log.apply(CoordinatorCommand::RecordImport(ImportEntry::default())).is_err(), "without a source");
+    }
+}

@@ -1,0 +1,386 @@
+//! The life of a training job: `queued -> running -> succeeded | failed | cancelled`, one running at a time, each attempt
+//! under a higher epoch so that a driver that was given up cannot speak for it.
+
+use super::{
+    ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_bootstrapped, not_found,
+};
+use docent_types::metadata::{self, ClusterMetadata, JobState, ModelState, TrainingJob};
+use docent_types::training::{AlgorithmSettings, TrainSettings};
+use docent_types::{Error, ErrorKind, NodeId};
+
+/// Attempts that may report a failure before the job is given up.
+pub const MAX_FAILED_ATTEMPTS: u32 = 3;
+/// Attempts in all, those included whose driver died: a job that kills its drivers must end too.
+pub const MAX_JOB_EPOCHS: u64 = 10;
+/// Jobs that may wait.
+const MAX_QUEUED_JOBS: usize = 100;
+/// Finished jobs that are remembered.
+const MAX_FINISHED_JOBS: usize = 100;
+/// Jobs whose course is kept: everybody watches whole catalogs.
+const MAX_PROGRESS_HISTORIES: usize = 10;
+/// Steps of a course.
+const MAX_PROGRESS_STEPS: usize = 128;
+
+impl CoordinatorState {
+    pub(super) fn queue_job(&mut self, mut settings: TrainSettings, now_ms: i64) -> ApplyResult {
+        settings.validate()?;
+        if self.metadata.cluster.is_none() {
+            return Err(not_bootstrapped());
+        }
+        if self.metadata.shards.is_empty() {
+            return Err(shards_not_placed(&self.metadata));
+        }
+        if !can_queue_job(&self.metadata) {
+            return Err(Error::overloaded(
+                format!("{MAX_QUEUED_JOBS} jobs are already queued; cancel one or wait"),
+                10_000,
+            ));
+        }
+        self.resolve_warm_start(&mut settings)?;
+        self.bookkeeping.last_job_id += 1;
+        let job = TrainingJob {
+            id: self.bookkeeping.last_job_id,
+            state: JobState::Queued,
+            settings,
+            epoch: 0,
+            driver: None,
+            progress: None,
+            error: None,
+            version: None,
+            created_ms: now_ms,
+            schema_revision: self.metadata.schema.revision,
+            low_cpu_shares: Default::default(),
+        };
+        self.metadata_mut().jobs.insert(job.id, job.clone());
+        self.evict_finished_jobs();
+        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
+    }
+
+    /// Names the version that a job goes on from, once for all of its attempts: the one that is asked for, or the live one if it can be.
+    fn resolve_warm_start(&self, settings: &mut TrainSettings) -> Result<(), Error> {
+        if !settings.algorithm.is_warm_start() {
+            return Ok(());
+        }
+        let live = self.metadata.live;
+        let Some(version) = settings.algorithm.warm_from() else {
+            let live = live.and_then(|live| self.metadata.models.get(&live.version));
+            let live = live.filter(|model| settings.algorithm.can_warm_start_from(&model.settings.algorithm));
+            if let Some(model) = live {
+                settings.algorithm.set_warm_from(model.version);
+            }
+            return Ok(());
+        };
+        let model = self.metadata.models.get(&version);
+        let model = model.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
+        let is_kept = matches!(model.state, ModelState::Staged | ModelState::Live)
+            || live.and_then(|live| live.previous) == Some(version);
+        if !is_kept {
+            let message = format!(
+                "version {version} is not kept; start from a staged one, the live one or the one that was live before it"
+            );
+            return Err(conflict(message));
+        }
+        if !settings.algorithm.can_warm_start_from(&model.settings.algorithm) {
+            let message = format!("version {version} is not of the same family and dimension as the job");
+            return Err(Error::invalid("warm_from", message));
+        }
+        Ok(())
+    }
+
+    pub(super) fn assign_job(&mut self, id: u64, epoch: u64, driver: NodeId) -> ApplyResult {
+        let job = self.job(id)?;
+        if job.state.is_finished() || epoch != job.epoch + 1 {
+            return Err(conflict(format!(
+                "job {id} is {} at epoch {}; it cannot start epoch {epoch}",
+                job_state_name(job.state),
+                job.epoch
+            )));
+        }
+        if let Some(other) =
+            self.metadata.jobs.values().find(|other| other.state == JobState::Running && other.id != id)
+        {
+            return Err(conflict(format!("job {} is running; job {id} has to wait", other.id)));
+        }
+        if !self.metadata.nodes.contains_key(&driver) {
+            return Err(not_found(format!("node {driver} does not exist; it cannot drive job {id}")));
+        }
+        self.metadata_mut().progress_history.remove(&id);
+        let job = self.job_mut(id)?;
+        job.progress = None;
+        job.low_cpu_shares.clear();
+        if epoch > MAX_JOB_EPOCHS {
+            job.state = JobState::Failed;
+            job.driver = None;
+            let last = job.error.take().unwrap_or_else(|| "its drivers were lost".to_owned());
+            job.error = Some(format!("gave up after {MAX_JOB_EPOCHS} attempts: {last}"));
+        } else {
+            job.state = JobState::Running;
+            job.epoch = epoch;
+            job.driver = Some(driver);
+        }
+        let job = job.clone();
+        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
+    }
+
+    pub(super) fn record_job_step(&mut self, attempt: JobAttempt, step: metadata::ProgressSample) -> ApplyResult {
+        self.job_for_attempt(attempt)?;
+        self.job_mut(attempt.job)?.progress = Some(step.progress.clone());
+        let courses = &mut self.metadata_mut().progress_history;
+        append_progress_step(courses.entry(attempt.job).or_default(), step);
+        while courses.len() > MAX_PROGRESS_HISTORIES {
+            courses.pop_first();
+        }
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    pub(super) fn set_low_cpu_share(&mut self, attempt: JobAttempt, node: NodeId, percent: Option<u8>) -> ApplyResult {
+        self.job_for_attempt(attempt)?;
+        if !self.metadata.nodes.contains_key(&node) {
+            return Err(not_found(format!("node {node} does not exist")));
+        }
+        let shares = &mut self.job_mut(attempt.job)?.low_cpu_shares;
+        match percent {
+            Some(percent) => shares.insert(node, percent),
+            None => shares.remove(&node),
+        };
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    /// Once a job: whoever drives it later finds nothing open. A repeated report (its answer was lost) changes nothing.
+    pub(super) fn resolve_job_settings(&mut self, attempt: JobAttempt, algorithm: AlgorithmSettings) -> ApplyResult {
+        let settings = TrainSettings { algorithm, ..self.job_for_attempt(attempt)?.settings.clone() };
+        if settings.algorithm.is_unresolved() {
+            return Err(Error::invalid("algorithm", "a setting has not been derived from the data yet"));
+        }
+        settings.validate()?;
+        let job = self.job_mut(attempt.job)?;
+        if !job.settings.algorithm.is_unresolved() {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        job.settings = settings;
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    pub(super) fn fail_job_attempt(&mut self, attempt: JobAttempt, error: String, is_retryable: bool) -> ApplyResult {
+        self.job_for_attempt(attempt)?;
+        let failures = self.bookkeeping.job_failure_counts.entry(attempt.job).or_default();
+        *failures += 1;
+        let goes_on = is_retryable && *failures < MAX_FAILED_ATTEMPTS;
+        let job = self.job_mut(attempt.job)?;
+        job.state = if goes_on { JobState::Queued } else { JobState::Failed };
+        job.driver = None;
+        job.progress = None;
+        job.error = Some(error);
+        let job = job.clone();
+        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
+    }
+
+    pub(super) fn cancel_job(&mut self, id: u64) -> ApplyResult {
+        let job = self.job(id)?;
+        match job.state {
+            JobState::Cancelled => Ok(CommandEffect::Unchanged(CommandOutput::Job(Box::new(job.clone())))),
+            JobState::Succeeded | JobState::Failed => {
+                Err(conflict(format!("job {id} has {} already; there is nothing to cancel", job_state_name(job.state))))
+            }
+            JobState::Queued | JobState::Running => {
+                let job = self.job_mut(id)?;
+                job.state = JobState::Cancelled;
+                job.driver = None;
+                let job = job.clone();
+                Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
+            }
+        }
+    }
+
+    /// The running job that `attempt` speaks for; the driver of any other must stop.
+    pub(super) fn job_for_attempt(&self, attempt: JobAttempt) -> Result<&TrainingJob, Error> {
+        let job = self.job(attempt.job)?;
+        if job.state == JobState::Running && job.epoch == attempt.epoch && job.driver == Some(attempt.driver) {
+            return Ok(job);
+        }
+        Err(conflict(format!(
+            "job {} is {} at epoch {}; node {} no longer drives it at epoch {}",
+            job.id,
+            job_state_name(job.state),
+            job.epoch,
+            attempt.driver,
+            attempt.epoch
+        )))
+    }
+
+    pub(super) fn job(&self, id: u64) -> Result<&TrainingJob, Error> {
+        self.metadata.jobs.get(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
+    }
+
+    pub(super) fn job_mut(&mut self, id: u64) -> Result<&mut TrainingJob, Error> {
+        self.metadata_mut().jobs.get_mut(&id).ok_or_else(|| not_found(format!("there is no job {id}")))
+    }
+
+    fn evict_finished_jobs(&mut self) {
+        let finished = self.metadata.jobs.values().filter(|job| job.state.is_finished());
+        let finished: Vec<u64> = finished.map(|job| job.id).collect();
+        for id in finished.iter().take(finished.len().saturating_sub(MAX_FINISHED_JOBS)) {
+            self.metadata_mut().jobs.remove(id);
+            self.metadata_mut().progress_history.remove(id);
+            self.bookkeeping.job_failure_counts.remove(id);
+        }
+    }
+}
+
+/// Enters a step into a course. One that has grown too long keeps every second epoch: each phase still has its first and its last.
+fn append_progress_step(course: &mut Vec<metadata::ProgressSample>, step: metadata::ProgressSample) {
+    let key = |step: &metadata::ProgressSample| (step.progress.phase.clone(), step.progress.epoch);
+    match course.last_mut().filter(|last| key(last) == key(&step)) {
+        Some(last) => *last = step,
+        None => course.push(step),
+    }
+    if course.len() <= MAX_PROGRESS_STEPS {
+        return;
+    }
+    let stays = |at: usize| {
+        let phase = |at: usize| course.get(at).map(|step| &step.progress.phase);
+        at.is_multiple_of(2) || phase(at - 1) != phase(at) || phase(at + 1) != phase(at)
+    };
+    let kept: Vec<bool> = (0..course.len()).map(stays).collect();
+    let mut kept = kept.into_iter();
+    course.retain(|_| kept.next().unwrap_or(true));
+    // Of more phases than that, the first go.
+    course.drain(..course.len().saturating_sub(MAX_PROGRESS_STEPS));
+}
+
+/// Whether one more job may wait.
+pub(crate) fn can_queue_job(catalog: &ClusterMetadata) -> bool {
+    let waiting = catalog.jobs.values().filter(|job| job.state == JobState::Queued).count();
+    !catalog.shards.is_empty() && waiting < MAX_QUEUED_JOBS
+}
+
+/// Before the initial placement there is nowhere to keep or train anything.
+pub(super) fn shards_not_placed(catalog: &ClusterMetadata) -> Error {
+    let expected = catalog.cluster.as_ref().map_or(0, |cluster| cluster.expect_nodes);
+    let alive = catalog.nodes.values().filter(|node| node.is_alive).count();
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("the cluster has no shards yet: {alive} of {expected} nodes are up; start the others"),
+    )
+}
+
+pub(super) fn job_state_name(state: JobState) -> &'static str {
+    match state {
+        JobState::Queued => "queued",
+        JobState::Running => "running",
+        JobState::Succeeded => "succeeded",
+        JobState::Failed => "failed",
+        JobState::Cancelled => "cancelled",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::CoordinatorCommand;
+    use crate::metadata::property_tests::{MetadataFixture, trained_model};
+    use docent_types::metadata::JobProgress;
+    use docent_types::training::SettingValue;
+
+    fn warm(dim: u64, from: Option<u64>) -> TrainSettings {
+        let values = [("dim", Some(dim)), ("warm_epochs", Some(1)), ("warm_from", from)].into_iter();
+        let values = values.filter_map(|(key, value)| Some((key.to_owned(), SettingValue::Integer(value?)))).collect();
+        TrainSettings {
+            algorithm: AlgorithmSettings { values, ..AlgorithmSettings::default() },
+            ..TrainSettings::default()
+        }
+    }
+
+    /// The version that a job of these settings goes on from.
+    fn base(log: &mut MetadataFixture, settings: TrainSettings) -> Result<Option<u64>, ErrorKind> {
+        let CommandOutput::Job(job) =
+            log.apply(CoordinatorCommand::QueueJob { settings, now_ms: 0 }).map_err(|error| error.kind)?
+        else {
+            panic!("no job")
+        };
+        Ok(job.settings.algorithm.warm_from())
+    }
+
+    #[test]
+    fn a_job_goes_on_from_the_version_that_was_live_when_it_was_queued() {
+        let mut log = MetadataFixture::with_nodes(2);
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "nothing is live");
+        for _ in 0..4 {
+            log.train(warm(64, None));
+        }
+        (1..=3).for_each(|version| {
+            log.expect_ok(CoordinatorCommand::Stage(version));
+            log.expect_ok(CoordinatorCommand::AutoActivate(version));
+        });
+        assert_eq!(base(&mut log, warm(64, None)), Ok(Some(3)));
+        assert_eq!(base(&mut log, warm(64, Some(2))), Ok(Some(2)), "the rollback target is kept");
+        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "of another dimension");
+        assert_eq!(base(&mut log, TrainSettings::default()), Ok(None));
+        let refused = [
+            (64, 1, ErrorKind::Conflict),
+            (64, 4, ErrorKind::Conflict),
+            (64, 9, ErrorKind::NotFound),
+            (32, 3, ErrorKind::Invalid),
+        ];
+        for (dim, from, kind) in refused {
+            assert_eq!(base(&mut log, warm(dim, Some(from))), Err(kind), "{dim} {from}");
+        }
+        let mut other = warm(64, None);
+        other.algorithm.name = "another".into();
+        let version = log.train(other);
+        log.expect_ok(CoordinatorCommand::Stage(version));
+        log.expect_ok(CoordinatorCommand::AutoActivate(version));
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "of another family");
+    }
+
+    #[test]
+    fn what_is_left_to_the_data_is_decided_once_and_is_in_the_jobs_version() {
+        let mut log = MetadataFixture::with_nodes(2);
+        let open = AlgorithmSettings { data_dependent_keys: vec!["weight".into()], ..AlgorithmSettings::default() };
+        let settings = TrainSettings { algorithm: open.clone(), ..TrainSettings::default() };
+        log.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 0 });
+        let driver = NodeId(101);
+        log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch: 1, driver });
+        let fitted = |weight| AlgorithmSettings {
+            values: [("weight".into(), SettingValue::Integer(weight))].into(),
+            ..open.clone()
+        };
+        let mut decide = |epoch, algorithm: AlgorithmSettings| {
+            let attempt = JobAttempt { job: 1, epoch, driver };
+            log.apply(CoordinatorCommand::ResolveJobSettings { attempt, algorithm }).map_err(|error| error.kind)
+        };
+        assert_eq!(decide(1, open.clone()), Err(ErrorKind::Invalid), "nothing is decided");
+        assert_eq!(decide(2, fitted(50)), Err(ErrorKind::Conflict), "another attempt's");
+        assert_eq!(decide(1, fitted(50)), Ok(CommandOutput::Done));
+        assert_eq!(decide(1, fitted(500)), Ok(CommandOutput::Done), "too late");
+        let attempt = JobAttempt { job: 1, epoch: 1, driver };
+        log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 0 });
+        assert_eq!(log.state.metadata().models[&1].settings.algorithm, fitted(50));
+    }
+
+    fn at(phase: &str, epoch: u32) -> metadata::ProgressSample {
+        let progress = JobProgress { phase: phase.into(), epoch, ..JobProgress::default() };
+        metadata::ProgressSample { progress, ..Default::default() }
+    }
+
+    #[test]
+    fn a_course_has_the_last_step_of_each_epoch_and_stays_short() {
+        let mut course = Vec::new();
+        let early = metadata::ProgressSample { waited_seconds: 1.0, ..at("train", 1) };
+        [at("load", 0), early, at("train", 1), at("train", 2)]
+            .into_iter()
+            .for_each(|step| append_progress_step(&mut course, step));
+        assert_eq!(course, [at("load", 0), at("train", 1), at("train", 2)]);
+        (3..=1_000).for_each(|epoch| append_progress_step(&mut course, at("train", epoch)));
+        append_progress_step(&mut course, at("publish", 0));
+        assert!((MAX_PROGRESS_STEPS / 2..=MAX_PROGRESS_STEPS).contains(&course.len()), "{}", course.len());
+        let is_there = |phase: &str, epoch| course.contains(&at(phase, epoch));
+        assert!(is_there("load", 0) && is_there("train", 1) && is_there("train", 1_000) && is_there("publish", 0));
+        assert!(
+            course.windows(2).all(|pair| pair[0].progress.phase != pair[1].progress.phase
+                || pair[0].progress.epoch < pair[1].progress.epoch)
+        );
+        (0..1_000).for_each(|n| append_progress_step(&mut course, at(&n.to_string(), 0)));
+        assert_eq!(course.len(), MAX_PROGRESS_STEPS);
+    }
+}

@@ -1,0 +1,186 @@
+//! The catalog's state machine. Pure: [`CoordinatorState::apply`] is a function of (state, log index, command) and nothing else.
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`command`] | the log's entries and their answers |
+//! | `members` | birth, coordinators, joining, liveness, the initial placement |
+//! | `placement` | nodes that drain or go, replicas that move |
+//! | `jobs` | the life of a training job |
+//! | `imports` | the register of imports |
+//! | `schema` | what events mean |
+//! | `scenarios` | stored steering |
+//! | `schedules` | training that begins by itself |
+//! | `studies` | searches for settings |
+//! | `split` | a share of the users for a second version |
+//! | `models` | the life of a model version |
+
+pub mod command;
+mod imports;
+mod jobs;
+mod members;
+mod models;
+mod placement;
+#[cfg(test)]
+pub(crate) mod property_tests;
+mod scenarios;
+mod schedules;
+mod schema;
+mod studies;
+mod traffic_split;
+
+pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
+pub(crate) use jobs::can_queue_job;
+pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
+pub use members::{FIRST_NODE_ID, MAX_COORDINATOR_ID};
+pub(crate) use models::expired_versions;
+pub(crate) use placement::shards_on_node;
+pub(crate) use schedules::can_queue_scheduled_job;
+pub(crate) use studies::is_job_finished;
+
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{Error, ErrorKind, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The catalog that everybody sees and the bookkeeping that only the coordinators need.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CoordinatorState {
+    metadata: Arc<ClusterMetadata>,
+    bookkeeping: Bookkeeping,
+}
+
+/// Bookkeeping that prevents id reuse and records failure reasons.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Bookkeeping {
+    /// Numbers given out so far.
+    last_node_id: u64,
+    last_job_id: u64,
+    last_version: u64,
+    last_import_number: u32,
+    /// Token id -> the node it admitted.
+    used_tokens: BTreeMap<u128, NodeId>,
+    /// Node -> the nonce of its data directory.
+    node_nonces: BTreeMap<NodeId, u128>,
+    /// Job -> attempts that reported a failure.
+    job_failure_counts: BTreeMap<u64, u32>,
+    /// Version -> nodes that cannot stage it, and why.
+    version_rejections: BTreeMap<u64, BTreeMap<NodeId, String>>,
+}
+
+/// An accepted command's answer, and whether the catalog changed by it (else its index stays and no watcher wakes).
+enum CommandEffect {
+    Changed(CommandOutput),
+    Unchanged(CommandOutput),
+}
+
+type ApplyResult = Result<CommandEffect, Error>;
+
+impl CoordinatorState {
+    /// The catalog as it is.
+    pub fn metadata(&self) -> &Arc<ClusterMetadata> {
+        &self.metadata
+    }
+
+    /// Nodes that cannot stage `version`, and why.
+    pub fn version_rejections(&self, version: u64) -> impl Iterator<Item = (NodeId, &str)> {
+        self.bookkeeping
+            .version_rejections
+            .get(&version)
+            .into_iter()
+            .flatten()
+            .map(|(&node, error)| (node, error.as_str()))
+    }
+
+    /// Applies the entry at `index`. A refused command changes nothing.
+    pub fn apply(&mut self, index: u64, command: CoordinatorCommand) -> CoordinatorOutcome {
+        // Watchers may hold the old catalog: it is copied only then, and only once an entry.
+        let step = self.dispatch(index, command)?;
+        Ok(match step {
+            CommandEffect::Unchanged(answer) => answer,
+            CommandEffect::Changed(answer) => {
+                Arc::make_mut(&mut self.metadata).index = index;
+                answer
+            }
+        })
+    }
+
+    fn dispatch(&mut self, index: u64, command: CoordinatorCommand) -> ApplyResult {
+        match command {
+            CoordinatorCommand::Bootstrap(cluster) => self.bootstrap(cluster),
+            CoordinatorCommand::RegisterCoordinators(members) => self.register_coordinators(&members),
+            CoordinatorCommand::Join(join) => self.join(join),
+            CoordinatorCommand::SetAlive(changes) => Ok(self.set_alive(&changes)),
+            CoordinatorCommand::PlaceShards => self.place_shards(index),
+            CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
+            CoordinatorCommand::AssignJob { job, epoch, driver } => self.assign_job(job, epoch, driver),
+            CoordinatorCommand::RecordJobStep { attempt, step } => self.record_job_step(attempt, step),
+            CoordinatorCommand::SetLowCpuShare { attempt, node, percent } => {
+                self.set_low_cpu_share(attempt, node, percent)
+            }
+            CoordinatorCommand::ResolveJobSettings { attempt, algorithm } => {
+                self.resolve_job_settings(attempt, algorithm)
+            }
+            CoordinatorCommand::FailJobAttempt { attempt, error, is_retryable } => {
+                self.fail_job_attempt(attempt, error, is_retryable)
+            }
+            CoordinatorCommand::CancelJob(job) => self.cancel_job(job),
+            CoordinatorCommand::RegisterModel { attempt, trained, now_ms } => {
+                self.register_model(attempt, trained, now_ms)
+            }
+            CoordinatorCommand::MarkStaged { node, version, shards } => self.mark_staged(node, version, &shards),
+            CoordinatorCommand::RejectVersion { node, version, error } => self.reject_version(node, version, error),
+            CoordinatorCommand::Stage(version) => self.stage(version),
+            CoordinatorCommand::FailModel { version, error } => self.fail_model(version, error),
+            CoordinatorCommand::AutoActivate(version) => self.activate(version),
+            CoordinatorCommand::ActivateManually(version) => self.activate_manually(version),
+            CoordinatorCommand::SetTrafficSplit(split) => self.set_traffic_split(split),
+            CoordinatorCommand::Rollback => self.rollback(),
+            CoordinatorCommand::RetireOldVersions { staged_max, records_max } => {
+                Ok(self.retire_old_versions(staged_max, records_max))
+            }
+            CoordinatorCommand::Unstage { node, version, shards } => self.unstage(node, version, &shards),
+            CoordinatorCommand::SetNodeState { node, state } => self.set_node_state(node, state),
+            CoordinatorCommand::BeginMove { shard, old, to, cause } => self.begin_move(index, shard, old, to, cause),
+            CoordinatorCommand::CancelMove(shard) => self.cancel_move(shard),
+            CoordinatorCommand::ObserveMembership { shard, index, replicas } => {
+                self.observe_membership(shard, index, replicas)
+            }
+            CoordinatorCommand::ReplicasDeleted { node, replicas } => {
+                Ok(self.confirm_replicas_deleted(node, &replicas))
+            }
+            CoordinatorCommand::RemoveNode(node) => self.remove_node(node),
+            CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
+            CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
+            CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {
+                self.start_trial(&name, trial, values, now_ms)
+            }
+            CoordinatorCommand::FinishTrial { name, trial } => self.finish_trial(&name, trial),
+            CoordinatorCommand::SetSchedule { schedule, now_ms } => self.set_schedule(schedule, now_ms),
+            CoordinatorCommand::SetSchema(schema) => self.set_schema(schema),
+            CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
+            CoordinatorCommand::RecordImport(import) => self.record_import(import),
+            CoordinatorCommand::RemoveSchedule(name) => self.remove_schedule(&name),
+            CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {
+                self.queue_scheduled_job(&name, run, now_ms, events)
+            }
+        }
+    }
+
+    fn metadata_mut(&mut self) -> &mut ClusterMetadata {
+        Arc::make_mut(&mut self.metadata)
+    }
+}
+
+fn conflict(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::Conflict, message)
+}
+
+fn not_found(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::NotFound, message)
+}
+
+/// The cluster was not born yet: the leader does that by itself as soon as there is one.
+fn not_bootstrapped() -> Error {
+    Error::new(ErrorKind::Unavailable, "the cluster is not initialised yet; try again in a moment")
+}

@@ -1,0 +1,34 @@
+//! Scenarios: steering stored under a name. Gateways have parsed the filters; `apply` must not depend on a build's grammar.
+
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use docent_types::rules::{MAX_SCENARIOS, Scenario, ScenarioChanges};
+use docent_types::schedule::check_name;
+use std::sync::Arc;
+
+impl CoordinatorState {
+    /// Makes all changes or none. A scenario that stays the same keeps its revision.
+    pub(super) fn change_scenarios(&mut self, changes: ScenarioChanges) -> ApplyResult {
+        self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
+        let mut scenarios = self.metadata.scenarios.clone();
+        for (name, steering) in changes {
+            check_name(&name)?;
+            match (scenarios.remove(&name), steering) {
+                (None, None) => return Err(not_found(format!("there is no scenario {name}"))),
+                (Some(_), None) => {}
+                (old, Some(steering)) => {
+                    steering.validate()?;
+                    let revision = old.map_or(1, |old| old.revision + u64::from(old.rules != steering));
+                    scenarios.insert(name, Arc::new(Scenario { revision, rules: steering }));
+                }
+            }
+        }
+        if scenarios.len() > MAX_SCENARIOS {
+            return Err(conflict(format!("a cluster has at most {MAX_SCENARIOS} scenarios; remove some first")));
+        }
+        if scenarios == self.metadata.scenarios {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        self.metadata_mut().scenarios = scenarios;
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+}

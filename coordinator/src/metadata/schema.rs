@@ -1,0 +1,86 @@
+//! The schema of events: replaced whole by whoever knows which one is there. Jobs keep the one with which they were queued.
+
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped};
+use docent_types::metadata::{ClusterMetadata, TrainingJob};
+use docent_types::schema::Schema;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl CoordinatorState {
+    /// Replaces the schema of revision `schema.revision`; the new one has the next revision. Saying again what is there changes nothing.
+    pub(super) fn set_schema(&mut self, schema: Schema) -> ApplyResult {
+        schema.validate()?;
+        if self.metadata.cluster.is_none() {
+            return Err(not_bootstrapped());
+        }
+        let current = &self.metadata.schema;
+        if **current == (Schema { revision: current.revision, ..schema.clone() }) {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Revision(current.revision)));
+        }
+        if current.revision != schema.revision {
+            return Err(conflict(format!(
+                "the schema has revision {} and not {}: somebody changed it; read it again, or leave the revision out to overwrite it",
+                current.revision, schema.revision
+            )));
+        }
+        let replaced = current.clone();
+        let revision = replaced.revision + 1;
+        let catalog = self.metadata_mut();
+        catalog.schema = Arc::new(Schema { revision, ..schema });
+        catalog.earlier_schemas.insert(replaced.revision, replaced);
+        remove_unused_schemas(catalog);
+        Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
+    }
+}
+
+/// Forgets earlier schemas that no job reads by any more.
+fn remove_unused_schemas(catalog: &mut ClusterMetadata) {
+    let is_open = |job: &&TrainingJob| !job.state.is_finished();
+    let used: BTreeSet<u64> = catalog.jobs.values().filter(is_open).map(|job| job.schema_revision).collect();
+    catalog.earlier_schemas.retain(|revision, _| used.contains(revision));
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::metadata::property_tests::MetadataFixture;
+    use crate::metadata::{CoordinatorCommand, CoordinatorOutcome};
+    use docent_types::ErrorKind;
+    use docent_types::schema::{EventType, FeedbackKind, HidePolicy, Schema};
+    use docent_types::training::TrainSettings;
+
+    /// Declares one more type, over a revision.
+    fn declare(log: &mut MetadataFixture, name: &str, revision: u64) -> CoordinatorOutcome {
+        let mut schema = Schema { revision, ..Schema::clone(&log.state.metadata().schema) };
+        schema.types.insert(name.to_owned(), EventType::new(FeedbackKind::Positive, HidePolicy::Always));
+        log.apply(CoordinatorCommand::SetSchema(schema))
+    }
+
+    #[test]
+    fn of_two_who_change_the_same_schema_the_second_is_told() {
+        let mut log = MetadataFixture::with_nodes(2);
+        declare(&mut log, "sniff", 1).unwrap();
+        let error = declare(&mut log, "lick", 1).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Conflict);
+        assert!(error.message.contains("revision 2 and not 1"), "{error}");
+        let index = log.state.metadata().index;
+        declare(&mut log, "sniff", 1).unwrap();
+        assert_eq!(log.state.metadata().index, index, "an answer that was lost: what is asked for is there");
+        declare(&mut log, "lick", 2).unwrap();
+        assert_eq!(log.state.metadata().schema.revision, 3);
+    }
+
+    #[test]
+    fn a_job_keeps_the_schema_with_which_it_was_queued_until_it_is_over() {
+        let mut log = MetadataFixture::with_nodes(2);
+        log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
+        let first = log.state.metadata().schema.clone();
+        declare(&mut log, "sniff", 1).unwrap();
+        declare(&mut log, "lick", 2).unwrap();
+        let catalog = log.state.metadata();
+        assert_eq!(catalog.schema_at_revision(catalog.jobs[&1].schema_revision), Some(&first));
+        assert_eq!(catalog.schema_at_revision(2), None, "nobody reads by it");
+        log.expect_ok(CoordinatorCommand::CancelJob(1));
+        declare(&mut log, "bite", 3).unwrap();
+        assert!(log.state.metadata().earlier_schemas.is_empty());
+    }
+}

@@ -1,0 +1,39 @@
+//! The split: a share of the users gets a second version, until it is ended or the live version changes.
+
+use super::models::model_state_name;
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
+use docent_types::Error;
+use docent_types::metadata::{ModelState, TrafficSplit};
+
+impl CoordinatorState {
+    /// Repeating the current split changes nothing, so a retry does not restart the measurement.
+    pub(super) fn set_traffic_split(&mut self, split: Option<TrafficSplit>) -> ApplyResult {
+        let terms = |split: TrafficSplit| (split.version, split.percent);
+        if split.map(terms) == self.metadata.split.map(terms) {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        if let Some(split) = split {
+            self.check_traffic_split(split)?;
+            // A version that loses its experiment must not go live by itself afterwards.
+            self.model_mut(split.version)?.activate = false;
+        }
+        let catalog = self.metadata_mut();
+        catalog.split = split;
+        // Sessions carry the epoch, so a user is not sent back by a node that lags.
+        catalog.live.iter_mut().for_each(|live| live.epoch += 1);
+        Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    fn check_traffic_split(&self, TrafficSplit { version, percent, .. }: TrafficSplit) -> Result<(), Error> {
+        if !(1..100).contains(&percent) {
+            return Err(Error::invalid("percent", "percent must be 1 to 99"));
+        }
+        let state = self.model(version)?.state;
+        let live = self.metadata.live.ok_or_else(|| conflict("no version is live; activate one to compare with"))?;
+        if state != ModelState::Staged && live.previous != Some(version) {
+            let needs = "a split needs a staged version or the previous live one";
+            return Err(conflict(format!("version {version} is {}; {needs}", model_state_name(state))));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,284 @@
+//! The catalog as raft's state machine: applied in memory, written whole to one file when raft asks for it.
+//!
+//! The journal replays what the file lacks; [`StateMachine::flushed`] says what it has, so that nothing is purged that only memory knows.
+
+use crate::metadata::{CoordinatorCommand, CoordinatorState};
+use crate::state_file;
+use bytes::Bytes;
+use docent_raft::{
+    AppliedState, CommittedCommand as Entry, LogEntryId, SnapshotSource, StateMachine, StateMachineError,
+};
+use docent_runtime::disk::Disk;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{Error, ErrorKind, codec};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// A larger snapshot is not one of a catalog.
+const MAX_SNAPSHOT_BYTES: usize = 256 << 20;
+
+/// The contents of the state file.
+#[derive(Serialize, Deserialize)]
+struct MetadataFileRecord {
+    last_entry: Option<LogEntryId>,
+    raft_state: Vec<u8>,
+    state: CoordinatorState,
+}
+
+/// See the module.
+pub struct MetadataStateMachine {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    current: Mutex<AppliedMetadata>,
+    /// Held while the file is written: the index that the file reaches.
+    flushed_index: Mutex<Option<u64>>,
+    watch: watch::Sender<Arc<ClusterMetadata>>,
+}
+
+#[derive(Clone)]
+struct AppliedMetadata {
+    state: CoordinatorState,
+    applied: AppliedState,
+}
+
+impl MetadataStateMachine {
+    /// The machine as its file has it; a new one if there is no file.
+    pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<MetadataStateMachine, Error> {
+        let stored = state_file::read::<MetadataFileRecord>(disk.as_ref(), &path, "the catalog's file")?;
+        let (state, applied) = match stored {
+            Some(stored) => {
+                (stored.state, AppliedState { last_entry: stored.last_entry, raft_state: stored.raft_state.into() })
+            }
+            None => (CoordinatorState::default(), AppliedState::default()),
+        };
+        let written = Mutex::new(applied.last_entry.map(|last| last.index));
+        let watch = watch::channel(state.metadata().clone()).0;
+        Ok(MetadataStateMachine {
+            disk,
+            path,
+            current: Mutex::new(AppliedMetadata { state, applied }),
+            flushed_index: written,
+            watch,
+        })
+    }
+
+    /// The applied catalog and its changes; the index only rises.
+    pub fn watch(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
+        self.watch.subscribe()
+    }
+
+    /// The applied state, held for as long as `read` runs.
+    pub fn read<T>(&self, read: impl FnOnce(&CoordinatorState) -> T) -> T {
+        read(&self.lock_current().state)
+    }
+
+    fn lock_current(&self) -> MutexGuard<'_, AppliedMetadata> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn publish(&self, catalog: &Arc<ClusterMetadata>) {
+        self.watch.send_if_modified(|shown| {
+            let is_newer = catalog.index > shown.index;
+            if is_newer {
+                shown.clone_from(catalog);
+            }
+            is_newer
+        });
+        metrics::gauge!("docent_cluster_metadata_index").set(catalog.index as f64);
+    }
+
+    fn write_file(&self, written: &mut Option<u64>, now: AppliedMetadata) -> Result<(), StateMachineError> {
+        let index = now.applied.last_entry.map(|last| last.index);
+        let stored = MetadataFileRecord {
+            last_entry: now.applied.last_entry,
+            raft_state: now.applied.raft_state.to_vec(),
+            state: now.state,
+        };
+        state_file::write(self.disk.as_ref(), &self.path, &stored).map_err(StateMachineError::storage)?;
+        *written = index;
+        Ok(())
+    }
+
+    fn lock_flushed_index(&self) -> MutexGuard<'_, Option<u64>> {
+        self.flushed_index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl StateMachine for MetadataStateMachine {
+    fn applied_state(&self) -> Result<AppliedState, StateMachineError> {
+        Ok(self.lock_current().applied.clone())
+    }
+
+    fn apply(&self, batch: Vec<Entry>, applied: AppliedState) -> Result<Vec<Bytes>, StateMachineError> {
+        let mut now = self.lock_current();
+        let mut answers = Vec::with_capacity(batch.len());
+        for entry in batch {
+            let Some(payload) = entry.payload else {
+                answers.push(Bytes::new());
+                continue;
+            };
+            let command: CoordinatorCommand = codec::decode("a catalog command", &payload).map_err(decode_error)?;
+            answers.push(codec::encode(&now.state.apply(entry.index, command)));
+        }
+        now.applied = applied;
+        self.publish(now.state.metadata());
+        Ok(answers)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
+        let now = self.lock_current().clone();
+        Ok(Box::new(MetadataSnapshot { remaining: codec::encode(&now.state), applied: now.applied }))
+    }
+
+    fn install_snapshot(
+        &self,
+        applied: AppliedState,
+        chunks: Box<dyn Iterator<Item = Result<Bytes, StateMachineError>> + Send>,
+    ) -> Result<(), StateMachineError> {
+        let mut bytes = Vec::new();
+        for chunk in chunks {
+            bytes.extend_from_slice(&chunk?);
+            if bytes.len() > MAX_SNAPSHOT_BYTES {
+                return Err(StateMachineError::corrupt("a catalog's snapshot is over 256 MiB"));
+            }
+        }
+        let state: CoordinatorState = codec::decode("a catalog's snapshot", &bytes).map_err(decode_error)?;
+        let next = AppliedMetadata { state, applied };
+        let mut written = self.lock_flushed_index();
+        self.write_file(&mut written, next.clone())?;
+        let mut now = self.lock_current();
+        *now = next;
+        self.publish(now.state.metadata());
+        Ok(())
+    }
+
+    fn flushed_index(&self) -> Result<Option<u64>, StateMachineError> {
+        Ok(*self.lock_flushed_index())
+    }
+
+    fn flush(&self) -> Result<(), StateMachineError> {
+        let mut written = self.lock_flushed_index();
+        // Taken under the writer's lock, so that an older state never follows a newer one into the file.
+        let now = self.lock_current().clone();
+        if now.applied.last_entry.map(|last| last.index) == *written {
+            return Ok(());
+        }
+        self.write_file(&mut written, now)
+    }
+}
+
+fn decode_error(error: Error) -> StateMachineError {
+    match error.kind {
+        ErrorKind::Unsupported => StateMachineError::Unsupported { message: error.message },
+        _ => StateMachineError::corrupt(error),
+    }
+}
+
+struct MetadataSnapshot {
+    applied: AppliedState,
+    remaining: Bytes,
+}
+
+impl SnapshotSource for MetadataSnapshot {
+    fn applied_state(&self) -> &AppliedState {
+        &self.applied
+    }
+
+    fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StateMachineError> {
+        if self.remaining.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(self.remaining.split_to(bytes_max.clamp(1, self.remaining.len()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::property_tests::{cluster_config, join_command};
+    use docent_runtime::disk::MemDisk;
+    use std::path::Path;
+
+    fn disk() -> Arc<MemDisk> {
+        let disk = Arc::new(MemDisk::default());
+        disk.create_dir_all(Path::new("/d")).unwrap();
+        disk
+    }
+
+    fn machine(disk: &Arc<MemDisk>) -> MetadataStateMachine {
+        MetadataStateMachine::open(disk.clone(), "/d/catalog.bin".into()).unwrap()
+    }
+
+    fn at(index: u64) -> AppliedState {
+        AppliedState { last_entry: Some(LogEntryId { term: 1, index }), raft_state: Bytes::from_static(b"mark") }
+    }
+
+    fn entry(index: u64, command: Option<CoordinatorCommand>) -> Entry {
+        Entry { index, term: 1, payload: command.as_ref().map(codec::encode) }
+    }
+
+    #[test]
+    fn what_was_flushed_and_no_more_is_there_after_a_restart() {
+        let disk = disk();
+        let first = machine(&disk);
+        first
+            .apply(vec![entry(0, None), entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(1))
+            .unwrap();
+        assert_eq!(first.flushed_index().unwrap(), None);
+        first.flush().unwrap();
+        assert_eq!(first.flushed_index().unwrap(), Some(1));
+        first.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        assert_eq!(first.flushed_index().unwrap(), Some(1));
+        let second = machine(&disk);
+        assert_eq!(second.applied_state().unwrap(), at(1));
+        assert_eq!(second.watch().borrow().index, 1);
+        // The journal replays the rest.
+        second.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        assert_eq!(second.read(CoordinatorState::clone), first.read(CoordinatorState::clone));
+    }
+
+    #[test]
+    fn a_snapshot_makes_an_equal_machine_whatever_the_chunks() {
+        let source = machine(&disk());
+        source.apply(vec![entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(1)).unwrap();
+        let mut view = source.snapshot().unwrap();
+        source.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        let mut chunks = Vec::new();
+        while let Some(chunk) = view.next_chunk(5).unwrap() {
+            chunks.push(Ok(chunk));
+        }
+        assert!(chunks.len() > 3);
+        let disk = disk();
+        let target = machine(&disk);
+        target.install_snapshot(view.applied_state().clone(), Box::new(chunks.into_iter())).unwrap();
+        assert_eq!(target.flushed_index().unwrap(), Some(1), "durable at once");
+        assert_eq!(machine(&disk).read(CoordinatorState::clone), target.read(CoordinatorState::clone));
+        assert_eq!(target.watch().borrow().nodes.len(), 0, "later entries do not show in the view");
+    }
+
+    #[test]
+    fn a_command_of_a_newer_binary_is_refused_by_name() {
+        let machine = machine(&disk());
+        let newer = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION + 1, 0])) };
+        assert!(matches!(machine.apply(vec![newer], at(1)), Err(StateMachineError::Unsupported { .. })));
+        let unknown = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 120])) };
+        assert!(matches!(machine.apply(vec![unknown], at(1)), Err(StateMachineError::Unsupported { .. })), "a variant");
+        let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 0xff])) };
+        assert!(matches!(machine.apply(vec![garbage], at(1)), Err(StateMachineError::Corrupt { .. })));
+    }
+
+    #[test]
+    fn a_refused_command_answers_and_wakes_no_watcher() {
+        let machine = machine(&disk());
+        let mut watch = machine.watch();
+        let answers = machine.apply(vec![entry(1, Some(CoordinatorCommand::Rollback))], at(1)).unwrap();
+        let outcome: crate::metadata::CoordinatorOutcome = codec::decode("an outcome", &answers[0]).unwrap();
+        assert_eq!(outcome.unwrap_err().kind, ErrorKind::Conflict);
+        assert!(!watch.has_changed().unwrap());
+        machine.apply(vec![entry(2, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(2)).unwrap();
+        assert!(watch.has_changed().unwrap());
+        assert_eq!(watch.borrow_and_update().index, 2);
+    }
+}

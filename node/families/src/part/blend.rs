@@ -1,0 +1,101 @@
+//! A part of a blend: those of its two models, side by side.
+use super::{KIND_ITEMS, LAYOUT_BLENDED, NeighbourPart, PartFormatError, VectorPart, expect_header, header};
+use docent_train::wire::ByteReader;
+
+/// Items of a contiguous slot range with what each model of a blend keeps of them.
+#[derive(Debug, Clone, PartialEq)]
+pub struct BlendPart {
+    /// Of the graph filter.
+    pub neighbours: NeighbourPart,
+    /// Of the other model; the same items, their positives included.
+    pub rows: VectorPart,
+}
+
+impl BlendPart {
+    /// The part's bytes.
+    ///
+    /// # Errors
+    /// [`PartFormatError::Corrupt`] when the fields contradict one another or the range of their types.
+    pub fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
+        self.check()?;
+        let (neighbours, rows) = (self.neighbours.encode()?, self.rows.encode()?);
+        let len =
+            u32::try_from(neighbours.len()).map_err(|_| PartFormatError::Corrupt("a graph of more than 4 GiB"))?;
+        Ok([&header(KIND_ITEMS, LAYOUT_BLENDED)[..], &len.to_le_bytes(), &neighbours, &rows].concat())
+    }
+
+    /// Reads a part.
+    ///
+    /// # Errors
+    /// Any [`PartFormatError`]; never panics.
+    pub fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
+        let short = || PartFormatError::Corrupt("cut off");
+        let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_BLENDED)?);
+        let len = reader.u32().ok_or_else(short)? as usize;
+        let neighbours = NeighbourPart::decode(reader.take(len).ok_or_else(short)?)?;
+        let part = Self { neighbours, rows: VectorPart::decode(reader.0)? };
+        part.check()?;
+        Ok(part)
+    }
+
+    fn check(&self) -> Result<(), PartFormatError> {
+        match self.neighbours.slots == self.rows.slots && self.neighbours.items == self.rows.items {
+            true => Ok(()),
+            false => Err(PartFormatError::Corrupt("the models of a blend have different items")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{NeighbourWeight, PartItem};
+    use super::*;
+    use proptest::prelude::*;
+
+    fn part() -> BlendPart {
+        let row = |slot, id: &str| PartItem { slot, id: id.into(), positives: 3 };
+        let (slots, items) = ((64, 128), vec![row(64, "b"), row(70, "a")]);
+        let neighbours = vec![NeighbourWeight { source: 5, target_index: 1, weight: 0.5 }];
+        BlendPart {
+            neighbours: NeighbourPart { slots, items: items.clone(), neighbours },
+            rows: VectorPart { dim: 1, slots, items, vectors: vec![0.5, -1.0] },
+        }
+    }
+
+    #[test]
+    fn a_part_comes_back_as_it_was_and_its_bytes_are_frozen() {
+        let bytes = part().encode().unwrap();
+        assert_eq!(BlendPart::decode(&bytes).unwrap(), part());
+        assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
+        assert!(VectorPart::decode(&bytes).is_err(), "of another algorithm");
+        for end in 0..bytes.len() {
+            assert!(BlendPart::decode(&bytes[..end]).is_err(), "cut at {end}");
+        }
+    }
+
+    const FROZEN: &str = "bb225922e514951e";
+
+    #[test]
+    fn models_of_different_items_are_refused() {
+        let mut other = part();
+        other.rows.items[1].positives = 4;
+        assert!(other.encode().is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_make_the_reader_panic(
+            noise in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
+        ) {
+            let _ = BlendPart::decode(&[&header(KIND_ITEMS, LAYOUT_BLENDED)[..], &noise].concat());
+            let mut bytes = part().encode().unwrap();
+            for (at, byte) in flips {
+                let at = at.index(bytes.len());
+                bytes[at] ^= byte;
+            }
+            if let Ok(read) = BlendPart::decode(&bytes) {
+                prop_assert_eq!(read.encode().unwrap(), bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The items of a part: who they are, in front of what is kept of each.
+//!
+//! ```text
+//! width u16 | slot_first u16 | slot_end u16 | 0 u16 | count u32 | id_bytes u32
+//! | count x (slot u16, id length u16, positives u32) | ids | zeros to a multiple of 64 from the start of the file
+//! ```
+use super::{HEADER_BYTES, PartFormatError};
+use docent_train::shuffle::ItemSide;
+use docent_train::user_side::ItemKey;
+use docent_train::{MAX_ID_BYTES, SLOTS, wire::ByteReader};
+use std::ops::Range;
+use std::sync::Arc;
+
+const FIXED: usize = HEADER_BYTES + 16;
+const ENTRY: usize = 8;
+const ALIGN: usize = 64;
+
+/// An item of a part.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PartItem {
+    /// The item's slot.
+    pub slot: u16,
+    /// External id.
+    pub id: Arc<str>,
+    /// Positives that it was trained on.
+    pub positives: u32,
+}
+
+impl PartItem {
+    /// Some of an owner's items.
+    pub(crate) fn from_item_side(side: &ItemSide, range: &Range<usize>) -> Vec<PartItem> {
+        let of_row = |at: usize| {
+            let (slot, id) = side.items[at].clone();
+            PartItem { slot, id, positives: u32::try_from(side.adjacency.row(at).0.len()).unwrap_or(u32::MAX) }
+        };
+        range.clone().map(of_row).collect()
+    }
+
+    /// Keys and positives of a version's items.
+    pub(crate) fn unzip<'a>(rows: impl Iterator<Item = &'a PartItem>) -> (Vec<ItemKey>, Vec<u32>) {
+        rows.map(|row| ((row.slot, row.id.clone()), row.positives)).unzip()
+    }
+}
+
+/// Appends the table to a file's header. `width`: values a row, 0 where there are no vectors.
+pub(super) fn write(
+    bytes: &mut Vec<u8>,
+    width: u16,
+    slots: (u16, u16),
+    items: &[PartItem],
+) -> Result<(), PartFormatError> {
+    check(slots, items)?;
+    let id_bytes: usize = items.iter().map(|item| item.id.len()).sum();
+    let too_many = |_| PartFormatError::Corrupt("more than 2^32 items or id bytes");
+    for field in [width, slots.0, slots.1, 0] {
+        bytes.extend(field.to_le_bytes());
+    }
+    bytes.extend(u32::try_from(items.len()).map_err(too_many)?.to_le_bytes());
+    bytes.extend(u32::try_from(id_bytes).map_err(too_many)?.to_le_bytes());
+    for item in items {
+        bytes.extend(item.slot.to_le_bytes());
+        bytes.extend((item.id.len() as u16).to_le_bytes());
+        bytes.extend(item.positives.to_le_bytes());
+    }
+    for item in items {
+        bytes.extend(item.id.as_bytes());
+    }
+    bytes.resize(bytes.len().next_multiple_of(ALIGN), 0);
+    Ok(())
+}
+
+/// The decoded output of [`write()`].
+pub(super) struct PartItemTable {
+    pub(super) width: u16,
+    pub(super) slots: (u16, u16),
+    pub(super) items: Vec<PartItem>,
+}
+
+/// Reads a table. `reader` stands behind the file's header, and after this behind the padding.
+pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<PartItemTable, PartFormatError> {
+    let short = || PartFormatError::Corrupt("cut off");
+    let width = reader.u16().ok_or_else(short)?;
+    let slots = (reader.u16().ok_or_else(short)?, reader.u16().ok_or_else(short)?);
+    let reserved = reader.u16().ok_or_else(short)?;
+    let (count, id_bytes) = (reader.u32().ok_or_else(short)? as usize, reader.u32().ok_or_else(short)? as usize);
+    if reserved != 0 {
+        return Err(PartFormatError::Corrupt("a reserved field is not 0"));
+    }
+    // Taken whole before anything is allocated by the numbers of the file.
+    let mut entries = ByteReader(reader.take(count.saturating_mul(ENTRY)).ok_or_else(short)?);
+    let mut ids = ByteReader(reader.take(id_bytes).ok_or_else(short)?);
+    let end = FIXED + count * ENTRY + id_bytes;
+    let padding = reader.take(end.next_multiple_of(ALIGN) - end).ok_or_else(short)?;
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        let (slot, len) = (entries.u16().ok_or_else(short)?, entries.u16().ok_or_else(short)?);
+        let positives = entries.u32().ok_or_else(short)?;
+        let id = ids.take(usize::from(len)).and_then(|id| std::str::from_utf8(id).ok());
+        items.push(PartItem { slot, id: id.ok_or(PartFormatError::Corrupt("an id is not text"))?.into(), positives });
+    }
+    if !ids.0.is_empty() || padding.iter().any(|byte| *byte != 0) {
+        return Err(PartFormatError::Corrupt("bytes that belong to nothing"));
+    }
+    check(slots, &items)?;
+    Ok(PartItemTable { width, slots, items })
+}
+
+fn check(slots: (u16, u16), items: &[PartItem]) -> Result<(), PartFormatError> {
+    if slots.0 > slots.1 || slots.1 > SLOTS {
+        return Err(PartFormatError::Corrupt("slots out of range"));
+    }
+    if items.windows(2).any(|pair| (pair[0].slot, &pair[0].id) >= (pair[1].slot, &pair[1].id)) {
+        return Err(PartFormatError::Corrupt("items are not in order"));
+    }
+    let in_range =
+        |item: &PartItem| (slots.0..slots.1).contains(&item.slot) && (1..=MAX_ID_BYTES).contains(&item.id.len());
+    if !items.iter().all(in_range) {
+        return Err(PartFormatError::Corrupt("an item's slot or id is out of range"));
+    }
+    Ok(())
+}

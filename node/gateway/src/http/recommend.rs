@@ -1,0 +1,133 @@
+//! Handlers of queries.
+
+use super::body::StrictJson;
+use super::error::HttpError;
+use super::query::RecommendParams;
+use super::{HttpState, PathSegment, decode_segment};
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use docent_api::recommendations;
+use docent_api::rules::Scenario;
+use docent_proto::convert::{parse_item_ids, query};
+use docent_runtime::threads::block_in_place_if;
+use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::{ItemId, UserId};
+
+/// With more items than this, writing an answer takes long enough for others to notice.
+const MAX_INLINE_ENCODED_ITEMS: usize = 64;
+
+fn to_json_response(answer: RecommendResponse) -> Response {
+    block_in_place_if(answer.items.len() > MAX_INLINE_ENCODED_ITEMS, || {
+        axum::Json(recommendations::RecommendResponse::from(answer)).into_response()
+    })
+}
+
+fn to_recommend_request(body: recommendations::RecommendRequest) -> docent_types::Result<RecommendRequest> {
+    if let Some(field) = body.reserved_field() {
+        return Err(query::reserved_field_error(field));
+    }
+    let recommendations::RecommendRequest {
+        n,
+        filter,
+        boost,
+        pins,
+        caps,
+        diversity,
+        exploration,
+        serendipity,
+        exclude_own,
+        include_seen,
+        backfill,
+        ..
+    } = body;
+    let ids = |field, ids: Option<Vec<String>>| ids.map(|ids| parse_item_ids(field, ids)).transpose();
+    let events = body.events.map(|events| events.into_iter().map(Into::into).collect());
+    Ok(RecommendRequest {
+        subject: QuerySubject::from_request_fields(
+            body.user_id.map(UserId::new).transpose()?,
+            ids("item_ids", body.item_ids)?,
+            events,
+        )?,
+        scenario: body.scenario,
+        rules: Scenario {
+            revision: None,
+            n,
+            filter,
+            boost,
+            pins,
+            caps,
+            diversity,
+            exploration,
+            serendipity,
+            exclude_own,
+            include_seen,
+            backfill,
+        }
+        .into(),
+        context: body.context,
+        candidates: ids("candidates", body.candidates)?,
+        exclude_ids: query::parse_exclude_ids(body.exclude_ids)?,
+        cursor: body.cursor,
+        explain: body.explain,
+        profile: body.profile,
+        deadline_ms: query::validate_deadline_ms(body.deadline_ms)?,
+        session: body.session,
+    })
+}
+
+pub(super) async fn recommend(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<recommendations::RecommendRequest>,
+) -> Result<Response, HttpError> {
+    Ok(to_json_response(app.gateway.recommend(to_recommend_request(body)?).await?))
+}
+
+pub(super) async fn recommend_batch(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<recommendations::RecommendBatchRequest>,
+) -> Result<Response, HttpError> {
+    let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
+    let items: usize = results.iter().flatten().map(|answer| answer.items.len()).sum();
+    let results = results.into_iter().map(Into::into);
+    Ok(block_in_place_if(items > MAX_INLINE_ENCODED_ITEMS, || {
+        axum::Json(recommendations::RecommendBatchResponse { results: results.collect() }).into_response()
+    }))
+}
+
+pub(super) async fn recommendations(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    params: RecommendParams,
+) -> Result<Response, HttpError> {
+    let subject = QuerySubject::User(UserId::new(decode_segment(path)?)?);
+    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn similar(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    params: RecommendParams,
+) -> Result<Response, HttpError> {
+    let subject = QuerySubject::Similar(ItemId::new(decode_segment(path)?)?);
+    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn popular(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
+    let subject = QuerySubject::Popular(params.popularity_scope()?);
+    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn onboarding(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
+    let subject = QuerySubject::Onboarding(params.user_id.clone().map(UserId::new).transpose()?);
+    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn explain(
+    State(app): State<HttpState>,
+    path: PathSegment<(String, String)>,
+    params: RecommendParams,
+) -> super::JsonResult<recommendations::Explanation> {
+    let (user, item) = decode_segment(path)?;
+    let request = params.into_request(QuerySubject::User(UserId::new(user)?))?;
+    Ok(axum::Json(app.gateway.explain(request, ItemId::new(item)?).await?.into()))
+}

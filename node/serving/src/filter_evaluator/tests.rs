@@ -1,0 +1,181 @@
+//! Random expressions, from their text to the hits of an index, against brute force that shares no code with them.
+
+use super::*;
+use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
+use docent_shard::popularity_counts::{DailyCounts, PopularityCounts};
+use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
+use docent_types::ItemId;
+use docent_types::item::Item;
+use docent_types::schema::attribute::AttributeType;
+use proptest::prelude::*;
+use std::time::Duration;
+
+const ITEMS: u8 = 90;
+
+#[derive(Clone, Debug)]
+struct TestProduct {
+    id: u8,
+    price: Option<u8>,
+    colours: Vec<u8>,
+}
+
+impl TestProduct {
+    fn item(&self) -> Item {
+        let categories: Vec<String> = self.colours.iter().map(|colour| format!("c{colour}")).collect();
+        let price = self.price.map(|price| ("price".to_owned(), format!("{price}.0")));
+        let attributes = price.into_iter().chain([("colours".to_owned(), categories.join("|"))]).collect();
+        Item { categories, attributes, ..Item::stub(id(self.id)) }
+    }
+}
+
+fn id(number: u8) -> ItemId {
+    ItemId::new(format!("i{number}")).unwrap()
+}
+
+fn likes(id: u8) -> u8 {
+    id % 5
+}
+
+fn score(id: u8) -> f32 {
+    f32::from(id) - 40.5
+}
+
+#[derive(Clone, Debug)]
+enum FilterExpression {
+    Leaf(u8, u8),
+    Not(Box<FilterExpression>),
+    And(Box<[FilterExpression; 2]>),
+    Or(Box<[FilterExpression; 2]>),
+}
+
+impl FilterExpression {
+    /// Its text, and its verdict on a product.
+    fn of(&self, product: &TestProduct) -> (String, bool) {
+        let TestProduct { id, price, colours } = product;
+        match self {
+            FilterExpression::Leaf(0, k) => (format!("price < {k}"), price.is_some_and(|price| price < *k)),
+            FilterExpression::Leaf(1, k) => (format!("price != {k}"), *price != Some(*k)),
+            FilterExpression::Leaf(2, k) => (format!("price in [5, {k}]"), [Some(5), Some(*k)].contains(price)),
+            FilterExpression::Leaf(3, k) => (format!("category == 'c{k}'"), colours.contains(k)),
+            FilterExpression::Leaf(4, k) => (format!("colours not in ['c{k}']"), !colours.contains(k)),
+            FilterExpression::Leaf(5, k) => (format!("popularity >= {k}"), likes(*id) >= *k),
+            FilterExpression::Leaf(6, k) => (format!("popularity < {k}"), likes(*id) < *k),
+            FilterExpression::Leaf(7, k) => (format!("id in ['i{k}', 'i8{k}']"), id % 80 == *k),
+            FilterExpression::Leaf(8, k) => {
+                (format!("id starts_with 'i{k}'"), *k == if *id < 10 { *id } else { id / 10 })
+            }
+            FilterExpression::Leaf(..) => ("has(colours)".to_owned(), !colours.is_empty()),
+            FilterExpression::Not(inner) => {
+                let (text, verdict) = inner.of(product);
+                (format!("not ({text})"), !verdict)
+            }
+            FilterExpression::And(sides) => {
+                let [left, right] = sides.each_ref().map(|side| side.of(product));
+                (format!("{} and {}", left.0, right.0), left.1 && right.1)
+            }
+            FilterExpression::Or(sides) => {
+                let [left, right] = sides.each_ref().map(|side| side.of(product));
+                (format!("({} or {})", left.0, right.0), left.1 || right.1)
+            }
+        }
+    }
+
+    fn filter(&self) -> ItemFilter {
+        let text = self.of(&TestProduct { id: 0, price: None, colours: Vec::new() }).0;
+        let declared = [("colours".to_owned(), AttributeType::Tags)].into();
+        combine_conjuncts(&parse(&text, ParseContext { attribute_types: &declared, now_ms: 0 }).unwrap().conjuncts)
+    }
+}
+
+fn expression() -> impl Strategy<Value = FilterExpression> {
+    (0u8..10, 0u8..6).prop_map(|(kind, k)| FilterExpression::Leaf(kind, k)).prop_recursive(4, 12, 2, |inner| {
+        let sides = || [inner.clone(), inner.clone()].prop_map(Box::new);
+        let not = inner.clone().prop_map(|inner| FilterExpression::Not(Box::new(inner)));
+        prop_oneof![not, sides().prop_map(FilterExpression::And), sides().prop_map(FilterExpression::Or)]
+    })
+}
+
+fn product() -> impl Strategy<Value = TestProduct> {
+    let parts = (0..ITEMS, prop::option::of(0u8..8), prop::collection::vec(0u8..6, 0..3));
+    parts.prop_map(|(id, price, colours)| TestProduct { id, price, colours })
+}
+
+/// Rows of all ids, the last ten in the overlay, and their popularity.
+fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
+    let rows = (0..ITEMS - 10).map(|at| (id(at).to_string(), vec![score(at)])).collect();
+    let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 1, rows).unwrap();
+    (ITEMS - 10..ITEMS).for_each(|at| index.upsert(id(at).as_str(), &[score(at)]).unwrap());
+    let mut popularity = PopularityIndex::default();
+    for at in 0..ITEMS {
+        let days = [DailyCounts { day: 0, likes: likes(at).into(), dislikes: 0 }].into_iter().collect();
+        popularity.upsert_item(&id(at), true, &[]);
+        popularity.replace_counts(&id(at), &PopularityCounts::default(), &PopularityCounts { event_count: 1, days });
+    }
+    (index, RwLock::new(popularity))
+}
+
+fn far_deadline() -> Deadline {
+    Deadline::after(Duration::from_secs(3_600))
+}
+
+#[test]
+fn a_filter_is_not_evaluated_after_its_deadline_and_leaves_no_partial_result() {
+    let selector = FilterEvaluator::default();
+    let popularity = RwLock::default();
+    selector.facets_mut().upsert_item(&TestProduct { id: 1, price: Some(1), colours: vec![1] }.item());
+    let either = FilterExpression::Or(Box::new([FilterExpression::Leaf(0, 5), FilterExpression::Leaf(3, 2)]));
+    let selection = EncodedQuery::new(&ScanFilter::default().with_additional_filter(either.filter()));
+
+    let error = selector.get_or_evaluate(&selection, &popularity, Deadline::after(Duration::ZERO)).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::DeadlineExceeded);
+
+    let selected = selector.get_or_evaluate(&selection, &popularity, far_deadline()).unwrap();
+    assert_eq!(selected.boost_tiers[0].0.members().count(), 1);
+}
+
+#[test]
+fn a_list_of_candidates_does_not_queue_behind_filters_of_many_clauses() {
+    let ids: Vec<ItemId> = (0..=255).map(id).collect();
+    let candidates = ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids(&ids));
+    assert!(is_quick_to_evaluate(&EncodedQuery::new(&candidates)));
+
+    let many_clauses =
+        (0..32).map(|k| FilterExpression::Leaf(0, k).filter()).reduce(|left, right| left | right).unwrap();
+    assert!(!is_quick_to_evaluate(&EncodedQuery::new(&ScanFilter::default().with_additional_filter(many_clauses))));
+}
+
+proptest! {
+    #[test]
+    fn filters_and_boosts_equal_brute_force_while_items_change(
+        filter in expression(),
+        boosts in prop::collection::vec((expression(), prop::sample::select(vec![0.25f32, 2.0, 4.0])), 0..4),
+        batches in prop::collection::vec(prop::collection::vec(product(), 0..60), 1..5),
+        n in 1usize..60,
+    ) {
+        let ((index, popularity), selector, mut products) = (shard(), FilterEvaluator::default(), BTreeMap::new());
+        let compiled = boosts.iter().map(|(boost, factor)| (boost.filter(), *factor)).collect();
+        let selection = ScanFilter { filter: filter.filter(), boosts: compiled };
+        for batch in batches {
+            for product in batch {
+                let verdict = selection.filter.allows(&product.item(), likes(product.id).into());
+                prop_assert_eq!(verdict, filter.of(&product).1);
+                selector.facets_mut().upsert_item(&product.item());
+                products.insert(product.id, product);
+            }
+            let selected = selector.get_or_evaluate(&EncodedQuery::new(&selection), &popularity, far_deadline()).unwrap();
+            let lists = selected.boost_tiers.iter().map(|(subset, _)| {
+                let hits = index.search(&[1.0], n, Exclusions { allowed_items: Some(subset), ..Exclusions::default() }).unwrap();
+                hits.iter().map(|hit| ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score: hit.score }).collect()
+            });
+            let scored = |product: &TestProduct| {
+                let factor: f32 = boosts.iter().filter(|boost| boost.0.of(product).1).map(|boost| boost.1).product();
+                let score = score(product.id);
+                ScoredItem { item_id: id(product.id), score: score * factor.powi(score.signum() as i32) }
+            };
+            let mut brute: Vec<_> = products.values().filter(|product| filter.of(product).1).map(scored).collect();
+            brute.sort_by(compare_by_rank);
+            brute.truncate(n);
+            prop_assert_eq!(selected.merge_tiers(lists.collect(), n), brute);
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! A shard as raft's state machine: commands in log order, one store batch a batch of entries, memory brought up after the commit.
+
+use crate::local_replica::{ReplicaState, UserReplicaState};
+use crate::sabotage;
+use bytes::Bytes;
+use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
+use docent_shard::view::{StateView, Transaction};
+use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count};
+use docent_store::{ShardStore, ShardView, StoreSnapshot};
+use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::sabotage::{Bug, is_active};
+use docent_types::{ErrorKind, UserId, codec};
+use std::sync::Arc;
+
+/// The state machine of one replica.
+pub struct ShardStateMachine {
+    store: ShardStore,
+    replica_state: ReplicaState,
+}
+
+type StateMachineResult<T> = Result<T, StateMachineError>;
+
+impl ShardStateMachine {
+    /// A machine over `store` that keeps `role`'s memory up to date.
+    ///
+    /// # Errors
+    /// `Corrupt` where the mark of what is applied cannot be read.
+    pub fn new(store: ShardStore, role: ReplicaState) -> docent_types::Result<ShardStateMachine> {
+        role.changes().reset(applied_index(store.applied())?);
+        Ok(ShardStateMachine { store, replica_state: role })
+    }
+
+    /// Applies one command inside the batch.
+    fn apply_one(
+        &self,
+        view: &ShardView,
+        tx: &mut Transaction<'_>,
+        command: &CommittedCommand,
+        applied: &AppliedState,
+        effects: &mut Vec<ApplyEffects>,
+    ) -> StateMachineResult<Bytes> {
+        let Some(payload) = &command.payload else { return Ok(Bytes::new()) };
+        let index = sabotage::sequence_number(command.index, applied);
+        let applied = match &self.replica_state {
+            ReplicaState::Users(users) => apply_user_command(&users.machine, tx, index, payload)?,
+            ReplicaState::Items(items) => apply_item_command(&items.machine, tx, index, payload)?,
+        };
+        if applied.is_digest {
+            // The state as of this very entry, whatever comes behind it in the batch.
+            self.store.digests().pin(command.index, view, tx.batch().clone());
+        }
+        effects.push(applied.effects);
+        Ok(applied.response)
+    }
+
+    /// Brings the memory of this replica up to what was committed.
+    fn update_caches(&self, applied: &AppliedState, effects: &[ApplyEffects]) -> StateMachineResult<()> {
+        if effects.iter().any(|effect| effect.is_restored) {
+            return self.reload_caches(applied);
+        }
+        match &self.replica_state {
+            ReplicaState::Users(users) => invalidate_user_caches(users, last_applied_index(applied), effects),
+            ReplicaState::Items(items) => {
+                let changed: Vec<Arc<str>> = effects.iter().flat_map(changed_items).collect();
+                items.changes.record(last_applied_index(applied), changed.iter().cloned());
+                items.record_cache.invalidate(&changed);
+                items.serving.apply_effects(effects);
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the memory of this replica anew from what is committed.
+    fn reload_caches(&self, applied: &AppliedState) -> StateMachineResult<()> {
+        self.replica_state.changes().reset(last_applied_index(applied));
+        match &self.replica_state {
+            ReplicaState::Users(users) => {
+                users.query_cache.clear();
+                users.history_cache.clear();
+            }
+            ReplicaState::Items(items) => {
+                items.record_cache.clear();
+                let view = self.store.view().map_err(store_error)?;
+                items.serving.reload(&view as &dyn StateView).map_err(machine_error)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A command that was applied.
+struct AppliedCommand {
+    response: Bytes,
+    effects: ApplyEffects,
+    is_digest: bool,
+}
+
+fn apply_user_command(
+    machine: &UserShard,
+    tx: &mut Transaction<'_>,
+    index: u64,
+    payload: &[u8],
+) -> StateMachineResult<AppliedCommand> {
+    let command: UserCommand = codec::decode("a command of a user shard", payload).map_err(machine_error)?;
+    let is_digest = command == UserCommand::Digest;
+    let restored_records = if let UserCommand::RestoreDone(end) = &command { end.record_count } else { 0 };
+    let (outcome, effects) = machine.apply(tx, index, command).map_err(machine_error)?;
+    ingest_count::record(tx, &outcome).map_err(machine_error)?;
+    if effects.is_restored {
+        // A restored cluster has no model, so its data is new to every schedule. Nearly all records are events.
+        ingest_count::add(tx, restored_records).map_err(machine_error)?;
+    }
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+}
+
+fn apply_item_command(
+    machine: &ItemShard,
+    tx: &mut Transaction<'_>,
+    index: u64,
+    payload: &[u8],
+) -> StateMachineResult<AppliedCommand> {
+    let command: ItemCommand = codec::decode("a command of an item shard", payload).map_err(machine_error)?;
+    let is_digest = command == ItemCommand::Digest;
+    let (outcome, effects) = machine.apply(tx, index, command).map_err(machine_error)?;
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+}
+
+fn invalidate_user_caches(users: &UserReplicaState, index: u64, effects: &[ApplyEffects]) {
+    let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
+    users.changes.record(index, changed.iter().map(|user| user.as_arc().clone()));
+    if !is_active(Bug::StaleUserVector) {
+        users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
+    }
+    users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
+}
+
+/// Items that came, went or have other metadata.
+fn changed_items(effect: &ApplyEffects) -> impl Iterator<Item = Arc<str>> {
+    let upserted = effect.items_upserted.iter().map(|state| &state.item.item_id);
+    let changed = upserted.chain(&effect.items_taken_down).chain(&effect.items_restored).chain(&effect.items_deleted);
+    changed.map(|id| id.as_arc().clone())
+}
+
+fn machine_error(error: docent_types::Error) -> StateMachineError {
+    match error.kind {
+        ErrorKind::Unsupported => StateMachineError::Unsupported { message: error.message },
+        ErrorKind::Corrupt => StateMachineError::Corrupt { message: error.message },
+        _ => StateMachineError::Storage { message: error.message },
+    }
+}
+
+fn store_error(error: docent_store::StoreError) -> StateMachineError {
+    machine_error(error.into())
+}
+
+/// The mark that is stored with the state.
+fn encode_applied_state(applied: &AppliedState) -> Bytes {
+    codec::encode(&(applied.last_entry.map(|mark| (mark.term, mark.index)), applied.raft_state.to_vec()))
+}
+
+fn decode_applied_state(bytes: Option<Bytes>) -> StateMachineResult<AppliedState> {
+    let Some(bytes) = bytes else { return Ok(AppliedState::default()) };
+    let (last, mark): (Option<(u64, u64)>, Vec<u8>) =
+        codec::decode("a shard's applied mark", &bytes).map_err(machine_error)?;
+    Ok(AppliedState { last_entry: last.map(|(term, index)| LogEntryId { term, index }), raft_state: mark.into() })
+}
+
+/// The log index of a view's state.
+pub fn applied_index(mark: Option<Bytes>) -> docent_types::Result<u64> {
+    let applied =
+        decode_applied_state(mark).map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))?;
+    Ok(last_applied_index(&applied))
+}
+
+fn last_applied_index(applied: &AppliedState) -> u64 {
+    applied.last_entry.map_or(0, |mark| mark.index)
+}
+
+impl StateMachine for ShardStateMachine {
+    fn applied_state(&self) -> StateMachineResult<AppliedState> {
+        decode_applied_state(self.store.applied())
+    }
+
+    fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> StateMachineResult<Vec<Bytes>> {
+        let view = self.store.view().map_err(store_error)?;
+        let mut tx = Transaction::new(&view);
+        let mut effects = Vec::new();
+        let responses: StateMachineResult<Vec<Bytes>> =
+            batch.iter().map(|command| self.apply_one(&view, &mut tx, command, &applied, &mut effects)).collect();
+        let responses = responses?;
+        let writes = tx.into_batch();
+        // Before the state changes, so that it holds nothing back.
+        drop(view);
+        self.store.commit(writes, &encode_applied_state(&applied)).map_err(store_error)?;
+        self.update_caches(&applied, &effects)?;
+        Ok(responses)
+    }
+
+    fn snapshot(&self) -> StateMachineResult<Box<dyn SnapshotSource>> {
+        let snapshot = self.store.snapshot().map_err(store_error)?;
+        let applied = decode_applied_state(snapshot.applied().cloned())?;
+        Ok(Box::new(ShardSnapshotSource { snapshot, applied }))
+    }
+
+    fn install_snapshot(
+        &self,
+        applied: AppliedState,
+        chunks: Box<dyn Iterator<Item = StateMachineResult<Bytes>> + Send>,
+    ) -> StateMachineResult<()> {
+        let chunks = chunks
+            .map(|chunk| chunk.map_err(|error| docent_types::Error::new(ErrorKind::Unavailable, error.to_string())));
+        self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
+        self.reload_caches(&applied)
+    }
+
+    fn flushed_index(&self) -> StateMachineResult<Option<u64>> {
+        Ok(decode_applied_state(self.store.flushed_mark())?.last_entry.map(|mark| mark.index))
+    }
+
+    fn flush(&self) -> StateMachineResult<()> {
+        self.store.flush().map_err(store_error)
+    }
+}
+
+/// A point-in-time view on its way to another replica.
+struct ShardSnapshotSource {
+    snapshot: StoreSnapshot,
+    applied: AppliedState,
+}
+
+impl SnapshotSource for ShardSnapshotSource {
+    fn applied_state(&self) -> &AppliedState {
+        &self.applied
+    }
+
+    fn next_chunk(&mut self, bytes_max: usize) -> StateMachineResult<Option<Bytes>> {
+        self.snapshot.next_chunk(bytes_max).map_err(store_error)
+    }
+}

@@ -1,0 +1,167 @@
+//! A user shard replica's part in snapshots for backups, exports and training (decision 0054).
+//!
+//! Pauses and pins live in this replica's memory only and end by a timeout, so a gateway that dies leaves nothing
+//! behind. Losing either is safe: the gateway compares merge versions, which are replicated.
+
+use crate::backup::ensure_not_restoring;
+use crate::local_replica::{LocalReplica, UserReplicaState};
+use docent_proto::internal::shard::{ShardSnapshot, SnapshotStep};
+use docent_runtime::Deadline;
+use docent_shard::merge;
+use docent_store::ShardView;
+use docent_types::command::UserCommand;
+use docent_types::merge::{MergeActivity, MergeStep};
+use docent_types::sabotage::{Bug, is_active};
+use docent_types::{Error, ErrorKind, Result};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The longest that one request to pause delays merges and erasures. A snapshot normally needs a few milliseconds.
+const MAX_MERGE_PAUSE: Duration = Duration::from_secs(2);
+/// Snapshots that one replica holds at a time. Each keeps old data on disk and a write buffer in memory.
+const MAX_PINNED_SNAPSHOTS: usize = 8;
+
+/// The snapshots that one replica takes part in.
+#[derive(Default)]
+pub struct ReplicaSnapshots {
+    /// The end of each snapshot's pause, by snapshot id.
+    pauses: watch::Sender<BTreeMap<u64, Instant>>,
+    /// Oldest first.
+    pinned: Mutex<Vec<PinnedSnapshot>>,
+}
+
+struct PinnedSnapshot {
+    snapshot: ShardSnapshot,
+    view: Arc<ShardView>,
+    pinned_at: Instant,
+    lifetime: Duration,
+}
+
+impl std::fmt::Debug for ReplicaSnapshots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplicaSnapshots").finish_non_exhaustive()
+    }
+}
+
+impl ReplicaSnapshots {
+    /// Waits until no snapshot is being taken, if `command` could begin a merge or an erasure that spans shards.
+    /// Steps of those that have already begun never wait, because the snapshot needs them to finish.
+    pub(crate) async fn wait_if_merges_paused(&self, command: &UserCommand) {
+        let may_span_shards = matches!(
+            command.innermost(),
+            UserCommand::Merge { step: MergeStep::Freeze, .. } | UserCommand::DeleteUser { .. }
+        );
+        if !may_span_shards || is_active(Bug::SnapshotIgnoresMerges) {
+            return;
+        }
+        let mut pauses = self.pauses.subscribe();
+        let is_over = |pauses: &BTreeMap<u64, Instant>| pauses.values().all(|end| *end <= Instant::now());
+        // The wait is bounded even if snapshots follow one another without a gap. They then have to try again.
+        let _ = tokio::time::timeout(MAX_MERGE_PAUSE, pauses.wait_for(is_over)).await;
+    }
+
+    /// Drops the pauses and pins whose time is over.
+    pub(crate) fn expire(&self) {
+        self.pinned().retain(|state| state.pinned_at.elapsed() < state.lifetime);
+        self.pauses.send_if_modified(|pauses| {
+            let count = pauses.len();
+            pauses.retain(|_, end| *end > Instant::now());
+            pauses.len() != count
+        });
+    }
+
+    fn pause(&self, snapshot_id: u64) {
+        self.pauses.send_modify(|pauses| {
+            pauses.insert(snapshot_id, Instant::now() + MAX_MERGE_PAUSE);
+        });
+    }
+
+    fn resume(&self, snapshot_id: u64) {
+        self.pauses.send_if_modified(|pauses| pauses.remove(&snapshot_id).is_some());
+    }
+
+    fn pin(&self, state: PinnedSnapshot) {
+        let mut pinned = self.pinned();
+        pinned.retain(|other| other.snapshot.id != state.snapshot.id);
+        if pinned.len() == MAX_PINNED_SNAPSHOTS {
+            pinned.remove(0);
+        }
+        pinned.push(state);
+    }
+
+    fn pinned(&self) -> MutexGuard<'_, Vec<PinnedSnapshot>> {
+        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Carries out one step of a snapshot at the shard's leader, and returns the shard's merge activity after it.
+pub(crate) async fn apply_step(
+    hosted: &LocalReplica,
+    users: &UserReplicaState,
+    snapshot_id: u64,
+    step: SnapshotStep,
+    deadline: Deadline,
+) -> Result<MergeActivity> {
+    ensure_not_restoring(hosted)?;
+    let snapshots = &users.snapshots;
+    match step {
+        SnapshotStep::PauseMerges => snapshots.pause(snapshot_id),
+        SnapshotStep::ReadActivity => {}
+        SnapshotStep::ResumeMerges => snapshots.resume(snapshot_id),
+        SnapshotStep::Pin { lifetime_ms } => {
+            let view = current_view(hosted, deadline).await?;
+            let snapshot =
+                ShardSnapshot { id: snapshot_id, merge_version: merge::read_merge_activity(&*view)?.version };
+            let lifetime = Duration::from_millis(lifetime_ms);
+            snapshots.pin(PinnedSnapshot { snapshot, view, pinned_at: Instant::now(), lifetime });
+        }
+        SnapshotStep::Release => {
+            snapshots.resume(snapshot_id);
+            snapshots.pinned().retain(|state| state.snapshot.id != snapshot_id);
+        }
+    }
+    let (activity, _) = hosted.read_at_leader(deadline, merge::read_merge_activity).await?;
+    Ok(activity)
+}
+
+/// Returns the state of a user shard as of a snapshot.
+///
+/// A leader without the pin can still serve if no merge has touched the shard since: its current state then fits the
+/// other shards' pinned states just as well.
+///
+/// # Errors
+/// `NotLeader` from a follower without the pin; `NotFound` from a leader that cannot serve the snapshot.
+pub(crate) async fn snapshot_view(
+    hosted: &LocalReplica,
+    users: &UserReplicaState,
+    snapshot: ShardSnapshot,
+    deadline: Deadline,
+) -> Result<Arc<ShardView>> {
+    let pinned =
+        users.snapshots.pinned().iter().find(|state| state.snapshot == snapshot).map(|state| state.view.clone());
+    if let Some(view) = pinned
+        && !is_active(Bug::SnapshotIgnoresMerges)
+    {
+        return Ok(view);
+    }
+    let view = current_view(hosted, deadline).await?;
+    if merge::read_merge_activity(&*view)?.version == snapshot.merge_version || is_active(Bug::SnapshotIgnoresMerges) {
+        return Ok(view);
+    }
+    let message = format!(
+        "the snapshot of shard {} is gone, because its node restarted or gateway.export_deadline_ms has passed, and \
+         users were merged since; start again",
+        hosted.shard_id
+    );
+    Err(Error::new(ErrorKind::NotFound, message))
+}
+
+/// Returns the shard's newest state, read behind the leader's barrier, in a form that can be kept for a long time.
+pub(crate) async fn current_view(hosted: &LocalReplica, deadline: Deadline) -> Result<Arc<ShardView>> {
+    let (view, _) = hosted.read_at_leader(deadline, |_| Ok(hosted.store.view()?.pin())).await?;
+    ensure_not_restoring(hosted)?;
+    Ok(Arc::new(view))
+}

@@ -1,0 +1,264 @@
+//! Members, shards, models, jobs, schedules and training settings.
+
+use super::keyspace_name;
+use crate::v1;
+use crate::v1::setting_value::Kind;
+use docent_types::metadata::{
+    ClusterMember, JobProgress, JobState, ModelActivation, ModelPart, ModelState, ProgressSample, RegisteredModel,
+    ShardPlacement, TrainingJob,
+};
+use docent_types::placement::{PlacementChange, PlannedMove};
+use docent_types::schedule::{ScheduleState, TrainingSchedule};
+use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue, TrainSettings};
+use docent_types::{Error, NodeId, Result};
+
+impl From<&ClusterMember> for v1::Member {
+    fn from(member: &ClusterMember) -> v1::Member {
+        v1::Member {
+            id: member.id.0,
+            internal_addr: member.internal_addr.clone(),
+            query_addr: member.query_addr.clone(),
+            zone: member.zone.clone(),
+            is_alive: member.is_alive,
+            state: match member.query_addr.is_empty() {
+                true => String::new(),
+                false => member.state.name().to_owned(),
+            },
+        }
+    }
+}
+
+/// The replica of a shard that is on its way.
+fn active_move(shard: &ShardPlacement) -> Option<v1::ReplicaMove> {
+    let change = shard.active_move?;
+    let from = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
+    Some(v1::ReplicaMove {
+        shard: shard.id.to_string(),
+        from: from.map_or(0, |from| from.node.0),
+        to: change.new.node.0,
+        cause: change.cause.name().to_owned(),
+        is_cancelled: change.is_cancelled,
+    })
+}
+
+impl From<PlannedMove> for v1::ReplicaMove {
+    fn from(planned: PlannedMove) -> v1::ReplicaMove {
+        v1::ReplicaMove {
+            shard: planned.shard.to_string(),
+            from: planned.from.unwrap_or_default().0,
+            to: planned.to.0,
+            cause: planned.cause.name().to_owned(),
+            is_cancelled: false,
+        }
+    }
+}
+
+/// Converts a client's request to a [`PlacementChange`].
+///
+/// # Errors
+/// `Invalid` naming the field.
+pub fn placement_change(request: v1::ChangePlacementRequest) -> Result<PlacementChange> {
+    use v1::change_placement_request::Change;
+    let change = request
+        .change
+        .ok_or_else(|| Error::invalid("change", "say what to change: drain, resume, remove, move or cancel"))?;
+    Ok(match change {
+        Change::Drain(node) => PlacementChange::Drain(NodeId(node)),
+        Change::Resume(node) => PlacementChange::Resume(NodeId(node)),
+        Change::Remove(node) => PlacementChange::Remove(NodeId(node)),
+        Change::Cancel(shard) => PlacementChange::Cancel(shard.parse()?),
+        Change::Move(v1::MoveReplica { shard, from, to }) => {
+            PlacementChange::Move { shard: shard.parse()?, from: NodeId(from), to: NodeId(to) }
+        }
+    })
+}
+
+/// A shard with its leader, where the answering node knows it.
+pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>) -> v1::Shard {
+    v1::Shard {
+        id: shard.id.to_string(),
+        slot_first: shard.slots.first.into(),
+        slot_end: shard.slots.end.into(),
+        nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),
+        leader: leader.unwrap_or_default().0,
+        r#move: active_move(shard),
+        replicas: shard.replicas.iter().map(|replica| v1::Replica { id: replica.id.0, node: replica.node.0 }).collect(),
+    }
+}
+
+/// The wire's name of a model's state.
+fn model_state_name(state: ModelState) -> &'static str {
+    match state {
+        ModelState::Validated => "validated",
+        ModelState::Staged => "staged",
+        ModelState::Live => "live",
+        ModelState::Retired => "retired",
+        ModelState::Failed => "failed",
+    }
+}
+
+/// The wire's name of a job's state.
+fn job_state_name(state: JobState) -> &'static str {
+    match state {
+        JobState::Queued => "queued",
+        JobState::Running => "running",
+        JobState::Succeeded => "succeeded",
+        JobState::Failed => "failed",
+        JobState::Cancelled => "cancelled",
+    }
+}
+
+impl From<&ModelPart> for v1::ModelPart {
+    fn from(part: &ModelPart) -> v1::ModelPart {
+        v1::ModelPart {
+            keyspace: keyspace_name(part.keyspace).to_owned(),
+            slot_first: part.slots.first.into(),
+            slot_end: part.slots.end.into(),
+            hash: part.hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+            bytes: part.bytes,
+        }
+    }
+}
+
+impl From<&RegisteredModel> for v1::Model {
+    fn from(model: &RegisteredModel) -> v1::Model {
+        v1::Model {
+            version: model.version,
+            state: model_state_name(model.state).to_owned(),
+            job: model.job,
+            settings: Some((&model.settings).into()),
+            metrics: model.metrics.clone(),
+            created_ms: model.created_ms,
+            parts: model.parts.iter().map(Into::into).collect(),
+            global: Some((&model.global).into()),
+            error: model.error.clone().unwrap_or_default(),
+            parent: model.parent.unwrap_or_default(),
+            // Known to whoever has the catalog.
+            held_back: String::new(),
+            comparison: String::new(),
+            split_percent: None,
+        }
+    }
+}
+
+impl From<ModelActivation> for v1::ActivateModelResponse {
+    fn from(activation: ModelActivation) -> v1::ActivateModelResponse {
+        v1::ActivateModelResponse { version: activation.version, epoch: activation.epoch }
+    }
+}
+
+impl From<RawSettings> for v1::TrainSettings {
+    fn from(given: RawSettings) -> v1::TrainSettings {
+        let kind = |value| match value {
+            SettingValue::Flag(flag) => Kind::Flag(flag),
+            SettingValue::Integer(whole) => Kind::Integer(whole),
+            SettingValue::Number(number) => Kind::Number(number),
+            SettingValue::Text(text) => Kind::Text(text),
+        };
+        let values = given.0.into_iter().map(|(key, value)| (key, v1::SettingValue { kind: Some(kind(value)) }));
+        v1::TrainSettings { values: values.collect() }
+    }
+}
+
+/// The settings of a message. A key without a value is absent, as `null` is in JSON.
+pub fn settings_from_proto(sent: Option<&v1::TrainSettings>) -> RawSettings {
+    let value = |kind| match kind {
+        Kind::Flag(flag) => SettingValue::Flag(flag),
+        Kind::Integer(whole) => SettingValue::Integer(whole),
+        Kind::Number(number) => SettingValue::Number(number),
+        Kind::Text(text) => SettingValue::Text(text),
+    };
+    let sent = sent.into_iter().flat_map(|sent| &sent.values);
+    RawSettings(sent.filter_map(|(key, sent)| Some((key.clone(), value(sent.kind.clone()?)))).collect())
+}
+
+impl From<&TrainSettings> for v1::TrainSettings {
+    fn from(settings: &TrainSettings) -> v1::TrainSettings {
+        RawSettings::from(settings).into()
+    }
+}
+
+impl From<&JobProgress> for v1::JobProgress {
+    fn from(progress: &JobProgress) -> v1::JobProgress {
+        v1::JobProgress {
+            phase: progress.phase.clone(),
+            epoch: progress.epoch,
+            epochs: progress.epochs,
+            loss: progress.loss,
+            seconds: progress.seconds,
+            bytes: progress.bytes,
+        }
+    }
+}
+
+impl From<&TrainingJob> for v1::Job {
+    fn from(job: &TrainingJob) -> v1::Job {
+        v1::Job {
+            id: job.id,
+            state: job_state_name(job.state).to_owned(),
+            settings: Some((&job.settings).into()),
+            attempt: job.epoch,
+            driver: job.driver.unwrap_or_default().0,
+            progress: job.progress.as_ref().map(Into::into),
+            error: job.error.clone().unwrap_or_default(),
+            version: job.version.unwrap_or_default(),
+            created_ms: job.created_ms,
+            schema_revision: job.schema_revision,
+            progress_history: Vec::new(),
+            waiting_reason: String::new(),
+        }
+    }
+}
+
+/// A job with its course and what it is waiting for.
+pub fn job_to_proto(job: &TrainingJob, course: &[ProgressSample], waiting: Option<String>) -> v1::Job {
+    v1::Job {
+        progress_history: course.iter().map(Into::into).collect(),
+        waiting_reason: waiting.unwrap_or_default(),
+        ..job.into()
+    }
+}
+
+impl From<&ProgressSample> for v1::ProgressSample {
+    fn from(step: &ProgressSample) -> v1::ProgressSample {
+        v1::ProgressSample {
+            progress: Some((&step.progress).into()),
+            waited_seconds: step.waited_seconds,
+            workers: step.workers,
+        }
+    }
+}
+
+/// A schedule; `Invalid` for settings that none of `families` takes.
+pub fn schedule_from_proto(given: v1::Schedule, families: &AlgorithmRegistry) -> Result<TrainingSchedule> {
+    let mut settings = families.parse_settings(settings_from_proto(given.settings.as_ref()))?;
+    settings.algorithm.is_provisional |= given.is_default_algorithm;
+    Ok(TrainingSchedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
+}
+
+impl From<&ScheduleState> for v1::Schedule {
+    fn from(scheduled: &ScheduleState) -> v1::Schedule {
+        let schedule = &scheduled.schedule;
+        v1::Schedule {
+            name: schedule.name.clone(),
+            settings: Some((&schedule.settings).into()),
+            every_ms: schedule.every_ms,
+            after_events: schedule.after_events,
+            runs: scheduled.runs,
+            last_job: scheduled.last_job.unwrap_or_default(),
+            since_ms: scheduled.since_ms,
+            is_default_algorithm: schedule.settings.algorithm.is_provisional,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_come_back_from_the_wire() {
+        let given = RawSettings::from(&TrainSettings::default());
+        assert_eq!(settings_from_proto(Some(&given.clone().into())), given);
+    }
+}

@@ -59,23 +59,23 @@ test: setup ## The whole test suite, real and simulated clusters included. TEST_
 
 quality: programs ## Quality on every data set beside its baselines; without ARGS also the cost of a query with everything on
 	missed=0
-	target/release/docent-quality $(ARGS) || missed=1
-	$(if $(ARGS),,target/release/docent-bench --everything || missed=1)
+	target/release/docent-bench quality $(ARGS) || missed=1
+	$(if $(ARGS),,target/release/docent-bench queries --everything || missed=1)
 	exit $$missed
 
 bench: programs ## Import, idle and query figures of a three-node cluster
-	target/release/docent-bench $(ARGS)
+	target/release/docent-bench queries $(ARGS)
 
 bench-training: programs ## Gowalla trained on one node, on three, and with implicit from PyPI, side by side
 	.ci/implicit target/implicit
-	target/release/docent-bench-training $(ARGS)
+	target/release/docent-bench training $(ARGS)
 
 bench-failover: programs ## 30 rounds of kill -9 of the node that leads most shards, under load, beside Debian's etcd
 	command -v etcd >/dev/null || .ci/etcd target/etcd
-	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-failover $(ARGS)
+	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-bench failover $(ARGS)
 
 soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, drawn and judged. ARGS="--minutes 5"
-	target/release/docent-soak $(ARGS)
+	target/release/docent-bench soak $(ARGS)
 
 test-upgrade: ## Upgrade a cluster of another commit's docent of the same format to this one, under load. PREV=REF (default HEAD~1)
 	format() { sed -n 's/^pub const FORMAT_VERSION: u8 = \([0-9]*\);$$/\1/p'; }
@@ -97,7 +97,7 @@ test-upgrade: ## Upgrade a cluster of another commit's docent of the same format
 	DOCENT_PREVIOUS="$(CURDIR)/target/previous/build/release/docent" cargo test --release --locked -p docent-chaos --test cluster -- upgrade:: --nocapture --test-threads 1
 
 bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
-	target/release/docent-failover --drain $(ARGS)
+	target/release/docent-bench failover --drain $(ARGS)
 
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every lab scenario once: at most 30 minutes on two cores. ARGS="--help"

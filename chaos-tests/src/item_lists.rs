@@ -10,7 +10,7 @@ pub type ItemLists = BTreeMap<String, Vec<String>>;
 
 /// Splits off the last fifth of each list and returns the training and test lists. Users with fewer than five items get
 /// no test list.
-pub(crate) fn hold_out(lists: ItemLists) -> (ItemLists, ItemLists) {
+pub fn hold_out(lists: ItemLists) -> (ItemLists, ItemLists) {
     let split = |(user, mut items): (String, Vec<String>)| {
         let held_out = items.split_off(items.len() - items.len() / 5);
         ((user.clone(), items), (user, held_out))

@@ -31,7 +31,7 @@ pub mod host_tools;
 pub mod member;
 pub mod network;
 pub mod network_rules;
-pub(crate) mod ports;
+pub mod ports;
 pub mod shim;
 
 pub use capabilities::{FaultFacilities, HostCapabilities};

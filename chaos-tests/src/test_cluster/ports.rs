@@ -13,13 +13,13 @@ const PORT_RANGE: Range<u16> = 20_000..27_000;
 
 /// The ports of one cluster. No other `PortReservations` on this machine gets them until this one is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct PortReservations {
+pub struct PortReservations {
     sockets: Vec<UdpSocket>,
 }
 
 impl PortReservations {
     /// Reserves one more TCP port that is not in use.
-    pub(crate) fn reserve(&mut self) -> Result<u16> {
+    pub fn reserve(&mut self) -> Result<u16> {
         // Each process starts at a different offset, so that a port is seldom reused right after its release.
         let offset = (std::process::id() as usize).wrapping_mul(97) % PORT_RANGE.len();
         for port in PORT_RANGE.cycle().skip(offset).take(PORT_RANGE.len()) {
@@ -35,7 +35,7 @@ impl PortReservations {
     }
 
     /// Reserves `count` more ports.
-    pub(crate) fn reserve_many(&mut self, count: usize) -> Result<Vec<u16>> {
+    pub fn reserve_many(&mut self, count: usize) -> Result<Vec<u16>> {
         (0..count).map(|_| self.reserve()).collect()
     }
 }

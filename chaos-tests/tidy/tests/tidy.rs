@@ -72,6 +72,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-chaos", &["api", "model", "proto", "trial"]),
+    ("docent-bench", &["model", "chaos"]),
     ("docent-fuzz", &["types", "api", "proto", "steering", "gateway", "coordinator", "docent"]),
 ];
 
@@ -89,8 +90,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
     ("axum", &["docent-gateway"]),
-    ("clap", &["docent", "docent-chaos", "docent-sim"]),
-    ("anyhow", &["docent", "docent-chaos", "docent-sim"]),
+    ("clap", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
+    ("anyhow", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("turmoil", &["docent-sim"]),
     ("stateright", &["docent-trial"]),
     ("prost", &["docent-proto"]),

@@ -1,0 +1,86 @@
+//! Measures a cluster's CPU time by process, and the machine's unrelated load.
+
+use anyhow::{Context, Result};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, cpu_seconds};
+
+/// The CPU time that each process has used since it started.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct CpuUsage {
+    /// CPU seconds per member, coordinators first. The last entry, `client`, covers all commands that have exited.
+    pub(crate) seconds: Vec<(String, f64)>,
+}
+
+impl CpuUsage {
+    /// Reads the current CPU time of every process. Fails if a member is not running.
+    pub(crate) fn measure(lab: &TestCluster) -> Result<CpuUsage> {
+        let members = lab.coordinators.iter().chain(&lab.nodes);
+        let of_member =
+            |member: &MemberProcess| Ok((member.name.clone(), cpu_seconds(member.pid().context("not running")?)?));
+        let mut seconds = members.map(of_member).collect::<Result<Vec<_>>>()?;
+        seconds.push(("client".to_owned(), exited_children_cpu_seconds()?));
+        Ok(CpuUsage { seconds })
+    }
+
+    /// Returns the CPU time spent since `before` was measured.
+    pub(crate) fn since(&self, before: &CpuUsage) -> CpuUsage {
+        let both = self.seconds.iter().zip(&before.seconds);
+        CpuUsage { seconds: both.map(|((name, now), (_, then))| (name.clone(), now - then)).collect() }
+    }
+
+    /// Returns the CPU seconds of all processes, including the client.
+    pub(crate) fn total_seconds(&self) -> f64 {
+        self.seconds.iter().map(|(_, seconds)| seconds).sum()
+    }
+
+    /// Returns the CPU seconds of the cluster's members, excluding the client.
+    pub(crate) fn member_seconds(&self) -> f64 {
+        self.seconds.iter().filter(|(name, _)| name != "client").map(|(_, seconds)| seconds).sum()
+    }
+
+    /// Formats the CPU seconds per process, as in `node-1 3.2, client 1.5`.
+    pub(crate) fn format_by_process(&self) -> String {
+        self.seconds.iter().map(|(name, seconds)| format!("{name} {seconds:.1}")).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Returns the CPU seconds of the child processes that have exited and been waited for, which are the CLI runs. They
+/// are in fields 16 and 17 of `/proc/self/stat`.
+fn exited_children_cpu_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/self/stat")?;
+    let after_name = stat.rsplit(')').next().context("malformed stat")?;
+    let ticks: u64 = after_name.split_whitespace().skip(13).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
+    Ok(ticks as f64 / 100.0)
+}
+
+/// Returns the one-minute load average. Benchmarks print it because results from a busy machine are less reliable.
+pub(crate) fn load_average() -> String {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    text.split_whitespace().next().unwrap_or("unknown").to_owned()
+}
+
+/// Returns the median, or NaN for an empty slice. For an even count it is the mean of the two middle values, because
+/// picking either one would bias the result.
+pub(crate) fn median(figures: &[f64]) -> f64 {
+    let mut sorted = figures.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let middle = |at: usize| sorted.get(at).copied().unwrap_or(f64::NAN);
+    (middle(sorted.len().saturating_sub(1) / 2) + middle(sorted.len() / 2)) / 2.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costs_are_differences_by_process() {
+        let cost = |a: f64, b: f64| CpuUsage { seconds: vec![("node-1".to_owned(), a), ("client".to_owned(), b)] };
+        let spent = cost(5.0, 2.0).since(&cost(1.0, 0.5));
+        assert_eq!(
+            (spent.total_seconds(), spent.member_seconds(), spent.format_by_process().as_str()),
+            (5.5, 4.0, "node-1 4.0, client 1.5")
+        );
+        assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
+        assert_eq!(median(&[5.0, 1.0, 2.0, 9.0]), 3.5);
+        assert!(median(&[]).is_nan());
+    }
+}

@@ -1,0 +1,46 @@
+//! `docent-bench`: measures real clusters of separate processes. Each subcommand is one benchmark.
+//!
+//! The benchmarks start the `docent` binary that lies beside this one. Their published results and the commands that
+//! produced them are in `docs/benchmarks.md`.
+
+#![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
+
+mod cpu_usage;
+mod datasets;
+mod evaluators;
+mod failover;
+mod quality;
+mod queries;
+mod shared_data;
+mod soak;
+mod training;
+mod tuned_settings;
+
+use anyhow::Result;
+use clap::Parser;
+
+/// Measures real Docent clusters on this machine
+#[derive(Debug, Parser)]
+#[command(name = "docent-bench")]
+enum Benchmark {
+    /// Recommendation quality on public data sets, beside simple baselines
+    Quality(quality::QualityArgs),
+    /// Import rate, idle cost and query cost of a three-node cluster
+    Queries(queries::QueryBenchArgs),
+    /// Training time and memory, on one node and on three
+    Training(training::TrainingBenchArgs),
+    /// Unavailability that clients see when a node is killed or drained, beside etcd
+    Failover(failover::FailoverArgs),
+    /// Memory, file descriptors and disk use of every member under steady load
+    Soak(soak::SoakArgs),
+}
+
+fn main() -> Result<()> {
+    match Benchmark::parse() {
+        Benchmark::Quality(args) => quality::run_command(args),
+        Benchmark::Queries(args) => queries::run_command(args),
+        Benchmark::Training(args) => training::run_command(args),
+        Benchmark::Failover(args) => failover::run_command(args),
+        Benchmark::Soak(args) => soak::run_command(args),
+    }
+}

@@ -1,0 +1,137 @@
+//! Loads a train/test split into a cluster, trains the hybrid model and any baselines, and scores their lists.
+
+use crate::quality::QualityArgs;
+use crate::quality::datasets::{TrainTestEvents, items_by_user};
+use crate::quality::scoring::{ItemsByUser, RankingsByUser, ScoresByUser, score};
+use anyhow::{Result, ensure};
+use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The longest list that the API returns.
+pub(crate) const MAX_LIST_LENGTH: usize = 1_000;
+
+/// Starts a cluster and trains the default algorithm on the events. `--train-args` overrides `flag`.
+pub(crate) fn start_and_train_hybrid(
+    args: &QualityArgs,
+    events: &[CorpusEvent],
+    metadata: &CorpusMetadata,
+    flag: &str,
+) -> Result<CorpusCluster> {
+    let mut cluster = CorpusCluster::load(TestCluster::start(&TestClusterOptions::default())?, events, metadata)?;
+    let is_overridden = args.train_args.split([' ', '=']).any(|word| flag.split(' ').next() == Some(word));
+    train(args, &mut cluster, &format!("{} {}", if is_overridden { "" } else { flag }, args.train_args))?;
+    Ok(cluster)
+}
+
+fn train(args: &QualityArgs, cluster: &mut CorpusCluster, flags: &str) -> Result<()> {
+    let trained = cluster.train(flags)?;
+    println!("  {} in {:.1} s: docent train --wait --force {}", trained.algorithm, trained.seconds, flags.trim());
+    if args.verbose {
+        trained.output.lines().for_each(|line| println!("    | {line}"));
+    }
+    Ok(())
+}
+
+/// Sends one query for each user in the ground truth and returns the lists.
+pub(crate) fn recommend_for_users(
+    cluster: &CorpusCluster,
+    truth: &ItemsByUser,
+    request: impl Fn(u32) -> Value,
+) -> Result<RankingsByUser> {
+    let requests: Vec<_> = truth.keys().map(|user| (*user, request(*user))).collect();
+    Ok(truth.keys().copied().zip(cluster.recommend_all(&requests)?).collect())
+}
+
+/// Scores the same ranking for all users, after removing each user's `excluded` items.
+pub(crate) fn score_ranking(ranking: &[u32], excluded: &ItemsByUser, truth: &ItemsByUser, k: usize) -> ScoresByUser {
+    let list = |user| ranking.iter().copied().filter(|item| !user_has_item(excluded, user, *item)).take(k).collect();
+    score(&truth.keys().map(|user| (*user, list(*user))).collect(), truth, k)
+}
+
+pub(crate) fn user_has_item(sets: &ItemsByUser, user: u32, item: u32) -> bool {
+    sets.get(&user).is_some_and(|items| items.contains(&item))
+}
+
+pub(crate) struct QualityExperiment<'a> {
+    args: &'a QualityArgs,
+    pub(crate) cluster: CorpusCluster,
+    /// Each user's training items.
+    pub(crate) seen: ItemsByUser,
+    /// Each user's test items, excluding those that are also among the user's training items.
+    pub(crate) ground_truth: ItemsByUser,
+    k: usize,
+    baselines: BTreeMap<&'static str, ScoresByUser>,
+}
+
+impl<'a> QualityExperiment<'a> {
+    /// Starts a cluster and trains the hybrid model, which stays live until [`QualityExperiment::score_baseline`]
+    /// trains another one.
+    pub(crate) fn start(
+        args: &'a QualityArgs,
+        parts: TrainTestEvents,
+        metadata: &CorpusMetadata,
+        flag: &str,
+        k: usize,
+    ) -> Result<Self> {
+        let (train, mut test) = parts;
+        let seen = items_by_user(&train);
+        test.retain(|event| !user_has_item(&seen, event.user, event.item));
+        let mut truth: Vec<_> = items_by_user(&test).into_iter().collect();
+        if let Some(users) = args.users {
+            truth.sort_by_cached_key(|(user, _)| seeded_random("sample", user));
+            truth.truncate(users as usize);
+        }
+        let cluster = start_and_train_hybrid(args, &train, metadata, flag)?;
+        Ok(QualityExperiment {
+            args,
+            cluster,
+            seen,
+            ground_truth: truth.into_iter().collect(),
+            k,
+            baselines: BTreeMap::new(),
+        })
+    }
+
+    /// Scores the lists that the live version returns with default request options.
+    pub(crate) fn score_live_version(&self) -> Result<ScoresByUser> {
+        let is_most = self.ground_truth.len() * 2 > self.seen.len();
+        let mut lists = if is_most { self.cluster.export_recommendations(self.k)? } else { RankingsByUser::new() };
+        // An export omits users who would get only popular items, so those are queried directly.
+        let mut missing = self.ground_truth.clone();
+        missing.retain(|user, _| !lists.contains_key(user));
+        lists.extend(recommend_for_users(&self.cluster, &missing, |_| json!({ "n": self.k }))?);
+        self.score(&lists)
+    }
+
+    /// Scores the lists. Like the reference evaluator, it fails if a list contains one of the user's training items.
+    pub(crate) fn score(&self, lists: &RankingsByUser) -> Result<ScoresByUser> {
+        for (user, list) in lists {
+            ensure!(
+                !list.iter().any(|item| user_has_item(&self.seen, *user, *item)),
+                "user {user} gets a training item"
+            );
+        }
+        Ok(score(lists, &self.ground_truth, self.k))
+    }
+
+    /// Scores `popularity`, or the named algorithm with its default settings. Each algorithm is trained only once.
+    pub(crate) fn score_baseline(&mut self, name: &'static str) -> Result<ScoresByUser> {
+        if name == "popularity" {
+            return Ok(score_ranking(
+                &self.cluster.fetch_list("popular", MAX_LIST_LENGTH)?,
+                &self.seen,
+                &self.ground_truth,
+                self.k,
+            ));
+        }
+        if !self.baselines.contains_key(name) {
+            // A blend learns its weights on the held-out part.
+            let holdout = if name == "blend" { "" } else { "--holdout 0" };
+            train(self.args, &mut self.cluster, &format!("--algorithm {name} {holdout}"))?;
+            self.baselines.insert(name, self.score_live_version()?);
+        }
+        Ok(self.baselines[name].clone())
+    }
+}

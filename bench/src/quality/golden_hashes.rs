@@ -1,0 +1,86 @@
+//! `--record FILE`: hashes each algorithm's model parts and every user's top 20 items, to verify that a refactoring
+//! changes neither. The first run writes the file, and later runs compare against it.
+
+use crate::datasets::DatasetSplit;
+use crate::quality::{K, import, path_str};
+use anyhow::{Context, Result, ensure};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The training flags of each algorithm. Few epochs suffice, because comparing bytes does not need a good model.
+const ALGORITHMS: [(&str, &str); 5] = [
+    ("ials", "--algorithm ials --dim 64 --epochs 3 --holdout 0"),
+    ("graph", "--algorithm graph --neighbours 100 --holdout 0"),
+    ("softmax", "--algorithm softmax --dim 32 --epochs 1 --holdout 0"),
+    ("tower", "--algorithm tower --dim 32 --epochs 1 --holdout 0"),
+    ("blend", "--algorithm blend --blend-with ials --dim 32 --epochs 2"),
+];
+
+/// The hashes for one algorithm on one dataset.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ModelHashes {
+    /// Hash of each model part, in the registry's order.
+    parts: Vec<String>,
+    /// Hash of the exported recommendations.
+    top: String,
+}
+
+type HashesByDataset = BTreeMap<String, BTreeMap<String, ModelHashes>>;
+
+/// Trains every algorithm on every dataset. Compares the hashes with those in `file`, or creates the file if it does
+/// not exist.
+pub(crate) fn run(file: &Path, names: &[String]) -> Result<()> {
+    let mut found = HashesByDataset::new();
+    for name in names {
+        let lab = TestCluster::start(&TestClusterOptions::default())?;
+        let split = DatasetSplit::from_name(lab.dir(), name)?;
+        import(&lab, &split)?;
+        let of_data = found.entry(name.clone()).or_default();
+        for (family, flags) in ALGORITHMS {
+            let bytes = train_and_hash(&lab, flags).with_context(|| format!("{family} on {name}"))?;
+            println!("  {family:<8} top {K} {}", &bytes.top[..16]);
+            of_data.insert(family.to_owned(), bytes);
+        }
+    }
+    if !file.exists() {
+        std::fs::write(file, serde_json::to_string_pretty(&found)?)?;
+        println!("written to {}; run this again after the change", file.display());
+        return Ok(());
+    }
+    let before: HashesByDataset =
+        serde_json::from_str(&std::fs::read_to_string(file)?).with_context(|| file.display().to_string())?;
+    let mut wrong = Vec::new();
+    for (name, families) in &found {
+        for (family, bytes) in families {
+            let before = before.get(name).and_then(|families| families.get(family));
+            let before = before.with_context(|| format!("{} has nothing of {family} on {name}", file.display()))?;
+            let what = match (before.parts == bytes.parts, before.top == bytes.top) {
+                (true, true) => continue,
+                (true, false) => "the same model gives other lists",
+                (false, _) => "the model has other bytes",
+            };
+            wrong.push(format!("{family} on {name}: {what}"));
+        }
+    }
+    ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    println!("everything has the bytes of {}", file.display());
+    Ok(())
+}
+
+fn train_and_hash(lab: &TestCluster, flags: &str) -> Result<ModelHashes> {
+    let mut command = vec!["train", "--wait", "--force", "--seed", "1"];
+    command.extend(flags.split(' '));
+    lab.run_cli(&command)?;
+    let (_, listed) = lab.client(0).get("/v1/models")?;
+    let models = listed["models"].as_array().context("no models")?;
+    let live = models.iter().find(|model| model["state"] == "live").context("no live model")?;
+    let hash = |part: &Value| part["hash"].as_str().map(str::to_owned).context("a part without a hash");
+    let parts =
+        live["parts"].as_array().into_iter().flatten().chain([&live["global"]]).map(hash).collect::<Result<_>>()?;
+    let top = lab.dir().join("top");
+    lab.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&top)?])?;
+    Ok(ModelHashes { parts, top: blake3::hash(&std::fs::read(&top)?).to_hex().to_string() })
+}

@@ -1,0 +1,148 @@
+//! Section `ids`: evaluates each algorithm on ID-only data.
+//!
+//! Each dataset is imported into a three-node cluster, and each algorithm is trained with settings that were chosen on
+//! held-out *training* data (see [`search`]). Every user's top 20 items are exported and scored by both Docent's
+//! evaluator and the reference evaluator. The section fails if the two disagree within six decimals, or if the results
+//! on gowalla are below the acceptance thresholds.
+
+use crate::cpu_usage::load_average;
+use crate::datasets::{DatasetSplit, KNOWN_DATASETS};
+use crate::evaluators::{self, EvaluatorMetrics};
+use crate::quality::search::{ModelSearchSpec, SearchCache, TrainFlags, format_flags};
+use crate::quality::{QualityArgs, datasets, golden_hashes};
+use crate::shared_data;
+use anyhow::{Context, Result, bail, ensure};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde_json::Value;
+use std::path::Path;
+use std::time::Instant;
+
+/// The top-k cut-off of the evaluation protocol.
+pub(crate) const K: usize = 20;
+
+pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
+    ensure!(!args.seeds.is_empty(), "name at least one seed");
+    let mut models = Vec::new();
+    for family in &args.families {
+        match family.as_str() {
+            "ials" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::ials(*dim))),
+            "graph" => models.push(ModelSearchSpec::graph()),
+            "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
+            "tower" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::tower(*dim))),
+            "blend" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::blend(*dim))),
+            other => bail!("unknown family {other:?}; known: ials, graph, softmax, tower, blend"),
+        }
+    }
+    let known = || {
+        KNOWN_DATASETS.iter().filter(|name| shared_data::find_path(name).is_some()).map(ToString::to_string).collect()
+    };
+    let names: Vec<String> = if args.data.is_empty() { known() } else { args.data.clone() };
+    if let Some(file) = &args.record {
+        ensure!(!names.is_empty(), "name data sets with --data: ../shared/data is not here");
+        return golden_hashes::run(file, &names);
+    }
+    let mut wrong = Vec::new();
+    if args.generated || names.is_empty() {
+        measure(args, &models, |dir| DatasetSplit::gowalla_or_generated(dir, true), &mut wrong)?;
+    } else {
+        for name in names.iter().filter(|name| !datasets::WITHOUT_IDS_PROTOCOL.contains(&name.as_str())) {
+            measure(args, &models, |dir| DatasetSplit::from_name(dir, name), &mut wrong)?;
+        }
+    }
+    if !wrong.is_empty() {
+        bail!("{}", wrong.join("; "));
+    }
+    Ok(())
+}
+
+/// Evaluates the models on one dataset, in a new cluster.
+fn measure(
+    args: &QualityArgs,
+    models: &[ModelSearchSpec],
+    split: impl FnOnce(&Path) -> Result<DatasetSplit>,
+    wrong: &mut Vec<String>,
+) -> Result<()> {
+    let lab = TestCluster::start(&TestClusterOptions::default())?;
+    let split = split(lab.dir())?;
+    let items = split.count_items()?;
+    println!("{}: {items} items; three coordinators, three nodes, RF 3; load average {}", split.name, load_average());
+    import(&lab, &split)?;
+    println!(
+        "  family         seed train_s export_s   Recall@{K} evaluate.py     NDCG@{K} evaluate.py       HR@{K}    MRR@{K}  equal"
+    );
+    let mut found = SearchCache::new();
+    for model in models {
+        let chosen = model.choose_flags(&lab, split.holdout_split, args.search || !split.is_gowalla, &mut found)?;
+        println!("  docent train --wait --force {}", format_flags(&chosen));
+        let seeds = if model.is_random { &args.seeds[..] } else { &args.seeds[..1] };
+        let runs = seeds.iter().map(|&seed| train_and_evaluate(&lab, &split, items, model, &chosen, seed, wrong));
+        let runs: Vec<EvaluatorMetrics> = runs.collect::<Result<_>>()?;
+        let mean = |of: fn(&EvaluatorMetrics) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
+        let (recall, ndcg) = (mean(|run| run.recall), mean(|run| run.ndcg));
+        println!("  {:<14} mean of {}: Recall@{K} {recall:.6}, NDCG@{K} {ndcg:.6}", model.name, runs.len());
+        if let Some((least, least_ndcg)) = model.min_gowalla_metrics.filter(|_| split.is_gowalla)
+            && (recall < least || ndcg < least_ndcg)
+        {
+            wrong.push(format!("{}: {recall:.6} / {ndcg:.6} is below {least} / {least_ndcg}", model.name));
+        }
+    }
+    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    Ok(())
+}
+
+pub(crate) fn import(lab: &TestCluster, split: &DatasetSplit) -> Result<()> {
+    let start = Instant::now();
+    let mut command = vec!["--output", "json", "import"];
+    command.extend(split.import_args.iter().map(String::as_str));
+    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
+    // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
+    let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
+    let (events, seconds) = (told("accepted")? + told("duplicate")?, start.elapsed().as_secs_f64());
+    println!("  docent import {}: {events} events in {seconds:.1} s", split.import_args.join(" "));
+    Ok(())
+}
+
+/// Trains and evaluates one model, prints its row, records any violation, and returns the metrics from Docent's
+/// evaluator.
+fn train_and_evaluate(
+    lab: &TestCluster,
+    split: &DatasetSplit,
+    items: usize,
+    model: &ModelSearchSpec,
+    chosen: &TrainFlags,
+    seed: u64,
+    wrong: &mut Vec<String>,
+) -> Result<EvaluatorMetrics> {
+    let (start, seed) = (Instant::now(), seed.to_string());
+    let mut command = vec!["train", "--wait", "--force", "--seed", &seed];
+    command.extend(chosen.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
+    lab.run_cli(&command)?;
+    let (trained, start) = (start.elapsed().as_secs_f64(), Instant::now());
+    let predicted = lab.dir().join("predicted");
+    lab.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&predicted)?])?;
+    let exported = start.elapsed().as_secs_f64();
+    let ours = evaluators::evaluate_with_docent(&predicted, &split.train, &split.test, K)?;
+    let judge = evaluators::evaluate_with_reference(&predicted, &split.train, &split.test, K, items)?;
+    let (theirs, verdict) = match &judge {
+        Some(judge) => (*judge, if ours.approx_eq(judge) { "yes" } else { "NO" }),
+        None => (EvaluatorMetrics { recall: f64::NAN, ndcg: f64::NAN, ..ours }, "no judge here"),
+    };
+    println!(
+        "  {name:<14} {seed:>4} {trained:>7.1} {exported:>8.1}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6} {:>9.6}  {verdict}",
+        ours.recall,
+        theirs.recall,
+        ours.ndcg,
+        theirs.ndcg,
+        ours.hit_rate,
+        ours.mrr,
+        name = model.name,
+    );
+    if verdict == "NO" {
+        wrong.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {judge:?}", model.name));
+    }
+    Ok(ours)
+}
+
+pub(crate) fn path_str(path: &Path) -> Result<&str> {
+    path.to_str().context("path is not UTF-8")
+}

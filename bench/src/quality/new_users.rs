@@ -1,0 +1,140 @@
+//! Section `new-people`: evaluates cold-start users. Each fold excludes a different fifth of the users from training,
+//! and the scores of all folds are pooled.
+
+use crate::quality::QualityArgs;
+use crate::quality::datasets::{self, TrainTestEvents};
+use crate::quality::experiment::{MAX_LIST_LENGTH, recommend_for_users, score_ranking, start_and_train_hybrid};
+use crate::quality::scoring::{ItemsByUser, NDCG_10, QualityReport, QualityRequirement, ScoresByUser, score};
+use anyhow::{Result, ensure};
+use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+const K: usize = 10;
+const MAX_KNOWN_ITEMS: usize = 10;
+const KNOWN_ITEM_COUNTS: [usize; 5] = [0, 1, 2, 5, MAX_KNOWN_ITEMS];
+const QUESTIONS: usize = 5;
+/// Offsets larger than any user id, so that each set of onboarding questions is answered under a new id.
+const ALIAS_OFFSETS: [u32; 2] = [1_000_000, 2_000_000];
+
+pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    measure(args, report, &assign_folds(args, datasets::movielens(args.validation)?), &datasets::movies()?)
+}
+
+pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    measure(args, report, &assign_folds(args, datasets::foursquare(args.validation)?), &datasets::venues()?)
+}
+
+/// Evaluates users who have no events, before and after setting their country to that of their first row.
+pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    let mut folds = assign_folds(args, datasets::frappe(args.validation)?);
+    let mut metadata = CorpusMetadata { user_attributes: &[("country", "text")], ..CorpusMetadata::default() };
+    for event in &mut folds.events {
+        let user = || json!({ "attributes": { "country": event.context()["country"] } });
+        metadata.users.entry(event.user).or_insert_with(user);
+        event.context.clear();
+    }
+    let [mut with, mut without, mut popularity] = <[ScoresByUser; 3]>::default();
+    for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
+        let (cluster, truth) = (start_and_train_hybrid(args, &train, &metadata, "")?, datasets::items_by_user(&unseen));
+        popularity.extend(score_ranking(&cluster.fetch_list("popular", K)?, &ItemsByUser::new(), &truth, K));
+        without.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
+        cluster.put_entities("user", &metadata.users, &truth.keys().copied().collect())?;
+        with.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
+    }
+    report.print_title("6. New people, 0 known items", with.len());
+    report.compare(NDCG_10, ("country", &with), ("no attribute", &without), QualityRequirement::Win);
+    report.compare(NDCG_10, ("country", &with), ("popularity", &popularity), QualityRequirement::Unconstrained);
+    Ok(())
+}
+
+struct UserFolds {
+    /// Sorted by user and time.
+    events: Vec<CorpusEvent>,
+    by_user: BTreeMap<u32, u32>,
+}
+
+impl UserFolds {
+    fn split(&self, fold: u32) -> TrainTestEvents {
+        self.events.iter().cloned().partition(|event| self.by_user[&event.user] != fold)
+    }
+}
+
+/// Joins the training and test events and assigns the users to five folds. Validation uses only the training set and a
+/// different assignment.
+fn assign_folds(args: &QualityArgs, (mut events, later): TrainTestEvents) -> UserFolds {
+    events.extend(later);
+    events.sort_by_key(|event| (event.user, event.time_ms));
+    // A check-in that appears in both the training and the test set is a single event.
+    events.dedup();
+    let mut users: Vec<u32> = datasets::histories(&events).map(|history| history[0].user).collect();
+    users.sort_by_cached_key(|user| seeded_random("folds", (user, args.validation)));
+    UserFolds { events, by_user: users.into_iter().zip((0..5).cycle()).collect() }
+}
+
+fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, metadata: &CorpusMetadata) -> Result<()> {
+    let (mut by_known, mut popularity) = (KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new()), ScoresByUser::new());
+    let mut by_questions = <[ScoresByUser; 2]>::default();
+    for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
+        let (cluster, unseen) =
+            (start_and_train_hybrid(args, &train, metadata, "")?, datasets::without_repeats(unseen));
+        // Fetch these lists before the held-out users' events can affect them.
+        let popular = cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
+        let questions = [cluster.fetch_list("onboarding", QUESTIONS)?, cluster.fetch_list("popular", QUESTIONS)?];
+        let (first, later) = datasets::split_histories(&unseen, |length| length.min(MAX_KNOWN_ITEMS), false);
+        let (excluded, truth) = (datasets::items_by_user(&first), datasets::items_by_user(&later));
+        popularity.extend(score_ranking(&popular, &excluded, &truth, K));
+        let mut sent = 0;
+        for (known, scores) in KNOWN_ITEM_COUNTS.into_iter().zip(&mut by_known) {
+            let events = datasets::histories(&first).flat_map(|history| history.iter().take(known).skip(sent));
+            cluster.import_events(&events.cloned().collect::<Vec<_>>())?;
+            sent = known;
+            scores.extend(score(
+                &recommend_for_users(&cluster, &truth, |user| request_excluding(&excluded[&user]))?,
+                &truth,
+                K,
+            ));
+        }
+        onboard(&cluster, &unseen, &questions, &mut by_questions)?;
+    }
+    report.print_title("6. New people", popularity.len());
+    for (known, scores) in KNOWN_ITEM_COUNTS.iter().zip(&by_known) {
+        report.compare(
+            NDCG_10,
+            (&format!("{known} known"), scores),
+            ("popularity", &popularity),
+            QualityRequirement::NotLose,
+        );
+    }
+    let [onboarding, popular] = &by_questions;
+    report.print_title("6. Five questions", onboarding.len());
+    report.compare(NDCG_10, ("onboarding", onboarding), ("five popular", popular), QualityRequirement::Win);
+    Ok(())
+}
+
+/// Simulates onboarding, in which users like the offered items that are in their real history. The items of both
+/// question sets are excluded from the ground truth and from all lists.
+fn onboard(
+    cluster: &CorpusCluster,
+    unseen: &[CorpusEvent],
+    questions: &[Vec<u32>; 2],
+    scores: &mut [ScoresByUser; 2],
+) -> Result<()> {
+    let asked: BTreeSet<u32> = questions.iter().flatten().copied().collect();
+    let rest: Vec<CorpusEvent> = unseen.iter().filter(|event| !asked.contains(&event.item)).cloned().collect();
+    let truth = datasets::items_by_user(&rest);
+    for ((questions, scores), alias) in questions.iter().zip(scores).zip(ALIAS_OFFSETS) {
+        ensure!(questions.len() == QUESTIONS, "{} questions instead of {QUESTIONS}", questions.len());
+        let likes = unseen.iter().filter(|event| questions.contains(&event.item));
+        cluster.import_events(
+            &likes.map(|event| CorpusEvent { user: event.user + alias, ..event.clone() }).collect::<Vec<_>>(),
+        )?;
+        let requests: Vec<_> = truth.keys().map(|user| (user + alias, request_excluding(&asked))).collect();
+        scores.extend(score(&truth.keys().copied().zip(cluster.recommend_all(&requests)?).collect(), &truth, K));
+    }
+    Ok(())
+}
+
+fn request_excluding(items: &BTreeSet<u32>) -> Value {
+    json!({ "n": K, "exclude_ids": items.iter().map(u32::to_string).collect::<Vec<_>>() })
+}

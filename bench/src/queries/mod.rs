@@ -1,0 +1,216 @@
+//! `make bench`: measures the import, idle and query cost of a three-node cluster, and prints the commands it ran.
+//!
+//! The run fails if it misses an acceptance threshold: 100 us of CPU per event, 15 % of a core when idle, and no failed
+//! queries. These flags select other benchmarks instead:
+//!
+//! - `--catalogue` compares the cost of an event across catalog sizes.
+//! - `--against` compares the cost of a query with another build.
+//! - `--steering` measures the overhead of filters, boosts and caps.
+//! - `--everything` measures the overhead of the hybrid model, context and re-ranking.
+
+mod all_features;
+mod business_rules;
+mod catalog_size;
+mod compare_builds;
+
+use crate::cpu_usage::{CpuUsage, load_average, median};
+use crate::datasets::DatasetSplit;
+use anyhow::{Context, Result, bail, ensure};
+use docent_chaos::client::NodeClient;
+use docent_chaos::item_lists;
+use docent_chaos::load::open_loop;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The limit on CPU microseconds per event, summed over all members and the client.
+const MAX_EVENT_CPU_US: f64 = 100.0;
+/// The limit on idle CPU usage as a percentage of one core, summed over all six processes.
+const MAX_IDLE_PERCENT: f64 = 15.0;
+/// How long to keep measuring after an import, because compaction, snapshots and the final counts are part of its cost.
+const COMPACTION_WAIT: Duration = Duration::from_secs(20);
+
+/// Measures a cluster of three coordinators and three nodes on this machine.
+#[derive(Debug, clap::Args)]
+pub(crate) struct QueryBenchArgs {
+    /// Number of rounds; each import uses a new cluster
+    #[arg(long, default_value_t = 3)]
+    repeats: usize,
+    /// Duration of the idle measurement
+    #[arg(long, default_value_t = 60)]
+    idle_seconds: u64,
+    /// Queries per second
+    #[arg(long, default_value_t = 100.0)]
+    rate: f64,
+    /// Duration of the query load on each node
+    #[arg(long, default_value_t = 30)]
+    query_seconds: u64,
+    /// Use generated data even if gowalla is available; the acceptance thresholds do not apply to it
+    #[arg(long)]
+    generated: bool,
+    /// Only compare the cost of an event across these catalog sizes, relative to the first, such as 41000,1000000
+    #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
+    catalogue: Vec<u64>,
+    /// Only compare the cost of a query between this build and another docent binary
+    #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalogue")]
+    against: Option<PathBuf>,
+    /// Only compare the CPU time of queries with filters, boosts and caps with that of plain queries
+    #[arg(long, group = "queries", conflicts_with = "catalogue")]
+    steering: bool,
+    /// Only compare the hybrid model, using context and all re-ranking options, with plain ials
+    #[arg(long, conflicts_with_all = ["catalogue", "queries"])]
+    everything: bool,
+    /// With --everything: additional flags for training the hybrid model
+    #[arg(long, requires = "everything", allow_hyphen_values = true, value_name = "FLAGS")]
+    train_args: Option<String>,
+    /// With --against or --steering: use generated data with this many items
+    #[arg(long, requires = "queries")]
+    items: Option<u64>,
+    /// With --against: the models to compare, out of "ials 64", "ials 256", "graph" and "blend" [default: all]
+    #[arg(long, requires = "against", value_delimiter = ',')]
+    models: Vec<String>,
+}
+
+/// Runs the benchmark and prints its figures.
+pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
+    ensure!(args.repeats > 0, "--repeats 0: there must be an import to measure");
+    let dir = tempfile::Builder::new().prefix("docent-bench-").tempdir()?;
+    if !args.catalogue.is_empty() {
+        return catalog_size::run(&args, dir.path());
+    }
+    if args.everything {
+        return all_features::run(&args, dir.path());
+    }
+    if args.steering {
+        return business_rules::run(&args, dir.path());
+    }
+    if let Some(other) = &args.against {
+        return compare_builds::run(&args, other, dir.path());
+    }
+    let split = DatasetSplit::gowalla_or_generated(dir.path(), args.generated)?;
+    println!("{}: three coordinators, three nodes, RF 3, all on this machine", split.name);
+    let mut wrong = Vec::new();
+    let lab = measure_imports(&args, &split, &mut wrong)?;
+    measure_idle(&args, &lab, &mut wrong)?;
+    measure_queries(&args, &lab, &split, &mut wrong)?;
+    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    if !wrong.is_empty() {
+        bail!("{}", wrong.join("; "));
+    }
+    Ok(())
+}
+
+/// Measures an import into a new cluster in each round, and returns the last cluster.
+fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, wrong: &mut Vec<String>) -> Result<TestCluster> {
+    println!("\nimport: docent import adjacency {}", split.train.display());
+    let (mut rates, mut costs, mut last) = (Vec::new(), Vec::new(), None);
+    for repeat in 1..=args.repeats {
+        drop(last.take()); // one lab at a time
+        let lab = TestCluster::start(&TestClusterOptions::default())?;
+        let (rate, cost) = measure_import(&lab, split, repeat)?;
+        rates.push(rate);
+        costs.push(cost);
+        last = Some(lab);
+    }
+    let cost = median(&costs);
+    println!(
+        "  median: {:.0} events/s (aim 20,000), {cost:.1} CPU-us per event (at most {MAX_EVENT_CPU_US})",
+        median(&rates)
+    );
+    if split.is_gowalla && cost > MAX_EVENT_CPU_US {
+        wrong.push(format!("an event costs {cost:.1} us of CPU, more than {MAX_EVENT_CPU_US}"));
+    }
+    last.context("no import was made")
+}
+
+/// Measures one import. Returns events per second, and CPU microseconds per event including the background work.
+fn measure_import(lab: &TestCluster, split: &DatasetSplit, repeat: usize) -> Result<(f64, f64)> {
+    let (before, start) = (CpuUsage::measure(lab)?, Instant::now());
+    let events = import_events(lab, "adjacency", &split.train)?;
+    let (took, spent) = (start.elapsed().as_secs_f64(), CpuUsage::measure(lab)?.since(&before));
+    std::thread::sleep(COMPACTION_WAIT); // a measured span of time: what is done in it is the cost of the import
+    let settled = CpuUsage::measure(lab)?.since(&before);
+    let per_event = |cost: &CpuUsage| cost.total_seconds() / events * 1e6;
+    println!(
+        "  {repeat}: {events} events in {took:.1} s: {:.0} events/s; {:.1} CPU-us per event, {:.1} with {} s after it; load average {}",
+        events / took,
+        per_event(&spent),
+        per_event(&settled),
+        COMPACTION_WAIT.as_secs(),
+        load_average(),
+    );
+    println!("     CPU seconds: {}", spent.format_by_process());
+    Ok((events / took, per_event(&settled)))
+}
+
+/// Imports the events in a file and returns how many of them are stored.
+fn import_events(lab: &TestCluster, form: &str, file: &Path) -> Result<f64> {
+    let file = file.to_str().context("path is not UTF-8")?;
+    let said: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "import", form, file])?)?;
+    // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
+    let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
+    Ok((told("accepted")? + told("duplicate")?) as f64)
+}
+
+fn measure_idle(args: &QueryBenchArgs, lab: &TestCluster, wrong: &mut Vec<String>) -> Result<()> {
+    println!("\nidle: utime + stime of all six processes over {} s in which nothing is asked", args.idle_seconds);
+    let (before, start) = (CpuUsage::measure(lab)?, Instant::now());
+    std::thread::sleep(Duration::from_secs(args.idle_seconds)); // the measured interval
+    let (spent, took) = (CpuUsage::measure(lab)?.since(&before), start.elapsed().as_secs_f64());
+    let percent = spent.member_seconds() / took * 100.0;
+    println!("  {percent:.1} % of one core (under {MAX_IDLE_PERCENT}); load average {}", load_average());
+    println!("     CPU seconds: {}", spent.format_by_process());
+    if percent >= MAX_IDLE_PERCENT {
+        wrong.push(format!("the idle cluster takes {percent:.1} % of a core, not under {MAX_IDLE_PERCENT}"));
+    }
+    Ok(())
+}
+
+fn measure_queries(
+    args: &QueryBenchArgs,
+    lab: &TestCluster,
+    split: &DatasetSplit,
+    wrong: &mut Vec<String>,
+) -> Result<()> {
+    let start = Instant::now();
+    lab.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0", "--seed", "1"])?;
+    let trained = start.elapsed().as_secs_f64();
+    println!("\nqueries: docent train --wait --dim 64 --epochs 4 --holdout 0 --seed 1 ({trained:.1} s), then");
+    println!(
+        "  POST /v1/recommend {{\"user_id\": U, \"n\": 10}} at {}/s on a fixed schedule, {} s a node, users in turn",
+        args.rate, args.query_seconds
+    );
+    let users: Vec<String> = item_lists::read(&split.train)?.into_keys().collect();
+    for (index, node) in lab.nodes.iter().enumerate() {
+        let (client, before) = (lab.client(index), CpuUsage::measure(lab)?);
+        let ask = |number: usize| query_and_validate(&client, &users[(number * 7_919 + index * 101) % users.len()]);
+        let outcome = open_loop(args.rate, Duration::from_secs(args.query_seconds), ask)?;
+        let asked = outcome.latencies.len() + outcome.failures.len();
+        println!(
+            "  {}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; {} of {asked} failed; {:.2} CPU-ms a query in the cluster; driver late by at most {:.1} ms; load average {}",
+            node.name,
+            outcome.percentile_ms(0.5),
+            outcome.percentile_ms(0.99),
+            outcome.percentile_ms(1.0),
+            outcome.failures.len(),
+            CpuUsage::measure(lab)?.since(&before).member_seconds() / asked as f64 * 1e3,
+            outcome.max_send_delay.as_secs_f64() * 1e3,
+            load_average(),
+        );
+        if let Some(failure) = outcome.failures.first() {
+            wrong.push(format!("{} queries through {} failed, such as: {failure}", outcome.failures.len(), node.name));
+        }
+    }
+    Ok(())
+}
+
+/// Sends one query. Fails unless it returns 10 items, is personalized, and every queried shard responded.
+fn query_and_validate(client: &NodeClient, user: &str) -> Result<()> {
+    let answer = client.recommend_with(json!({ "user_id": user, "n": 10 }))?;
+    let items = answer["items"].as_array().map_or(0, Vec::len);
+    ensure!(items == 10, "{items} of 10 items");
+    ensure!(answer["coverage"]["asked"] == answer["coverage"]["answered"], "partial: {}", answer["coverage"]);
+    ensure!(answer["items"][0]["source"] != "popular", "not personal: {answer}");
+    Ok(())
+}

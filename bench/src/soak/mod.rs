@@ -1,0 +1,202 @@
+//! `make soak`: tracks every member's resource usage under a steady load of events, queries with stored
+//! recommendations, merges and training of the default model.
+//!
+//! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if a node uses more
+//! memory than the reference documentation promises, if a query or a merge fails, or if an acknowledged event is lost.
+
+mod resource_usage;
+mod visitors;
+
+use crate::cpu_usage::load_average;
+use crate::soak::visitors::VisitorLoad;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::jobs;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
+use resource_usage::{GrowthTrend, ResourceChart, UsageHistory};
+use serde_json::json;
+use std::path::PathBuf;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+/// The timeout for one training job, allowing for a busy machine.
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Runs a soak test on a local cluster of three coordinators and three nodes.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SoakArgs {
+    /// Duration of the load
+    #[arg(long, default_value_t = 30.0)]
+    minutes: f64,
+    /// Events per second
+    #[arg(long, default_value_t = 500.0)]
+    events: f64,
+    /// Events per request, all for the same user
+    #[arg(long, default_value_t = 10)]
+    batch: usize,
+    /// Queries per second
+    #[arg(long, default_value_t = 70.0)]
+    queries: f64,
+    /// Visitors merged into users per second
+    #[arg(long, default_value_t = 5.0)]
+    merges: f64,
+    /// Number of users
+    #[arg(long, default_value_t = 5_000)]
+    users: usize,
+    /// Number of items
+    #[arg(long, default_value_t = 3_000)]
+    items: usize,
+    /// Minutes from the start of one training job to that of the next
+    #[arg(long, default_value_t = 4.0)]
+    train_every: f64,
+    /// Limit on a node's resident memory in MiB, as documented in docs/reference.md
+    #[arg(long, default_value_t = 640.0)]
+    memory_max: f64,
+    /// Additional setting for every node, such as `store.memtable_bytes = 8388608`; may be repeated
+    #[arg(long)]
+    set: Vec<String>,
+    /// Output path for the charts
+    #[arg(long, default_value = "target/soak.html")]
+    out: PathBuf,
+}
+
+/// Runs the benchmark and prints its figures.
+pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
+    ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
+    ensure!(args.merges > 0.0, "--merges must be above 0");
+    let mut lab = TestCluster::start(&TestClusterOptions {
+        node_settings: args.set.join("\n"),
+        ..TestClusterOptions::default()
+    })?;
+    let gateways = GatewayPool::new(&lab.addresses());
+    let load = TrafficSpec {
+        events_per_s: args.events,
+        batch_size: args.batch.max(1),
+        queries_per_s: args.queries,
+        page_size: 10,
+        user_count: args.users,
+        item_count: args.items,
+    };
+    let traffic = TrafficGenerator::new("soak", &gateways, load);
+    let visitors = VisitorLoad::new(&gateways, load);
+    let like = json!({ "meaning": "positive", "weight": 1, "hides": "always" });
+    let schema = json!({ "types": { "like": like }, "recommendations": { "keep_days": 30 } });
+    let (status, body) = lab.client(0).put("/v1/schema", &schema)?;
+    ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
+    traffic.seed_histories(&lab.client(0), 10)?;
+    println!(
+        "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job each {} minutes; load average {}",
+        args.minutes,
+        args.events,
+        args.queries,
+        args.merges,
+        args.train_every,
+        load_average()
+    );
+    let (report, visits, record) = std::thread::scope(|scope| {
+        let clients = scope.spawn(|| traffic.run());
+        let visits = scope.spawn(|| visitors.run(args.merges));
+        let (end, ended) = sync_channel::<()>(0);
+        let trainings = scope.spawn(|| train_periodically(&lab, &args, ended));
+        let record = sample_usage(&lab, &traffic, &args, end);
+        traffic.stop();
+        visitors.stop();
+        let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
+        let report = clients.join().map_err(|_| anyhow!("the clients panicked"))??;
+        let jobs = trainings.join().map_err(|_| anyhow!("the trainer panicked"))??;
+        println!("{jobs} training jobs");
+        anyhow::Ok((report, visits, record?))
+    })?;
+    report.print();
+    println!(
+        "visitors: {} merged, {} failed; a visit of four requests took p50 {:.1} ms, p99 {:.1} ms",
+        visits.latencies.len(),
+        visits.failures.len(),
+        visits.percentile_ms(0.5),
+        visits.percentile_ms(0.99),
+    );
+    let figures = record.charts();
+    std::fs::write(&args.out, resource_usage::render_page(&figures)?)
+        .with_context(|| format!("cannot write {}", args.out.display()))?;
+    let mut wrong = report.violations();
+    wrong.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
+    wrong.extend(check_store_and_model(&lab)?);
+    figures.iter().for_each(|figure| wrong.extend(print_and_check_growth(figure)));
+    wrong.extend(figures[0].limit_violations(args.memory_max));
+    println!("drawn in {}", args.out.display());
+    lab.wait_ready(Duration::from_secs(90))?;
+    traffic.acked_events().audit_with_prefix(&lab, "soak")?;
+    visitors.audit(&lab)?;
+    if !wrong.is_empty() {
+        bail!("{}", wrong.join("; "));
+    }
+    Ok(())
+}
+
+/// Prints the number of stored recommendations and the live model version. Returns a violation if either is missing,
+/// because the run then did not exercise that feature.
+fn check_store_and_model(lab: &TestCluster) -> Result<Vec<String>> {
+    let mut stored = 0.0;
+    for node in 0..lab.nodes.len() {
+        stored += lab.client(node).metric("docent_recommendations_written_total")?;
+    }
+    let (_, cluster) = lab.client(0).get("/v1/cluster")?;
+    let live_version = cluster["live_version"].as_u64().unwrap_or(0);
+    println!("{stored} answers were stored; model version {live_version} is live");
+    let mut findings = Vec::new();
+    if stored == 0.0 {
+        findings.push("no answer was stored".to_owned());
+    }
+    if live_version == 0 {
+        findings.push("no model went live".to_owned());
+    }
+    Ok(findings)
+}
+
+/// Samples every member's usage for the duration of the run. Returning drops the sender, which stops the training loop.
+fn sample_usage(
+    lab: &TestCluster,
+    traffic: &TrafficGenerator<'_>,
+    args: &SoakArgs,
+    _end: SyncSender<()>,
+) -> Result<UsageHistory> {
+    let (start, length) = (Instant::now(), Duration::from_secs_f64(args.minutes * 60.0));
+    let mut record = UsageHistory::default();
+    while start.elapsed() < length {
+        let events = traffic.acked_events().acked_count() as u64;
+        record.sample(lab, start.elapsed().as_secs_f64(), events)?;
+        std::thread::sleep((length / 180).min(Duration::from_secs(10))); // between two looks
+    }
+    Ok(record)
+}
+
+/// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
+fn train_periodically(lab: &TestCluster, args: &SoakArgs, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
+    let (client, every) = (lab.client(0), Duration::from_secs_f64(args.train_every * 60.0));
+    let mut done = 0;
+    loop {
+        let start = Instant::now();
+        let id = jobs::start(&client, &json!({}))?;
+        let job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
+        println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
+        done += 1;
+        if ended.recv_timeout(every.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
+            return Ok(done);
+        }
+    }
+}
+
+/// Prints each member's trend for one metric, and returns a violation for each that does not level off.
+fn print_and_check_growth(figure: &ResourceChart) -> Vec<String> {
+    println!("\n{}: medians of four windows after the first third", figure.name);
+    let of_member = |(member, curve): &(String, resource_usage::TimeSeries)| {
+        let Some(trend) = GrowthTrend::from_series(curve) else {
+            return Some(format!("{member}: too few looks to judge its {}", figure.name));
+        };
+        let medians = trend.medians.map(|median| format!("{median:>8.1}"));
+        println!("  {member:<14}{}", medians.join(""));
+        trend.is_unbounded().then(|| format!("{member}: {} grows without a ceiling: {}", figure.name, medians.join("")))
+    };
+    figure.curves.iter().filter_map(of_member).collect()
+}

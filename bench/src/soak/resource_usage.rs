@@ -1,0 +1,245 @@
+//! Tracks each member's resident memory, open descriptors and disk usage over time, and checks that they level off.
+
+use anyhow::{Context, Result, anyhow};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster};
+use plotters::prelude::*;
+use std::path::Path;
+
+/// The initial fraction of a run that is ignored, because caches are filling and the first models are being trained.
+const WARM_UP_FRACTION: f64 = 1.0 / 3.0;
+/// Relative growth between the first and the last window that is below this fraction counts as noise.
+const NOISE_FRACTION: f64 = 0.10;
+/// A series is leveling off when its latest growth is less than this fraction of its earlier growth.
+const LEVELING_OFF_RATIO: f64 = 0.6;
+const CHART_SIZE: (u32, u32) = (960, 260);
+const COLORS: [RGBColor; 6] = [
+    RGBColor(0x09, 0x69, 0xda),
+    RGBColor(0xbc, 0x4c, 0x00),
+    RGBColor(0x1a, 0x7f, 0x37),
+    RGBColor(0x82, 0x50, 0xdf),
+    RGBColor(0xcf, 0x22, 0x2e),
+    RGBColor(0x65, 0x6d, 0x76),
+];
+
+/// The resource usage of one process at one point in time.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct ResourceUsage {
+    /// Anonymous resident memory in MiB. Unlike file-backed pages, it cannot be dropped under memory pressure.
+    pub(crate) memory_mib: f64,
+    /// Open file descriptors.
+    pub(crate) descriptors: f64,
+    /// The disk space allocated to the data directory, in MiB.
+    pub(crate) disk_mib: f64,
+}
+
+impl ResourceUsage {
+    /// Samples the current usage of `member`.
+    ///
+    /// # Errors
+    /// Fails if the member is not running or `/proc` cannot be read.
+    pub(crate) fn sample(member: &MemberProcess) -> Result<ResourceUsage> {
+        let pid = member.pid().with_context(|| format!("{} does not run", member.name))?;
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
+        let kib: f64 = anonymous.context("/proc has no RssAnon")?.parse()?;
+        let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as f64;
+        Ok(ResourceUsage {
+            memory_mib: kib / 1024.0,
+            descriptors,
+            disk_mib: allocated_bytes(&member.data_dir) as f64 / f64::from(1 << 20),
+        })
+    }
+}
+
+/// Returns the bytes allocated to the files under `path`. Files that are deleted during the scan are not counted.
+fn allocated_bytes(path: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
+    let of_entry = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    };
+    entries.flatten().map(of_entry).sum()
+}
+
+/// One metric of one process over time, as pairs of seconds since the start and value.
+pub(crate) type TimeSeries = Vec<(f64, f64)>;
+
+/// A chart of one metric for every member.
+#[derive(Clone, Debug)]
+pub(crate) struct ResourceChart {
+    /// The metric and its unit, such as `resident memory, MiB`.
+    pub(crate) name: &'static str,
+    /// One curve per member.
+    pub(crate) curves: Vec<(String, TimeSeries)>,
+}
+
+impl ResourceChart {
+    /// Returns a violation for each member whose value ever exceeded `bound`.
+    pub(crate) fn limit_violations(&self, bound: f64) -> Vec<String> {
+        let most = |curve: &TimeSeries| curve.iter().map(|(_, value)| *value).fold(0.0, f64::max);
+        let most = self.curves.iter().map(|(member, curve)| (member, most(curve)));
+        most.filter(|(_, most)| *most > bound)
+            .map(|(member, most)| format!("{member}: {} reached {most:.0}; at most {bound:.0} are promised", self.name))
+            .collect()
+    }
+}
+
+/// All usage samples of a run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsageHistory {
+    samples: Vec<UsageSample>,
+}
+
+#[derive(Clone, Debug)]
+struct UsageSample {
+    at_s: f64,
+    /// The number of events acknowledged by that time.
+    events: u64,
+    members: Vec<(String, ResourceUsage)>,
+}
+
+impl UsageHistory {
+    /// Samples the usage of every member. `events` is the number of events acknowledged so far.
+    ///
+    /// # Errors
+    /// Fails if a member is not running or `/proc` cannot be read.
+    pub(crate) fn sample(&mut self, lab: &TestCluster, at_s: f64, events: u64) -> Result<()> {
+        let members = lab.coordinators.iter().chain(&lab.nodes);
+        let members =
+            members.map(|member| Ok((member.name.clone(), ResourceUsage::sample(member)?))).collect::<Result<_>>()?;
+        self.samples.push(UsageSample { at_s, events, members });
+        Ok(())
+    }
+
+    /// Returns one chart per metric. Disk usage is shown per event, because it is expected to grow with the number of
+    /// stored events. The other metrics are absolute.
+    pub(crate) fn charts(&self) -> Vec<ResourceChart> {
+        let figure = |name, value: fn(&ResourceUsage, u64) -> f64| {
+            let members = self.samples.first().map(|look| look.members.as_slice()).unwrap_or_default();
+            let point =
+                |look: &UsageSample, place: usize| Some((look.at_s, value(&look.members.get(place)?.1, look.events)));
+            let curve = |place: usize| self.samples.iter().filter_map(|look| point(look, place)).collect();
+            let curves = members.iter().enumerate().map(|(place, (name, _))| (name.clone(), curve(place))).collect();
+            ResourceChart { name, curves }
+        };
+        vec![
+            figure("resident memory, MiB", |usage, _| usage.memory_mib),
+            figure("open descriptors", |usage, _| usage.descriptors),
+            figure("disk, KiB an event", |usage, events| usage.disk_mib * 1024.0 / events.max(1) as f64),
+        ]
+    }
+}
+
+/// The medians of a curve over four equal windows after the warm-up.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct GrowthTrend {
+    /// The median of each window, oldest first.
+    pub(crate) medians: [f64; 4],
+}
+
+impl GrowthTrend {
+    /// Computes the trend of a series. Returns `None` if any window has fewer than three points.
+    pub(crate) fn from_series(curve: &TimeSeries) -> Option<GrowthTrend> {
+        let (first, last) = (curve.first()?.0, curve.last()?.0);
+        let from = first + (last - first) * WARM_UP_FRACTION;
+        let length = (last - from) / 4.0;
+        let median = |window: usize| {
+            let (low, high) = (from + length * window as f64, from + length * (window + 1) as f64);
+            let inside: Vec<f64> = curve.iter().filter(|(at, _)| (low..=high).contains(at)).map(|(_, v)| *v).collect();
+            (inside.len() >= 3).then(|| crate::cpu_usage::median(&inside))
+        };
+        Some(GrowthTrend { medians: [median(0)?, median(1)?, median(2)?, median(3)?] })
+    }
+
+    /// Returns true if the series grew in every window, by more than noise in total, and is not leveling off.
+    pub(crate) fn is_unbounded(&self) -> bool {
+        let [first, second, third, fourth] = self.medians;
+        let is_rising = first < second && second < third && third < fourth;
+        is_rising && fourth - first > first * NOISE_FRACTION && fourth - third > (second - first) * LEVELING_OFF_RATIO
+    }
+}
+
+/// Renders the charts as an HTML page.
+///
+/// # Errors
+/// Fails if a chart cannot be drawn.
+pub(crate) fn render_page(figures: &[ResourceChart]) -> Result<String> {
+    let drawings = figures.iter().map(|figure| Ok((figure, draw(figure)?))).collect::<Result<Vec<_>>>()?;
+    let page = maud::html! {
+        (maud::DOCTYPE)
+        html lang="en" {
+            head { meta charset="utf-8"; title { "Docent: soak" } style { "body{font-family:sans-serif;margin:2rem}" } }
+            body {
+                h1 { "What every member keeps under steady load" }
+                @for (figure, drawing) in &drawings {
+                    h2 { (figure.name) }
+                    p { @for ((name, _), ink) in figure.curves.iter().zip(COLORS.iter().cycle()) {
+                        span style=(format!("color:rgb({},{},{});margin-right:1rem", ink.0, ink.1, ink.2)) { "— " (name) }
+                    } }
+                    (maud::PreEscaped(drawing))
+                }
+            }
+        }
+    };
+    Ok(page.into_string())
+}
+
+fn draw(figure: &ResourceChart) -> Result<String> {
+    let told = |error: String| anyhow!("a chart cannot be drawn: {error}");
+    let mut text = String::new();
+    let points = || figure.curves.iter().flat_map(|(_, curve)| curve);
+    let (seconds, top) = points().fold((1.0_f64, 0.0_f64), |(x, y), point| (x.max(point.0), y.max(point.1)));
+    {
+        let area = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
+        let mut builder = ChartBuilder::on(&area);
+        builder.margin(8).x_label_area_size(24).y_label_area_size(72);
+        let mut chart = builder
+            .build_cartesian_2d(0.0..seconds / 60.0, 0.0..top * 1.1 + 0.1)
+            .map_err(|error| told(error.to_string()))?;
+        let minutes = |value: &f64| format!("{value:.0} min");
+        chart.configure_mesh().disable_x_mesh().x_label_formatter(&minutes).draw().map_err(|e| told(e.to_string()))?;
+        for ((_, curve), ink) in figure.curves.iter().zip(COLORS.iter().cycle()) {
+            let line = LineSeries::new(curve.iter().map(|(at, value)| (at / 60.0, *value)), ink.stroke_width(2));
+            chart.draw_series(line).map_err(|error| told(error.to_string()))?;
+        }
+        area.present().map_err(|error| told(error.to_string()))?;
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn curve(value: impl Fn(f64) -> f64) -> TimeSeries {
+        (0..120).map(|at| (f64::from(at) * 10.0, value(f64::from(at) / 120.0))).collect()
+    }
+
+    #[test]
+    fn a_leak_has_no_ceiling_and_a_cache_that_fills_has_one() {
+        let verdict = |value: fn(f64) -> f64| GrowthTrend::from_series(&curve(value)).unwrap().is_unbounded();
+        assert!(verdict(|t| 300.0 + 200.0 * t), "a leak");
+        assert!(verdict(|t| 300.0 * 2.0_f64.powf(t)), "one that gets worse");
+        assert!(!verdict(|t| 300.0 + 400.0 * (1.0 - (-6.0 * t).exp())), "a cache that fills");
+        assert!(!verdict(|t| 300.0 + 50.0 * (t * 40.0).sin()), "a buffer that is emptied now and then");
+        assert!(!verdict(|t| 300.0 + 10.0 * t), "noise");
+        assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
+    }
+
+    #[test]
+    fn disk_is_told_by_the_event_and_drawn_with_its_members() {
+        let usage = |mib: f64| ResourceUsage { memory_mib: 100.0, descriptors: 50.0, disk_mib: mib };
+        let members = |at: u64| vec![("node-1".to_owned(), usage(at as f64))];
+        let look = |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, members: members(at) };
+        let record = UsageHistory { samples: (1..=20).map(look).collect() };
+        let figures = record.charts();
+        assert_eq!(figures[0].limit_violations(100.0), Vec::<String>::new());
+        let above = figures[0].limit_violations(99.0);
+        assert_eq!(above, ["node-1: resident memory, MiB reached 100; at most 99 are promised"]);
+        assert!(figures[2].curves[0].1.iter().all(|(_, value)| (value - 1.0).abs() < 1e-9));
+        let page = render_page(&figures).unwrap();
+        assert!(page.contains("node-1") && page.matches("<svg").count() == 3);
+    }
+}

@@ -1,0 +1,83 @@
+//! Measures epoch time against the number of generated events, with a million users and 200,000 items on three nodes.
+
+use crate::cpu_usage::load_average;
+use crate::training::scaling::peak_mib;
+use crate::training::{THREADS, TrainingBenchArgs};
+use crate::tuned_settings::TunedIals;
+use anyhow::{Context, Result, bail};
+use docent_chaos::jobs;
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use std::time::{Duration, Instant};
+
+const USERS: &str = "1000000";
+const ITEMS: &str = "200000";
+/// The number of epochs. The first includes the warm-up of the allocator and the caches.
+const EPOCHS: u32 = 3;
+/// The job timeout, which is far longer than a job takes.
+const JOB_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Measures each event count on a new cluster.
+pub(crate) fn run(args: &TrainingBenchArgs) -> Result<()> {
+    let &[dim] = args.dims.as_slice() else { bail!("--size takes one dimension: --dims 64") };
+    println!(
+        "{USERS} users, {ITEMS} items; d = {dim}, {EPOCHS} passes; three nodes, RF 1; load average {}",
+        load_average()
+    );
+    println!(
+        "     events  import s  positives  load+link s  s/pass (each)             s/pass/M events  most MiB of a node"
+    );
+    let mut each: Vec<(f64, f64)> = Vec::new();
+    for &millions in &args.millions {
+        let (events, per_pass) = measure_size(dim, millions)?;
+        each.push((events, per_pass));
+    }
+    if let [(few, short), .., (many, long)] = each.as_slice() {
+        println!(
+            "{:.1} times the events take {:.2} times as long a pass; load average {}",
+            many / few,
+            long / short,
+            load_average()
+        );
+    }
+    Ok(())
+}
+
+fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
+    let node_settings = format!("[train]\nthreads = {THREADS}\n");
+    let lab = TestCluster::start(&TestClusterOptions {
+        coordinators: 1,
+        replication: 1,
+        node_settings,
+        ..TestClusterOptions::default()
+    })?;
+    let events = format!("{millions}000000");
+    let import = ["import", "generated", "--users", USERS, "--items", ITEMS, "--events", &events, "--seed", "1"];
+    let start = Instant::now();
+    lab.run_cli(&import)?;
+    let import_s = start.elapsed().as_secs_f64();
+    jobs::wait_until_idle(&lab)?;
+    let settings = serde_json::json!({
+        "dim": dim, "epochs": EPOCHS, "holdout": 0.0, "activate": false,
+        "regularization": TunedIals::for_dim(dim).regularization, "unobserved_weight": TunedIals::for_dim(dim).unobserved_weight,
+    });
+    let id = jobs::start(&lab.client(0), &settings)?;
+    let job = jobs::wait_for_success(&lab.client(0), id, JOB_TIMEOUT)?;
+    let (linked, passes) = jobs::epoch_durations(&job)?;
+    let per_pass = passes.iter().sum::<f64>() / f64::from(EPOCHS);
+    let peak = lab.nodes.iter().map(peak_mib).try_fold(0.0, |most, peak| peak.map(|peak| f64::max(most, peak)))?;
+    let positives = positive_count(&lab, job["version"].as_u64().unwrap_or(0))?;
+    let shown: Vec<String> = passes.iter().map(|pass| format!("{pass:.1}")).collect();
+    println!(
+        "{millions:>9} M  {import_s:>8.0}  {positives:>9.0}  {linked:>11.1}  {per_pass:>6.2} ({:<15})  {:>15.3}  {peak:>15.0}",
+        shown.join(", "),
+        per_pass / f64::from(millions),
+    );
+    Ok((f64::from(millions), per_pass))
+}
+
+fn positive_count(lab: &TestCluster, version: u64) -> Result<f64> {
+    let (_, listed) = lab.client(0).get("/v1/models")?;
+    let models = listed["models"].as_array().context("no models")?;
+    let model = models.iter().find(|model| model["version"] == version).context("the job's version is not there")?;
+    model["metrics"]["positives"].as_f64().context("a model without its positives")
+}

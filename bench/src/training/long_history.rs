@@ -1,0 +1,195 @@
+//! Measures how one account with a very long history, such as a crawler, a monitoring probe or `anonymous`, affects
+//! other users.
+//!
+//! The cluster holds the same events twice: once under a single account, and once spread over a thousand accounts. The
+//! two variants take turns being included in training and queried. The result is the ratio within each pair of
+//! measurements.
+
+use crate::cpu_usage::{load_average, median};
+use crate::datasets::DatasetSplit;
+use crate::training::{THREADS, TrainingBenchArgs, path_str};
+use anyhow::{Context, Result, bail, ensure};
+use docent_chaos::client::NodeClient;
+use docent_chaos::item_lists;
+use docent_chaos::jobs;
+use docent_chaos::load::{LoadResult, open_loop_while};
+use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// The number of events in the long history.
+const EVENTS: usize = 100_000;
+/// The number of accounts that the same events are spread over for comparison.
+const ACCOUNTS: usize = 1_000;
+/// Maximum job duration and latency for other users, relative to the same events spread over many accounts.
+const MAX_SLOWDOWN_RATIO: f64 = 1.2;
+/// Queries per second for these accounts, in addition to the other users' queries.
+const ACCOUNT_QUERIES_PER_S: f64 = 10.0;
+/// The job timeout, which is far longer than any of the jobs takes.
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Job settings for every algorithm, with enough epochs to be measurable.
+const ALGORITHMS: [(&str, &str); 6] = [
+    ("ials", r#"{ "algorithm": "ials", "dim": 64, "epochs": 4 }"#),
+    ("graph", r#"{ "algorithm": "graph", "neighbours": 200 }"#),
+    ("softmax", r#"{ "algorithm": "softmax", "dim": 32, "epochs": 1 }"#),
+    ("tower", r#"{ "algorithm": "tower", "dim": 32, "epochs": 1 }"#),
+    ("blend", r#"{ "algorithm": "blend", "blend_with": "ials", "dim": 32, "epochs": 2 }"#),
+    ("hybrid", r#"{ "algorithm": "hybrid", "dim": 32, "epochs": 2 }"#),
+];
+
+/// Returns the ids of the single account or of the many accounts.
+fn accounts(is_one: bool) -> Vec<String> {
+    if is_one { vec!["anonymous".to_owned()] } else { (0..ACCOUNTS).map(|at| format!("spread-{at}")).collect() }
+}
+
+pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
+    let node_settings = format!("[train]\nthreads = {THREADS}\n");
+    let lab = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
+    lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+    let lists = item_lists::read(&split.train)?;
+    let items: BTreeSet<String> = lists.values().flatten().cloned().collect();
+    let (items, users): (Vec<String>, Vec<String>) = (items.into_iter().collect(), lists.into_keys().collect());
+    for is_one in [false, true] {
+        let file = lab.dir().join(format!("{is_one}.csv"));
+        write_events(&file, &accounts(is_one), &items)?;
+        lab.run_cli(&["import", "csv", path_str(&file)?, "--type", "view"])?;
+    }
+    println!("{EVENTS} events on {} items: of one account, and over {ACCOUNTS}", items.len());
+    let mut wrong = measure_training(args, &lab)?;
+    wrong.extend(measure_queries(args, &lab, &users)?);
+    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    if !wrong.is_empty() {
+        bail!("{}", wrong.join("; "));
+    }
+    Ok(())
+}
+
+/// Writes the events as CSV. The items and timestamps are the same regardless of the number of accounts.
+fn write_events(file: &Path, accounts: &[String], items: &[String]) -> Result<()> {
+    let mut lines = "user_id,item_id,timestamp\n".to_owned();
+    for event in 0..EVENTS {
+        let (account, item) = (event * accounts.len() / EVENTS, event * 7_919 % items.len());
+        writeln!(lines, "{},{},{}", accounts[account], items[item], 1_600_000_000 + event)?;
+    }
+    std::fs::write(file, lines).with_context(|| file.display().to_string())
+}
+
+/// Sets the accounts' consent so that only one of the two variants is used for training.
+fn set_training_consent(client: &NodeClient, is_one: bool) -> Result<()> {
+    for side in [true, false] {
+        for account in accounts(side) {
+            let consent = json!({ "collect": true, "recommend": true, "train": side == is_one });
+            let (status, body) = client.put(&format!("/v1/users/{account}/consent"), &consent)?;
+            ensure!(status == 200, "{status}: {body}");
+        }
+    }
+    Ok(())
+}
+
+/// Prints the medians over all rounds, and returns a violation if their ratio is too high. Each pair holds the value
+/// for the spread events, then the value for the single account.
+fn print_and_check(what: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String> {
+    let side = |at: usize| median(&pairs.iter().map(|pair| pair[at]).collect::<Vec<_>>());
+    let mut ratios: Vec<f64> = pairs.iter().map(|[spread, one]| one / spread).collect();
+    ratios.sort_by(f64::total_cmp);
+    let ratio = median(&ratios);
+    println!(
+        "{what:<22} spread {:>8.2} {unit}   one account {:>8.2} {unit}   ratio {ratio:.2} ({:.2} to {:.2})",
+        side(0),
+        side(1),
+        ratios.first().unwrap_or(&f64::NAN),
+        ratios.last().unwrap_or(&f64::NAN),
+    );
+    (ratio > MAX_SLOWDOWN_RATIO).then(|| format!("{what}: {ratio:.2} times, not within {MAX_SLOWDOWN_RATIO}"))
+}
+
+/// Compares the jobs of every algorithm by wall-clock time and by CPU time, which is less sensitive to other load on
+/// the machine.
+fn measure_training(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<Vec<String>> {
+    let client = lab.client(0);
+    let families: Vec<_> = ALGORITHMS.into_iter().filter(|(family, _)| args.includes_algorithm(family)).collect();
+    let (mut seconds, mut processors) = (vec![Vec::new(); families.len()], vec![Vec::new(); families.len()]);
+    for round in 0..args.repeats as usize {
+        seconds.iter_mut().chain(&mut processors).for_each(|rounds| rounds.push([0.0; 2]));
+        for is_one in [false, true] {
+            set_training_consent(&client, is_one)?;
+            for (at, (_, settings)) in families.iter().enumerate() {
+                jobs::wait_until_idle(lab)?;
+                let mut settings: Value = serde_json::from_str(settings)?;
+                settings["activate"] = false.into();
+                let before: f64 = jobs::node_cpu_seconds(lab)?.iter().sum();
+                let job = jobs::wait_for_success(&client, jobs::start(&client, &settings)?, JOB_TIMEOUT)?;
+                let spent = jobs::node_cpu_seconds(lab)?.iter().sum::<f64>() - before;
+                let took = job["progress"]["seconds"].as_f64().context("a job without seconds")?;
+                for (rounds, figure) in [(&mut seconds[at], took), (&mut processors[at], spent)] {
+                    rounds[round][usize::from(is_one)] = figure;
+                }
+            }
+        }
+    }
+    println!("{} rounds, medians; load average {}", args.repeats, load_average());
+    let mut wrong = Vec::new();
+    for ((family, _), (seconds, processors)) in families.iter().zip(seconds.iter().zip(&processors)) {
+        wrong.extend(print_and_check(family, seconds, "s"));
+        wrong.extend(print_and_check(&format!("{family}, CPU"), processors, "s"));
+    }
+    Ok(wrong)
+}
+
+/// Compares the latency of other users' queries while each variant is also queried, with iALS and with the graph
+/// filter.
+fn measure_queries(args: &TrainingBenchArgs, lab: &TestCluster, users: &[String]) -> Result<Vec<String>> {
+    let mut wrong = Vec::new();
+    for algorithm in ["ials", "graph"] {
+        lab.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force", "--holdout", "0"])?;
+        let (mut middles, mut tails) = (Vec::new(), Vec::new());
+        for _ in 0..args.repeats {
+            let mut pair = [[0.0; 2]; 2];
+            for is_one in [false, true] {
+                jobs::wait_until_idle(lab)?;
+                let outcome = query_with_account_load(args, lab, users, &accounts(is_one))?;
+                ensure!(outcome.failures.is_empty(), "queries failed, such as {}", outcome.failures[0]);
+                let percentile = |share| outcome.percentile_ms(share);
+                (pair[0][usize::from(is_one)], pair[1][usize::from(is_one)]) = (percentile(0.5), percentile(0.99));
+            }
+            middles.push(pair[0]);
+            tails.push(pair[1]);
+        }
+        wrong.extend(print_and_check(&format!("others, {algorithm}, p50"), &middles, "ms"));
+        wrong.extend(print_and_check(&format!("others, {algorithm}, p99"), &tails, "ms"));
+    }
+    Ok(wrong)
+}
+
+/// Measures other users' queries while `accounts` are queried concurrently.
+fn query_with_account_load(
+    args: &TrainingBenchArgs,
+    lab: &TestCluster,
+    users: &[String],
+    accounts: &[String],
+) -> Result<LoadResult> {
+    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+    let ask = |user: &str, number: usize| {
+        let answer = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
+        ensure!(answer["coverage"]["degraded"].as_array().is_none_or(Vec::is_empty), "{}", answer["coverage"]);
+        Ok(())
+    };
+    let (is_over, start) = (AtomicBool::new(false), Instant::now());
+    std::thread::scope(|scope| {
+        let is_wanted = |_: usize| !is_over.load(Ordering::Relaxed);
+        let visit = |number: usize| ask(&accounts[number * 7 % accounts.len()], number);
+        let visits = scope.spawn(move || open_loop_while(ACCOUNT_QUERIES_PER_S, 16, is_wanted, visit));
+        let within = |_: usize| start.elapsed() < Duration::from_secs(args.seconds);
+        let outcome =
+            open_loop_while(args.rate, 64, within, |number| ask(&users[number * 7_919 % users.len()], number));
+        is_over.store(true, Ordering::Relaxed);
+        let visits = visits.join().map_err(|_| anyhow::anyhow!("a client panicked"))??;
+        ensure!(visits.failures.is_empty(), "an account's query failed: {}", visits.failures[0]);
+        outcome
+    })
+}

@@ -1,0 +1,195 @@
+//! Measures scaling from one to four nodes, each with its own network. Reports CPU time and network bytes per sample
+//! (one positive in one epoch), and memory per node.
+//!
+//! Network traffic is compared with the minimum that is needed when user histories stay on their nodes.
+//!
+//! For iALS, each epoch sends every item row once to each other worker that has a user of the item, and every user row
+//! once to each other owner of one of the user's items. A row takes `4 d` bytes, or `2 d` in bf16. The pairs themselves
+//! are sent once, before the first epoch.
+//!
+//! For sampled softmax, each step sends the row of every item in its users' histories once to each other worker that
+//! has such a user, and the rows of the negatives once to each other worker. The same number of gradients is sent back.
+//! Gradients are sent once per root that a worker's virtual workers have in the reduction tree, and there is a single
+//! root when there are 2 or 4 workers.
+//!
+//! The job reports this data as `bytes_exchanged`. Any further traffic on the interfaces is framing, acknowledgements
+//! and heartbeats.
+
+use crate::cpu_usage::{CpuUsage, load_average, median};
+use crate::datasets::DatasetSplit;
+use crate::training::{TrainingBenchArgs, path_str};
+use crate::tuned_settings::TunedIals;
+use anyhow::{Context, Result, bail, ensure};
+use docent_chaos::jobs;
+use docent_chaos::test_cluster::capabilities::FaultFacilities;
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
+use serde_json::Value;
+
+/// Training threads per node. With more, the nodes would compete for the machine's cores and find each other's rows in
+/// the CPU caches, which would misrepresent the cost of adding a node.
+pub(crate) const THREADS_PER_NODE: &str = "1";
+/// Maximum bytes on the network interfaces, relative to the theoretical minimum.
+const MAX_BYTES_RATIO: f64 = 1.25;
+/// The minimum efficiency on four nodes, defined as the CPU time per sample on one node divided by that on four.
+const MIN_EFFICIENCY: f64 = 0.75;
+/// Epochs of iALS. There are enough that the one-time transfer of the pairs does not dominate that of the rows.
+const IALS_EPOCHS: u32 = 10;
+/// Epochs of sampled softmax. Each has at least 12 steps.
+const SOFTMAX_EPOCHS: u32 = 3;
+
+/// An algorithm and its job settings, apart from the dimension and the seed.
+struct AlgorithmCase {
+    name: &'static str,
+    epochs: u32,
+    row_precision: String,
+}
+
+/// A job's cost per sample, and its peak memory.
+struct CostPerSample {
+    cpu_us: f64,
+    bytes: f64,
+    min_bytes: f64,
+    peak_mib: f64,
+}
+
+/// Starts one cluster of each size and interleaves their jobs, because the machine's CPU speed drifts over time.
+pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
+    let families = [
+        AlgorithmCase { name: "ials", epochs: IALS_EPOCHS, row_precision: args.row_precision.clone() },
+        AlgorithmCase { name: "softmax", epochs: SOFTMAX_EPOCHS, row_precision: "f32".to_owned() },
+    ];
+    let families: Vec<&AlgorithmCase> = families.iter().filter(|family| args.includes_algorithm(family.name)).collect();
+    ensure!(!families.is_empty(), "--scaling measures ials and softmax");
+    let mut labs: Vec<TestCluster> = Vec::new();
+    for &nodes in &args.nodes {
+        labs.push(start_cluster(labs.first(), nodes, split)?);
+    }
+    println!("RF 1, one coordinator; medians of {} rounds in turn, E(n) round by round", args.repeats);
+    println!("family       d  nodes  CPU-us/sample  E(n) (least to most)  bytes/sample  least  ratio  peak MiB a node");
+    let mut wrong = Vec::new();
+    for family in families {
+        for &dim in &args.dims {
+            let round = |seed| labs.iter().map(|lab| measure_job(lab, family, dim, seed)).collect::<Result<Vec<_>>>();
+            let rounds = (1..=args.repeats).map(round).collect::<Result<Vec<_>>>()?;
+            for (at, lab) in labs.iter().enumerate() {
+                wrong.extend(print_and_check(family, dim, lab.nodes.len(), &rounds, at));
+            }
+            println!("      load average {}", load_average());
+        }
+    }
+    if !wrong.is_empty() {
+        bail!("{}", wrong.join("; "));
+    }
+    Ok(())
+}
+
+/// Starts a cluster, imports the training data, and waits until the nodes are idle.
+fn start_cluster(beside: Option<&TestCluster>, nodes: usize, split: &DatasetSplit) -> Result<TestCluster> {
+    let ground = FaultFacilities { network: true, ..FaultFacilities::default() };
+    let node_settings = format!("[train]\nthreads = {THREADS_PER_NODE}\n");
+    let options = TestClusterOptions {
+        nodes,
+        coordinators: 1,
+        replication: 1,
+        facilities: ground,
+        node_settings,
+        ..TestClusterOptions::default()
+    };
+    let lab = beside.map_or_else(|| TestCluster::start(&options), |first| first.start_another(&options))?;
+    lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+    jobs::wait_until_idle(&lab)?;
+    Ok(lab)
+}
+
+/// Prints one cluster's cost over all rounds, relative to the first cluster, and returns the violations.
+fn print_and_check(
+    family: &AlgorithmCase,
+    dim: u32,
+    nodes: usize,
+    rounds: &[Vec<CostPerSample>],
+    at: usize,
+) -> Vec<String> {
+    let middle = |of: fn(&CostPerSample) -> f64| median(&rounds.iter().map(|round| of(&round[at])).collect::<Vec<_>>());
+    let each: Vec<f64> = rounds.iter().map(|round| round[0].cpu_us / round[at].cpu_us).collect();
+    let (low, high) = each.iter().fold((f64::INFINITY, 0.0f64), |(low, high), e| (low.min(*e), high.max(*e)));
+    let efficiency = median(&each);
+    // One node needs no network.
+    let ratio = if nodes == 1 { 1.0 } else { middle(|spent| spent.bytes / spent.min_bytes) };
+    println!(
+        "{:<12} {dim:>3}  {nodes:>5}  {:>13.3}  {efficiency:>4.2} ({low:.2} to {high:.2})    {:>12.1}  {:>5.1}  {ratio:>5.3}  {:>15.0}",
+        family.title(),
+        middle(|spent| spent.cpu_us),
+        middle(|spent| spent.bytes),
+        middle(|spent| spent.min_bytes),
+        middle(|spent| spent.peak_mib),
+    );
+    let mut wrong = Vec::new();
+    if ratio > MAX_BYTES_RATIO {
+        let bytes = format!("{ratio:.3} times the least bytes, more than {MAX_BYTES_RATIO}");
+        wrong.push(format!("{} d={dim} on {nodes} nodes: {bytes}", family.title()));
+    }
+    if nodes == 4 && efficiency < MIN_EFFICIENCY {
+        wrong.push(format!("{} d={dim}: E(4) is {efficiency:.2}, below {MIN_EFFICIENCY}", family.title()));
+    }
+    wrong
+}
+
+impl AlgorithmCase {
+    fn title(&self) -> String {
+        if self.name == "ials" { format!("{} {}", self.name, self.row_precision) } else { self.name.to_owned() }
+    }
+
+    /// Returns the flags for `docent train`.
+    fn flags(&self, dim: u32, seed: u64) -> Vec<String> {
+        if self.name == "ials" {
+            let mut flags = TunedIals { epochs: self.epochs, ..TunedIals::for_dim(dim) }.flags(dim, seed);
+            flags.extend(["--row-precision".to_owned(), self.row_precision.clone()]);
+            return flags;
+        }
+        let flags = [("--algorithm", self.name.to_owned()), ("--dim", dim.to_string()), ("--seed", seed.to_string())];
+        let epochs = ("--epochs", self.epochs.to_string());
+        flags.into_iter().chain([epochs]).flat_map(|(name, value)| [name.to_owned(), value]).collect()
+    }
+}
+
+fn measure_job(lab: &TestCluster, family: &AlgorithmCase, dim: u32, seed: u64) -> Result<CostPerSample> {
+    let settings = family.flags(dim, seed);
+    let mut command = vec!["--output", "json", "train", "--wait", "--no-activate", "--holdout", "0"];
+    command.extend(settings.iter().map(String::as_str));
+    let (cost, sent) = (CpuUsage::measure(lab)?, bytes_sent(lab)?);
+    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
+    let (cost, sent) = (CpuUsage::measure(lab)?.since(&cost), self::bytes_sent(lab)? - sent);
+    let figure = |name: &str| said["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {said}"));
+    let samples = figure("positives")? * f64::from(family.epochs);
+    ensure!(samples > 0.0, "nothing was trained on: {said}");
+    jobs::wait_until_idle(lab)?;
+    Ok(CostPerSample {
+        cpu_us: cost.member_seconds() * 1e6 / samples,
+        bytes: sent as f64 / samples,
+        min_bytes: figure("bytes_exchanged")? / samples,
+        peak_mib: lab.nodes.iter().map(peak_mib).sum::<Result<f64>>()? / lab.nodes.len() as f64,
+    })
+}
+
+/// Returns the bytes sent on the nodes' network interfaces, excluding loopback.
+fn bytes_sent(lab: &TestCluster) -> Result<u64> {
+    let of_node = |node: &MemberProcess| -> Result<u64> {
+        let path = format!("/proc/{}/net/dev", node.pid().context("not running")?);
+        let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+        let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+        // The bytes sent come after eight columns of receive statistics.
+        let sent =
+            lines.map(|(_, columns)| columns.split_whitespace().nth(8).and_then(|bytes| bytes.parse::<u64>().ok()));
+        sent.sum::<Option<u64>>().with_context(|| format!("{path} is laid out otherwise"))
+    };
+    lab.nodes.iter().map(of_node).sum()
+}
+
+/// Returns the peak resident memory of the node's process, in MiB.
+pub(crate) fn peak_mib(node: &MemberProcess) -> Result<f64> {
+    let path = format!("/proc/{}/status", node.pid().context("not running")?);
+    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
+    let kib: f64 = line.split_whitespace().next().and_then(|kib| kib.parse().ok()).context("VmHWM is no number")?;
+    Ok(kib / 1024.0)
+}

@@ -4,7 +4,8 @@
 
 use crate::{choose_parser, peak_bytes};
 use docent_api::{cluster, events, experiments, items, recommendations, rules, schedules, schema, studies, users};
-use docent_gateway::{decoded_size, parse_json_body};
+use docent_gateway::parse_json_body;
+use docent_gateway::transport::decoded_size;
 use docent_proto::decoded_size::RequestLayout;
 use docent_proto::{from_bytes, v1};
 use docent_types::item::Item;

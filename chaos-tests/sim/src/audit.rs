@@ -4,7 +4,7 @@ use crate::cluster::{SimCluster, group_name};
 use crate::identity;
 use crate::member::HostTask;
 use docent_gateway::Gateway;
-use docent_gateway::export::ExportReadPoint;
+use docent_gateway::data::export::ExportReadPoint;
 use docent_trial::history::Observation;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};

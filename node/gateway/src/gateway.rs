@@ -1,17 +1,17 @@
 //! The handle: what every request shares, and the one gate that each passes.
 
-use crate::freshness::FreshnessSamplers;
-use crate::health::GatewayServingState;
+use crate::data::freshness::FreshnessSamplers;
+use crate::data::known_items::KnownItems;
+use crate::data::recommendation_store::RecommendationOutbox;
 use crate::id_generator::IdGenerator;
-use crate::known_items::KnownItems;
-use crate::memory_budget::MemoryBudget;
-use crate::metadata_view::MetadataView;
 use crate::principal::{Permission, Principal};
-use crate::recommendation_store::RecommendationOutbox;
-use crate::router::ShardRouter;
-use crate::router::leader_cache::LeaderCache;
-use crate::router::peer_health::PeerHealth;
+use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::ShardRouter;
+use crate::routing::router::leader_cache::LeaderCache;
+use crate::routing::router::peer_health::PeerHealth;
 use crate::settings::GatewaySettings;
+use crate::transport::health::GatewayServingState;
+use crate::transport::memory_budget::MemoryBudget;
 use bytes::Bytes;
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, RecentAlerts};
@@ -268,7 +268,7 @@ impl Gateway {
     fn record_request_metrics(&self, method: &'static str, started: Duration, error: Option<&Error>) {
         let code = error.map_or("ok", |error| error.kind.name());
         let seconds = self.inner.clock.monotonic().saturating_sub(started).as_secs_f64();
-        crate::request_count::count_request(method, code);
+        crate::transport::request_count::count_request(method, code);
         metrics::histogram!("docent_request_seconds", "method" => method).record(seconds);
         if let Some(error) = error
             && matches!(error.kind, ErrorKind::Internal | ErrorKind::Corrupt)

@@ -35,7 +35,7 @@ mod stage_timer;
 mod subject;
 
 use crate::gateway::Gateway;
-use crate::metadata_view::MetadataView;
+use crate::routing::metadata_view::MetadataView;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::metadata::ClusterMetadata;

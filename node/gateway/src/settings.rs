@@ -114,7 +114,7 @@ impl GatewaySettings {
                 format!("gateway.memory_bytes_max must be at least {MIN_MEMORY_BYTES}, or large batches never fit");
             return Err(Error::invalid("gateway.memory_bytes_max", message));
         }
-        self.cors_origins.iter().try_for_each(|origin| crate::cors::validate_origin(origin))
+        self.cors_origins.iter().try_for_each(|origin| crate::transport::cors::validate_origin(origin))
     }
 }
 

@@ -4,9 +4,9 @@
 use crate::audit::ResultSlot;
 use crate::member::HostTask;
 use docent_gateway::Gateway;
-use docent_gateway::backup::ShardStatePage;
-use docent_gateway::export::ExportReadPoint;
-use docent_gateway::snapshot::UserSnapshot;
+use docent_gateway::admin::backup::ShardStatePage;
+use docent_gateway::data::export::ExportReadPoint;
+use docent_gateway::data::snapshot::UserSnapshot;
 use docent_placement::SlotHasher;
 use docent_shard::{InMemoryView, StateView, Transaction, UserShard, key};
 use docent_trial::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};

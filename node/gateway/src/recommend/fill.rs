@@ -5,7 +5,7 @@ use super::scan::ScanRequest;
 use super::subject::all_items_source;
 use super::{ResponseDetail, hydrate, partial_deadline};
 use crate::gateway::Gateway;
-use crate::memory_budget::MemoryReservation;
+use crate::transport::memory_budget::MemoryReservation;
 use docent_runtime::threads::block_in_place_if;
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::{FillProgress, PageBuilder};

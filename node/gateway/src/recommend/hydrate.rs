@@ -2,9 +2,9 @@
 //! item of which its shard says that there is none was deleted.
 
 use crate::gateway::Gateway;
-use crate::memory_budget::MemoryReservation;
-use crate::metadata_view::MetadataView;
-use crate::router::scatter::{PerShardResults, ScatterRequest};
+use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::scatter::{PerShardResults, ScatterRequest};
+use crate::transport::memory_budget::MemoryReservation;
 use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::item::{Item, ItemState};

@@ -2,8 +2,8 @@
 
 use super::ResponseDetail;
 use super::query_context::QueryContext;
+use crate::data::recommendation_store::count_dropped;
 use crate::gateway::Gateway;
-use crate::recommendation_store::count_dropped;
 use docent_steering::filter::ItemFilter;
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendedItem};

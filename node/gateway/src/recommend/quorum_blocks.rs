@@ -3,10 +3,10 @@
 //! An acknowledged block is in the log of a majority of the voters. One follower may lack it, but a set of replicas that
 //! meets every majority cannot, so the union of their answers has it.
 
+use crate::data::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
+use crate::data::users::unexpected_shard_response;
 use crate::gateway::Gateway;
-use crate::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
-use crate::metadata_view::MetadataView;
-use crate::users::unexpected_shard_response;
+use crate::routing::metadata_view::MetadataView;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;

@@ -3,8 +3,8 @@
 use super::coverage::CoverageTracker;
 use super::merge;
 use crate::gateway::Gateway;
-use crate::metadata_view::MetadataView;
-use crate::router::scatter::{PerShardResults, ScatterRequest};
+use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::scatter::{PerShardResults, ScatterRequest};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;

@@ -1,6 +1,6 @@
 //! The session token: what a client has seen, so that no later answer goes back behind it.
 
-use crate::metadata_view::MetadataView;
+use crate::routing::metadata_view::MetadataView;
 use docent_types::{Error, LogPosition, Result, codec};
 use serde::{Deserialize, Serialize};
 

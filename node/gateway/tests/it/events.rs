@@ -1,7 +1,7 @@
 //! Events in: order, outcomes, stubs, one proposal a shard.
 
 use crate::world::*;
-use docent_gateway::events::{EventInput, EventResult};
+use docent_gateway::data::events::{EventInput, EventResult};
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::*;

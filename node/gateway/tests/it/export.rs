@@ -1,7 +1,7 @@
 //! Exports: whole or broken off, never a part that looks whole.
 
 use crate::world::*;
-use docent_gateway::events::EventInput;
+use docent_gateway::data::events::EventInput;
 use docent_types::*;
 use futures::TryStreamExt;
 

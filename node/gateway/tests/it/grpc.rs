@@ -1,7 +1,7 @@
 //! gRPC through the port's router.
 
 use crate::world::*;
-use docent_gateway::origin::AllowedHosts;
+use docent_gateway::transport::origin::AllowedHosts;
 use docent_proto::convert::error::{KIND_KEY, from_status};
 use docent_proto::v1;
 use docent_proto::v1::docent_client::DocentClient;

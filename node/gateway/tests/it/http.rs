@@ -3,7 +3,7 @@
 use crate::world::*;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use docent_gateway::origin::AllowedHosts;
+use docent_gateway::transport::origin::AllowedHosts;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_types::*;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Take-downs: acknowledged only when no replica can show the item any more.
 
 use crate::world::*;
-use docent_gateway::events::EventInput;
+use docent_gateway::data::events::EventInput;
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::query::RecommendRequest;
 use docent_types::*;

@@ -201,7 +201,7 @@ async fn a_request_goes_to_its_callers_tenant_and_no_further_than_its_rights() {
     let gateway = fake.gateway().with_principal(reader);
     let refusals = [
         gateway.delete_user(user_id("ann")).await.err(),
-        gateway.export_users(docent_gateway::export::ExportReadPoint::OwnSnapshot).await.err(),
+        gateway.export_users(docent_gateway::data::export::ExportReadPoint::OwnSnapshot).await.err(),
     ];
     assert_eq!(refusals.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::Unauthenticated); 2]);
     gateway.get_user(user_id("ann")).await.unwrap();

@@ -395,7 +395,7 @@ async fn a_request_that_decodes_to_more_than_the_budget_is_served_unless_it_is_b
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
     let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
     let body = format!(r#"{{"events":[{events}]}}"#);
-    assert!(docent_gateway::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
+    assert!(docent_gateway::transport::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
     let answer = node.send("POST /v1/events", &[], body.as_bytes()).await;
     assert_eq!(answer.status(), 200);
 

@@ -1,0 +1,320 @@
+//! Sends the steps of merges and erasures in order, and forwards writes from an alias to its account (decision 0054).
+//!
+//! Nothing here holds state. All progress is in the shards, so any caller can continue what another one began: the
+//! client's gateway, a write that finds its user frozen, a snapshot, or the shard's leader after a crash. Several of
+//! them may do so at the same time. The model check beside this file runs this code against the real shard logic.
+
+use crate::data::users::EventsPage;
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::shard::SnapshotStep;
+use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::event::Event;
+use docent_types::merge::{
+    MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
+};
+use docent_types::sabotage::{Bug, is_active};
+use docent_types::user::User;
+use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId};
+use futures::future::{join_all, try_join_all};
+use std::collections::BTreeMap;
+
+/// How often a request follows an id that is merged or erased while the request is under way.
+pub(crate) const MAX_REDIRECTS: usize = 6;
+/// How many independent merges or erasures one request works on at a time.
+pub(crate) const CONCURRENT_OPERATIONS: usize = 16;
+/// How often a snapshot is tried. With merges paused, a try fails only if one was already on its way into a log.
+const MAX_SNAPSHOT_ATTEMPTS: usize = 20;
+/// The prefix of the ids that a visitor's events have in the account.
+const MOVED_EVENT_PREFIX: &str = "merged:";
+
+/// The user shards, as the protocol needs them. All reads are linearizable.
+pub(crate) trait UserShards {
+    fn tenant(&self) -> TenantId;
+
+    fn all_shards(&self) -> Result<Vec<ShardId>>;
+
+    /// Returns a number that no other merge or write has.
+    fn unique_number(&self) -> u64;
+
+    /// Applies a command on the shard of `user_id`. A second write with the same number has the outcome of the first.
+    async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome>;
+
+    async fn merge_state(&self, user_id: &UserId) -> Result<MergeState>;
+
+    /// Reads a page of the events that are stored under an id. The page fits into one log entry.
+    async fn events_page(&self, user_id: &UserId, after: Option<EventId>) -> Result<EventsPage>;
+
+    /// Copies the visitor's stored recommendations to the account. Repeating it has no visible effect.
+    async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()>;
+
+    async fn snapshot_step(&self, shard: ShardId, snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity>;
+}
+
+/// Merges `visitor` into `account`. Repeating a merge that is done succeeds and counts nothing.
+///
+/// # Errors
+/// `Conflict` or `Overloaded` if the merge is refused, which leaves no trace. `Unknown` if it may still take effect.
+pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
+    for _ in 0..MAX_REDIRECTS {
+        let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
+        match send_step(shards, &link, MergeStep::Freeze).await? {
+            UserOutcome::Done => return complete_own_merge(shards, &link).await,
+            UserOutcome::Rejected(error) => return Err(error),
+            UserOutcome::Redirected => {}
+            _ => return Err(unexpected_outcome()),
+        }
+        match resolve_alias(shards, visitor).await? {
+            Some(existing) if existing.account == *account => return Ok(MergeCounts::default()),
+            Some(_) => return Err(Error::new(ErrorKind::Conflict, "the visitor is already an alias of another user")),
+            // The other merge was refused, so this one can begin.
+            None => {}
+        }
+    }
+    Err(too_many_redirects())
+}
+
+async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink) -> Result<MergeCounts> {
+    let state = shards.merge_state(&link.visitor).await.map_err(merge_interrupted)?;
+    let profile = match state.visitor {
+        Some(VisitorState::Frozen { link: frozen, profile }) if frozen == *link => Some(profile),
+        // Another caller has already ended this merge. The account's shard still knows how.
+        _ => None,
+    };
+    match complete_merge(shards, link, profile).await.map_err(merge_interrupted)? {
+        MergeResult::Merged(counts) => Ok(counts),
+        MergeResult::Rejected(error) => Err(error),
+    }
+}
+
+enum MergeResult {
+    Merged(MergeCounts),
+    Rejected(Error),
+}
+
+/// Takes a merge from the frozen visitor to its end.
+async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Option<User>) -> Result<MergeResult> {
+    let adopt =
+        UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::AcceptVisitor { profile } };
+    if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, adopt).await? {
+        send_step(shards, link, MergeStep::Abort).await?;
+        return Ok(MergeResult::Rejected(error));
+    }
+
+    let mut after = None;
+    let counts = loop {
+        let (events, next) = shards.events_page(&link.visitor, after.clone()).await?;
+        let events = events.into_iter().map(|event| moved_event(event, &link.account)).collect::<Result<_>>()?;
+        match send_step(shards, link, MergeStep::CopyEvents { after, events, next }).await? {
+            UserOutcome::Copied(progress) if progress.is_complete => break progress.counts,
+            UserOutcome::Copied(progress) => after = progress.after,
+            // The account was erased after it accepted the visitor. The merge counts as done before that erasure.
+            UserOutcome::NotFound => {
+                end_link(shards, link).await?;
+                return Ok(MergeResult::Merged(MergeCounts::default()));
+            }
+            _ => return Err(unexpected_outcome()),
+        }
+    };
+    shards.copy_stored_recommendations(link).await?;
+    send_step(shards, link, MergeStep::Commit).await?;
+    Ok(MergeResult::Merged(counts))
+}
+
+/// Finishes the merge that an id is frozen for, if any, and returns its link if the id is an alias afterwards.
+///
+/// The link may have ended by the time it is used, which the account's shard detects.
+pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) -> Result<Option<MergeLink>> {
+    match shards.merge_state(user_id).await.map_err(waiting_for_merge)?.visitor {
+        None => Ok(None),
+        Some(VisitorState::Alias(link)) => Ok(Some(link)),
+        Some(VisitorState::Frozen { link, profile }) => {
+            match complete_merge(shards, &link, Some(profile)).await.map_err(waiting_for_merge)? {
+                MergeResult::Merged(_) => Ok(Some(link)),
+                MergeResult::Rejected(_) => Ok(None),
+            }
+        }
+    }
+}
+
+/// Removes the visitor's side of a link that the account no longer has.
+pub(crate) async fn end_link(shards: &impl UserShards, link: &MergeLink) -> Result<()> {
+    erase_remaining_aliases(shards, &link.account).await?;
+    // Normally the erasure has removed the alias and this does nothing. It matters when the account's shard was
+    // recovered from a replica that lacked the merge: the alias could otherwise never be written or erased again.
+    send_step(shards, link, MergeStep::Abort).await?;
+    Ok(())
+}
+
+/// Sends a write that addresses one user to whichever id holds that person's data.
+///
+/// `command_for` builds the command for a given id: first for `user_id`, and for its account if it is an alias.
+pub(crate) async fn write_to_person(
+    shards: &impl UserShards,
+    user_id: &UserId,
+    command_for: impl Fn(&UserId) -> Result<UserCommand>,
+) -> Result<PersonWrite> {
+    for _ in 0..MAX_REDIRECTS {
+        let outcome = shards.write(user_id, shards.unique_number(), command_for(user_id)?).await?;
+        if !is_redirected(&outcome) {
+            return Ok(PersonWrite { applied_to: user_id.clone(), outcome });
+        }
+        let Some(link) = resolve_alias(shards, user_id).await? else { continue };
+
+        let command = Box::new(command_for(&link.account)?);
+        let forwarded = UserCommand::Forwarded { tenant: shards.tenant(), links: vec![link.clone()], command };
+        match shards.write(&link.account, shards.unique_number(), forwarded).await? {
+            UserOutcome::LinksEnded(_) => end_link(shards, &link).await.map_err(waiting_for_merge)?,
+            outcome => return Ok(PersonWrite { applied_to: link.account, outcome }),
+        }
+    }
+    Err(too_many_redirects())
+}
+
+/// The result of [`write_to_person`].
+pub(crate) struct PersonWrite {
+    /// The id that was given, or its account.
+    pub(crate) applied_to: UserId,
+    pub(crate) outcome: UserOutcome,
+}
+
+fn is_redirected(outcome: &UserOutcome) -> bool {
+    match outcome {
+        UserOutcome::Redirected => true,
+        UserOutcome::Partial { redirected, .. } => !redirected.is_empty(),
+        UserOutcome::Updated(outcome) => !outcome.redirected.is_empty(),
+        _ => false,
+    }
+}
+
+/// Erases a person under all of their ids, given any one of them. Returns false if nothing was stored.
+///
+/// # Errors
+/// `Unknown` if the erasure may have begun. The account's shard leader then finishes it.
+pub(crate) async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
+    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { tenant: shards.tenant(), user_id: id.clone(), erased_ms });
+    let write = write_to_person(shards, user_id, erase).await?;
+    match write.outcome {
+        UserOutcome::Done => Ok(true),
+        UserOutcome::NotFound => Ok(false),
+        UserOutcome::AliasesRemain => {
+            erase_remaining_aliases(shards, &write.applied_to).await.map_err(erasure_interrupted)?;
+            Ok(true)
+        }
+        _ => Err(unexpected_outcome()),
+    }
+}
+
+async fn erase_remaining_aliases(shards: &impl UserShards, account: &UserId) -> Result<()> {
+    let pending = shards.merge_state(account).await?.pending_erasures;
+    let mut result = Ok(());
+    for erasures in pending.chunks(CONCURRENT_OPERATIONS) {
+        // An alias on an unavailable shard must not keep the others from being erased.
+        let results = join_all(erasures.iter().map(|erasure| erase_alias(shards, erasure))).await;
+        result = result.and(results.into_iter().collect());
+    }
+    result
+}
+
+async fn erase_alias(shards: &impl UserShards, erasure: &PendingAliasErasure) -> Result<()> {
+    let step = MergeStep::EraseAlias { erased_ms: erasure.erased_ms, consent: erasure.consent };
+    send_step(shards, &erasure.link, step).await?;
+    send_step(shards, &erasure.link, MergeStep::ConfirmAliasErased).await?;
+    Ok(())
+}
+
+/// Finishes whatever merge or erasure is pending for an id.
+pub(crate) async fn finish_pending(shards: &impl UserShards, user_id: &UserId) -> Result<()> {
+    resolve_alias(shards, user_id).await?;
+    erase_remaining_aliases(shards, user_id).await
+}
+
+/// Runs `capture` while no merge or erasure is half done on any shard, and returns its result with each shard's
+/// [`MergeActivity::version`] during that time. `capture` may run several times.
+///
+/// Pausing new merges only makes success likely. The guarantee comes from the versions: if no shard had pending work
+/// before `capture`, and none has changed its version after it, then no step was applied in between.
+pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
+    shards: &impl UserShards,
+    snapshot_id: u64,
+    capture: impl Fn() -> Capture,
+) -> Result<(T, BTreeMap<ShardId, u64>)> {
+    for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
+        let before = on_all_shards(shards, snapshot_id, SnapshotStep::PauseMerges).await?;
+        let pending: Vec<&UserId> = before.values().flat_map(|activity| &activity.pending).map(|(_, id)| id).collect();
+        if !pending.is_empty() && !is_active(Bug::SnapshotIgnoresMerges) {
+            for user_ids in pending.chunks(CONCURRENT_OPERATIONS) {
+                try_join_all(user_ids.iter().map(|user_id| finish_pending(shards, user_id))).await?;
+            }
+            continue;
+        }
+        let captured = capture().await?;
+        let after = on_all_shards(shards, snapshot_id, SnapshotStep::ReadActivity).await?;
+        if after == before || is_active(Bug::SnapshotIgnoresMerges) {
+            let versions = after.into_iter().map(|(shard, activity)| (shard, activity.version)).collect();
+            return Ok((captured, versions));
+        }
+    }
+    Err(Error::new(ErrorKind::Unavailable, "could not read all shards at a moment between merges; try again"))
+}
+
+pub(crate) async fn on_all_shards(
+    shards: &impl UserShards,
+    snapshot_id: u64,
+    step: SnapshotStep,
+) -> Result<BTreeMap<ShardId, MergeActivity>> {
+    let ids = shards.all_shards()?;
+    let activities = join_all(ids.iter().map(|shard| shards.snapshot_step(*shard, snapshot_id, step))).await;
+    ids.into_iter().zip(activities).map(|(shard, activity)| Ok((shard, activity?))).collect()
+}
+
+async fn send_step(shards: &impl UserShards, link: &MergeLink, step: MergeStep) -> Result<UserOutcome> {
+    let target = step.target(link);
+    let command = UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step };
+    shards.write(target, shards.unique_number(), command).await
+}
+
+/// Returns the id that a visitor's event has in the account. Two visitors may both have an event "1".
+pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<EventId> {
+    // Listing an alias's events shows the ids that they have in the account, and a client may send those back.
+    if event_id.as_str().starts_with(MOVED_EVENT_PREFIX) {
+        return Ok(event_id.clone());
+    }
+    EventId::new(format!("{MOVED_EVENT_PREFIX}{:016x}", fingerprint(&format!("{visitor}\0{event_id}"))))
+}
+
+/// Returns a visitor's event as an event of the account.
+pub(crate) fn moved_event(event: Event, account: &UserId) -> Result<Event> {
+    let event_id = moved_event_id(&event.user_id, &event.event_id)?;
+    Ok(Event { event_id, user_id: account.clone(), ..event })
+}
+
+pub(crate) fn too_many_redirects() -> Error {
+    Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again")
+}
+
+fn unexpected_outcome() -> Error {
+    Error::new(
+        ErrorKind::Internal,
+        "a shard answered a step of a merge or an erasure with the outcome of another command",
+    )
+}
+
+fn merge_interrupted(cause: Error) -> Error {
+    let message =
+        format!("the merge was interrupted and continues in the background; repeat it to see the result: {cause}");
+    Error::new(ErrorKind::Unknown, message)
+}
+
+fn erasure_interrupted(cause: Error) -> Error {
+    let message =
+        format!("the erasure was interrupted and continues in the background; repeat it to confirm it: {cause}");
+    Error::new(ErrorKind::Unknown, message)
+}
+
+/// The error of a request that had no effect itself, because it could not get past somebody else's merge or erasure.
+pub(crate) fn waiting_for_merge(cause: Error) -> Error {
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("a merge or an erasure of this user is not finished yet; try again: {cause}"),
+    )
+}

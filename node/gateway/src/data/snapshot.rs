@@ -1,0 +1,133 @@
+//! Snapshots of all user shards, for backups, exports and training (decision 0054).
+//!
+//! A merge moves data from one shard to another. A reader that visits the shards at different times would miss that
+//! data or see it twice. A snapshot pins every user shard's state at a moment when no merge or erasure is half done.
+//! Taking one writes nothing, so it also works when the disks are full.
+
+use crate::data::merge::protocol::{self, UserShards};
+use crate::gateway::Gateway;
+use crate::principal::Permission;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardSnapshot, SnapshotStep};
+use docent_rpc::peer_client::ChunkStream;
+use docent_runtime::Deadline;
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time for telling a shard something that it would otherwise do by itself a little later.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for finding a moment between merges for a training job. It spans several elections.
+const TRAINING_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A handle to the pinned state of all user shards. Any gateway can read with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserSnapshot {
+    pub id: u64,
+    /// Each shard's [`MergeActivity::version`](docent_types::merge::MergeActivity::version) in the snapshot.
+    pub merge_versions: BTreeMap<ShardId, u64>,
+}
+
+impl Gateway {
+    /// Takes a snapshot. It lasts until it is released, and at most `export_deadline_ms`.
+    ///
+    /// # Errors
+    /// `Overloaded` when too many exports are running; `Unavailable` if a user shard has no leader.
+    pub async fn create_snapshot(&self) -> Result<UserSnapshot> {
+        let (snapshot, _permit) = self.admit_export("create_snapshot", self.take_snapshot()).await?;
+        Ok(snapshot)
+    }
+
+    /// Frees the disk space and memory that a snapshot holds. Shards that do not answer free theirs when it expires.
+    ///
+    /// # Errors
+    /// `Unauthenticated` without the right to export.
+    pub async fn release_snapshot(&self, snapshot_id: u64) -> Result<()> {
+        self.principal.require_permission(Permission::Export)?;
+        self.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
+        Ok(())
+    }
+
+    /// Runs `capture`, which pins the shards in a way of its own, at a time when no merge or erasure is half done.
+    /// It is run again if a merge came in between.
+    ///
+    /// # Errors
+    /// Those of `capture`; `Unavailable` if a user shard has no leader.
+    pub async fn between_merges<T, Capture: Future<Output = Result<T>>>(
+        &self,
+        capture: impl Fn() -> Capture,
+    ) -> Result<T> {
+        let shards = self.user_shards(Deadline::after(TRAINING_SNAPSHOT_TIMEOUT));
+        let snapshot_id = shards.unique_number();
+        let result = protocol::between_merges(&shards, snapshot_id, capture).await;
+        self.clean_up_snapshot(snapshot_id, SnapshotStep::ResumeMerges).await;
+        let (captured, _) = result?;
+        Ok(captured)
+    }
+
+    pub(crate) async fn take_snapshot(&self) -> Result<UserSnapshot> {
+        let shards = self.user_shards(self.write_deadline());
+        let id = shards.unique_number();
+        let pin = SnapshotStep::Pin { lifetime_ms: self.settings().export_deadline_ms };
+        match protocol::between_merges(&shards, id, || protocol::on_all_shards(&shards, id, pin)).await {
+            Ok((_, merge_versions)) => {
+                self.clean_up_snapshot(id, SnapshotStep::ResumeMerges).await;
+                Ok(UserSnapshot { id, merge_versions })
+            }
+            Err(error) => {
+                self.clean_up_snapshot(id, SnapshotStep::Release).await;
+                Err(error)
+            }
+        }
+    }
+
+    pub(crate) async fn clean_up_snapshot(&self, snapshot_id: u64, step: SnapshotStep) {
+        let shards = self.user_shards(Deadline::after(CLEAN_UP_TIMEOUT));
+        if let Err(error) = protocol::on_all_shards(&shards, snapshot_id, step).await {
+            tracing::debug!(%error, ?step, "a shard missed the end of a snapshot and will end it by its timeout");
+        }
+    }
+
+    /// Opens the export stream of one shard. A user shard is read as of `snapshot`, if one is given.
+    ///
+    /// # Errors
+    /// `NotFound` if no replica can provide the shard as of the snapshot any more.
+    pub(crate) async fn open_export(
+        &self,
+        shard: ShardId,
+        what: ExportKind,
+        snapshot: Option<&UserSnapshot>,
+        deadline: Deadline,
+    ) -> Result<ChunkStream> {
+        let snapshot = match snapshot {
+            Some(snapshot) if shard.keyspace == Keyspace::Users => {
+                let missing = || Error::invalid("snapshot", format!("the snapshot does not include shard {shard}"));
+                let merge_version = *snapshot.merge_versions.get(&shard).ok_or_else(missing)?;
+                Some(ShardSnapshot { id: snapshot.id, merge_version })
+            }
+            _ => None,
+        };
+        let body = codec::encode(&ExportShardRequest { shard, tenant: self.tenant(), kind: what, snapshot });
+        let route = &self.inner.router;
+        let leader_error = match route.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
+            Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,
+            result => return result,
+        };
+
+        // The leader has changed since the snapshot. The former leader may still be alive and hold it.
+        let replicas = self.metadata_view()?.replica_nodes(shard);
+        for node in &replicas {
+            let timeout = deadline.at_most(deadline.remaining() / 2);
+            let open = async {
+                let mut chunks = route.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
+                let first = chunks.try_next().await?;
+                Ok(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
+            };
+            if let Ok(chunks) = timeout.run_with_timeout("opening a snapshot", open).await {
+                return Ok(chunks);
+            }
+        }
+        Err(leader_error)
+    }
+}

@@ -1,0 +1,406 @@
+//! Users: profiles, consent, blocks, erasure. All of a person's data is in one shard, so every write is one log entry.
+//! A write under an alias is forwarded to its account.
+
+use crate::admin::schema::assigned_attributes;
+use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use crate::data::repeated_ids;
+use crate::gateway::Gateway;
+use crate::routing::batch;
+use crate::routing::router::RetryPolicy;
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_runtime::Deadline;
+use docent_types::command::{EventSelector, UserCommand, UserOutcome};
+use docent_types::event::{Event, validate_timestamp};
+use docent_types::limits::MAX_BATCH_SIZE;
+use docent_types::merge::ErasureMark;
+use docent_types::schema::check_attributes;
+use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
+use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId};
+use futures::future::{join_all, try_join_all};
+use std::collections::BTreeMap;
+
+/// Events, and the id from which the next page goes on, where there is one.
+pub(crate) type EventsPage = (Vec<Event>, Option<EventId>);
+
+/// Merges that one batch of imported users runs at a time.
+const MAX_CONCURRENT_IMPORTED_MERGES: usize = 128;
+
+impl Gateway {
+    /// Creates users or replaces their attributes. All are checked before the first is written.
+    ///
+    /// # Errors
+    /// The first shard's that failed; users of other shards, and the first ones of that shard, may be stored then. Putting all again is
+    /// safe.
+    pub async fn put_users(&self, profiles: Vec<UserProfile>) -> Result<()> {
+        self.admit_write("put_users", self.put_users_admitted(profiles)).await
+    }
+
+    async fn put_users_admitted(&self, profiles: Vec<UserProfile>) -> Result<()> {
+        batch::check_size("users", profiles.len())?;
+        let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
+        let mut groups: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
+        for (i, profile) in profiles.into_iter().enumerate() {
+            let is_right = || check_attributes(&view.cluster_metadata.schema.attributes.users, &profile.attributes);
+            profile
+                .validate()
+                .and_then(|()| is_right())
+                .map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
+            groups.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
+        }
+        let writes = groups.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
+        join_all(writes).await.into_iter().collect()
+    }
+
+    async fn put_profiles(&self, shard: ShardId, profiles: Vec<UserProfile>, deadline: Deadline) -> Result<()> {
+        for profiles in batch::split_into_proposals(repeated_ids::last_profiles(profiles)) {
+            let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
+            let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? else {
+                continue;
+            };
+            for profiles in batch::select_by_index(&profiles, &redirected).chunks(CONCURRENT_OPERATIONS) {
+                try_join_all(profiles.iter().map(|profile| self.put_redirected_profile(profile))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn put_redirected_profile(&self, profile: &UserProfile) -> Result<()> {
+        let put = |target: &UserId| {
+            let profile = UserProfile { user_id: target.clone(), attributes: profile.attributes.clone() };
+            Ok(UserCommand::PutProfiles { tenant: self.tenant(), profiles: vec![profile] })
+        };
+        self.write_person(&profile.user_id, put).await
+    }
+
+    /// Imports users. Whatever a user refuses there or here is refused from now on. A user with `merged_into` is merged
+    /// into that account, and `merged` is ignored, because it follows from that.
+    ///
+    /// Returns the users that were left out: those who were erased here, unless `restore_deleted` is set, and those
+    /// whose merge was refused.
+    ///
+    /// # Errors
+    /// As [`Gateway::put_users`].
+    pub async fn import_users(&self, users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
+        let work = async {
+            batch::check_size("users", users.len())?;
+            let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
+            let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
+            let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
+            let mut accounts_by_alias = BTreeMap::new();
+            for (i, user) in users.into_iter().enumerate() {
+                user.validate().map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
+                if let Some(account) = &user.merged_into {
+                    accounts_by_alias.insert(user.user_id.clone(), account.clone());
+                }
+                groups.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
+            }
+
+            let writes = groups
+                .into_iter()
+                .map(|(shard, users)| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline));
+            let mut left_out = Vec::new();
+            for result in join_all(writes).await {
+                left_out.extend(result?);
+            }
+            for user_id in &left_out {
+                accounts_by_alias.remove(user_id);
+            }
+            left_out.extend(self.import_links(accounts_by_alias).await?);
+            Ok(left_out)
+        };
+        self.admit_write("import_users", work).await
+    }
+
+    /// Imports the users of one shard and returns those that were left out. `batch_ids` are those of the whole request.
+    async fn import_users_into_shard(
+        &self,
+        shard: ShardId,
+        users: Vec<User>,
+        batch_ids: &[UserId],
+        restore_deleted: bool,
+        deadline: Deadline,
+    ) -> Result<Vec<UserId>> {
+        let mut left_out = Vec::new();
+        for users in batch::split_into_proposals(repeated_ids::combined_users(users)) {
+            let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
+            let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
+                UserOutcome::Partial { erased, redirected } => (erased, redirected),
+                UserOutcome::Rejected(error) => {
+                    let ids: Vec<UserId> = users.into_iter().map(|user| user.user_id).collect();
+                    return Err(reindex_error_to_batch(error, &ids, batch_ids));
+                }
+                _ => continue,
+            };
+            left_out.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
+            for users in batch::select_by_index(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
+                let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
+                left_out.extend(try_join_all(imports).await?.into_iter().flatten());
+            }
+        }
+        Ok(left_out)
+    }
+
+    /// Imports a user whose id is an alias here. Returns the id if the user was left out.
+    async fn import_redirected_user(&self, user: &User, restore_deleted: bool) -> Result<Option<UserId>> {
+        let import = |target: &UserId| {
+            let users = vec![User { user_id: target.clone(), ..user.clone() }];
+            Ok(UserCommand::ImportUsers { tenant: self.tenant(), users, restore_deleted })
+        };
+        let write = protocol::write_to_person(&self.user_shards(self.write_deadline()), &user.user_id, import).await?;
+        Ok((write.outcome != UserOutcome::Done).then(|| user.user_id.clone()))
+    }
+
+    /// Merges imported aliases into their accounts. Returns the aliases whose merge was refused.
+    pub(crate) async fn import_links(&self, accounts_by_alias: BTreeMap<UserId, UserId>) -> Result<Vec<UserId>> {
+        let links: Vec<_> = accounts_by_alias.into_iter().filter(|(alias, account)| alias != account).collect();
+        let mut refused = Vec::new();
+        for links in links.chunks(MAX_CONCURRENT_IMPORTED_MERGES) {
+            let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
+            refused.extend(try_join_all(merges).await?.into_iter().flatten());
+        }
+        Ok(refused)
+    }
+
+    /// Merges an imported alias into its account. Returns the alias if the merge was refused.
+    async fn import_link(&self, alias: &UserId, account: &UserId) -> Result<Option<UserId>> {
+        match protocol::merge(&self.user_shards(self.write_deadline()), alias, account).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.kind == ErrorKind::Conflict => Ok(Some(alias.clone())),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes the erasures of another cluster hold here, for ids that this cluster does not know yet.
+    ///
+    /// # Errors
+    /// `Invalid` for more than 10,000 marks or a time in the future; the shards'. Importing all again is safe.
+    pub async fn import_erasures(&self, marks: Vec<ErasureMark>) -> Result<()> {
+        let work = async {
+            batch::check_size("erasures", marks.len())?;
+            let now_ms = self.inner.clock.now_ms();
+            for (i, mark) in marks.iter().enumerate() {
+                validate_timestamp(mark.erased_ms, now_ms)
+                    .map_err(|error| error.with_field_prefix(&format!("erasures[{i}]")))?;
+            }
+            let shards = self.metadata_view()?.shards(Keyspace::Users);
+            let deadline = self.write_deadline();
+            for marks in batch::split_into_proposals(marks) {
+                // A mark has no id, so it is not known which shard will need it.
+                let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
+                let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
+                for outcome in try_join_all(writes).await? {
+                    if let UserOutcome::Rejected(error) = outcome {
+                        return Err(error);
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.admit_write("import_erasures", work).await
+    }
+
+    /// Reads a user. For an alias, the attributes, consent and blocks are those of its account.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn get_user(&self, user_id: UserId) -> Result<User> {
+        let work = async { self.read_person(&user_id, self.query_deadline(0)).await?.ok_or_else(no_such_user) };
+        self.admit_query("get_user", work).await
+    }
+
+    pub(crate) async fn read_user(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
+        let (view, tenant) = (self.metadata_view()?, self.tenant());
+        let shard = view.user_shard(&tenant, user_id)?;
+        let request = ShardRequest::GetUser { shard, tenant, user_id: user_id.clone() };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            ShardResponse::User(user) => Ok(user),
+            _ => Err(unexpected_shard_response(shard)),
+        }
+    }
+
+    /// Reads a user as [`Gateway::get_user`] shows it.
+    pub(crate) async fn read_person(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
+        let Some(user) = self.read_user(user_id, deadline).await? else { return Ok(None) };
+        let Some(account_id) = &user.merged_into else { return Ok(Some(user)) };
+        match self.read_user(account_id, deadline).await? {
+            Some(account) if account.merged.contains(user_id) => Ok(Some(User {
+                attributes: account.attributes,
+                consent: account.consent,
+                blocks: account.blocks,
+                ..user
+            })),
+            // The account has been erased, and this id is about to be.
+            _ => Ok(None),
+        }
+    }
+
+    /// A page of a user's kept events, by their ids, after `after`; with the id from which the next page goes on, where there is one. Of one who was
+    /// merged into another, that one's.
+    ///
+    /// # Errors
+    /// `Invalid` for more than 10,000; the shard's. Somebody unknown has no events.
+    pub async fn list_user_events(&self, user_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
+        let work = async {
+            if !(1..=MAX_BATCH_SIZE as u32).contains(&n) {
+                return Err(Error::invalid("n", format!("n must be 1 to {MAX_BATCH_SIZE}")));
+            }
+            let deadline = self.query_deadline(0);
+            let (events, next) = self.read_events(&user_id, after.clone(), n, deadline).await?;
+            if events.is_empty()
+                && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
+            {
+                return self.read_events(&account, after, n, deadline).await;
+            }
+            Ok((events, next))
+        };
+        self.admit_query("user_events", work).await
+    }
+
+    /// A page of the events under one id.
+    pub(crate) async fn read_events(
+        &self,
+        user_id: &UserId,
+        after: Option<EventId>,
+        n: u32,
+        deadline: Deadline,
+    ) -> Result<EventsPage> {
+        let (view, tenant) = (self.metadata_view()?, self.tenant());
+        let shard = view.user_shard(&tenant, user_id)?;
+        let request = ShardRequest::UserEvents { shard, tenant, user_id: user_id.clone(), after, n };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            ShardResponse::UserEvents(events, next) => Ok((events, next)),
+            _ => Err(unexpected_shard_response(shard)),
+        }
+    }
+
+    /// Takes events of a user back: they are gone from the next answer, from counts and from the next training. Gives how many there were.
+    ///
+    /// # Errors
+    /// `NotFound` where there is none; the shard's.
+    pub async fn delete_events(&self, user_id: UserId, events: EventSelector) -> Result<u64> {
+        let take_back = |target: &UserId| {
+            let events = match &events {
+                EventSelector::Ids(ids) if *target != user_id => EventSelector::Ids(
+                    ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?,
+                ),
+                events => events.clone(),
+            };
+            Ok(UserCommand::DeleteEvents { tenant: self.tenant(), user_id: target.clone(), events })
+        };
+        let work = async {
+            let shards = self.user_shards(self.write_deadline());
+            match protocol::write_to_person(&shards, &user_id, take_back).await?.outcome {
+                UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
+                UserOutcome::Deleted(count) => Ok(count),
+                _ => Err(Error::new(ErrorKind::Internal, "a shard did not say how many events it took back")),
+            }
+        };
+        self.admit_write("delete_user_events", work).await
+    }
+
+    /// Erases a person under all of their ids, given any one of them. Earlier events are refused from then on.
+    ///
+    /// # Errors
+    /// `NotFound` where nothing is kept; events from before are refused all the same.
+    pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
+        let work = async {
+            let shards = self.user_shards(self.write_deadline());
+            let was_known = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
+            if was_known { Ok(()) } else { Err(no_such_user()) }
+        };
+        self.admit_write("delete_user", work).await
+    }
+
+    /// Sets all three flags. Under an alias, only the opt-outs are applied to the account.
+    ///
+    /// # Errors
+    /// The shard's.
+    pub async fn set_consent(&self, user_id: UserId, consent: Consent) -> Result<()> {
+        let set =
+            |target: &UserId| Ok(UserCommand::SetConsent { tenant: self.tenant(), user_id: target.clone(), consent });
+        self.admit_write("set_consent", self.write_person(&user_id, set)).await
+    }
+
+    /// Replaces the block list. Under an alias, the items are added to the account's list.
+    ///
+    /// # Errors
+    /// `Invalid` for more than 10,000 items; the shard's.
+    pub async fn set_blocks(&self, user_id: UserId, mut blocks: Vec<ItemId>) -> Result<()> {
+        let work = async {
+            validate_blocks(&blocks)?;
+            blocks.sort();
+            blocks.dedup();
+            let set = |target: &UserId| {
+                Ok(UserCommand::SetBlocks { tenant: self.tenant(), user_id: target.clone(), blocks: blocks.clone() })
+            };
+            self.write_person(&user_id, set).await
+        };
+        self.admit_write("set_blocks", work).await
+    }
+
+    /// Changes parts of a user and leaves the rest, whoever else changes it at the same moment.
+    ///
+    /// # Errors
+    /// `Invalid`, also where the user would have too many attributes or blocked items; the shard's.
+    pub async fn change_user(&self, user_id: UserId, change: UserChange) -> Result<()> {
+        let work = async {
+            change.validate()?;
+            let new = assigned_attributes(&change.attributes);
+            check_attributes(&self.current_schema().attributes.users, new)?;
+            let apply = |target: &UserId| {
+                Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
+            };
+            self.write_person(&user_id, apply).await
+        };
+        self.admit_write("change_user", work).await
+    }
+
+    /// Writes to a user, or to the account if the id is an alias. `command_for` builds the command for either id.
+    pub(crate) async fn write_person(
+        &self,
+        user_id: &UserId,
+        command_for: impl Fn(&UserId) -> Result<UserCommand>,
+    ) -> Result<()> {
+        let shards = self.user_shards(self.write_deadline());
+        match protocol::write_to_person(&shards, user_id, command_for).await?.outcome {
+            UserOutcome::NotFound => Err(no_such_user()),
+            UserOutcome::Rejected(error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn write_user_shard(
+        &self,
+        shard: ShardId,
+        command: UserCommand,
+        deadline: Deadline,
+    ) -> Result<UserOutcome> {
+        // Numbered, so that the next leader can be asked when this one gives no answer.
+        let command =
+            UserCommand::Idempotent { idempotency_key: self.inner.id_generator.next_u64(), command: Box::new(command) };
+        let request = ShardRequest::WriteUsers { shard, command };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {
+            ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),
+            _ => Err(unexpected_shard_response(shard)),
+        }
+    }
+}
+
+/// Renumbers the field `users[place]...` of a shard's error, from the shard's command to the client's batch.
+fn reindex_error_to_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
+    let field = error.field.as_deref().and_then(|field| {
+        let (place, rest) = field.strip_prefix("users[")?.split_once(']')?;
+        let user_id = command_ids.get(place.parse::<usize>().ok()?)?;
+        Some(format!("users[{}]{rest}", batch_ids.iter().rposition(|id| id == user_id)?))
+    });
+    Error { field, ..error }
+}
+
+/// The id is not repeated: errors end in logs.
+pub(crate) fn no_such_user() -> Error {
+    Error { field: Some("user_id".to_owned()), ..Error::new(ErrorKind::NotFound, "there is no such user") }
+}
+
+pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
+}

@@ -1,0 +1,135 @@
+//! gzip in gRPC, message by message. tonic's own would decompress outside the memory budget, and compress answers of any size for every client that
+//! accepts gzip, as most do.
+
+use super::{
+    GZIP, MIN_COMPRESSED_RESPONSE_BYTES, RequestDecompressor, ResponseCompression, body_too_large_error, gzip_compress,
+};
+use crate::transport::http::error::HttpError;
+use axum::BoxError;
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
+use axum::extract::Request;
+use axum::http::HeaderName;
+use axum::response::Response;
+use bytes::BytesMut;
+use docent_proto::convert::error::to_status;
+use docent_types::limits::MAX_REQUEST_BYTES;
+use futures::TryStreamExt;
+use hyper::body::Frame;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
+
+/// A message begins with a flag and its length, big-endian.
+pub(crate) const PREFIX_BYTES: usize = 5;
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
+
+/// A call is answered in the encoding that it came in.
+pub(super) fn negotiate(request: &mut Request, inflater: impl FnOnce() -> RequestDecompressor) -> ResponseCompression {
+    match request.headers().get(&ENCODING).map(|name| name.as_bytes()) {
+        None | Some(b"identity") => ResponseCompression::Identity,
+        Some(b"gzip") => {
+            request.headers_mut().remove(&ENCODING);
+            let chunks = std::mem::take(request.body_mut()).into_data_stream();
+            let reader = GrpcMessageReader { chunks, buffer: BytesMut::new(), decompressor: inflater() };
+            *request.body_mut() = Body::from_stream(futures::stream::try_unfold(reader, GrpcMessageReader::next));
+            ResponseCompression::GrpcMessages
+        }
+        Some(_) => ResponseCompression::Unsupported,
+    }
+}
+
+pub(super) fn offer_gzip(mut response: Response) -> Response {
+    response.headers_mut().insert(&ACCEPT_ENCODING, GZIP);
+    response
+}
+
+pub(super) fn compress(mut response: Response) -> Response {
+    response.headers_mut().insert(&ENCODING, GZIP);
+    offer_gzip(response).map(|body| Body::new(CompressedGrpcBody(body)))
+}
+
+/// The length of the first message with its prefix, once the prefix is complete.
+pub(crate) fn message_bytes(bytes: &[u8]) -> Option<usize> {
+    let [_flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
+    Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
+}
+
+fn with_prefix(flag: u8, mut payload: Vec<u8>) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    payload.splice(..0, [flag].into_iter().chain(length));
+    payload
+}
+
+/// Turns the body of a call into uncompressed messages.
+struct GrpcMessageReader {
+    chunks: BodyDataStream,
+    buffer: BytesMut,
+    decompressor: RequestDecompressor,
+}
+
+impl GrpcMessageReader {
+    async fn next(mut self) -> Result<Option<(Bytes, GrpcMessageReader)>, BoxError> {
+        let refused = |problem: HttpError| to_status(problem.into());
+        let message = loop {
+            match message_bytes(&self.buffer) {
+                Some(bytes) if bytes > PREFIX_BYTES + MAX_REQUEST_BYTES => {
+                    return Err(refused(body_too_large_error()).into());
+                }
+                Some(bytes) if bytes <= self.buffer.len() => break self.buffer.split_to(bytes),
+                _ => {}
+            }
+            match self.chunks.try_next().await? {
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
+                None if self.buffer.is_empty() => return Ok(None),
+                None => return Err(tonic::Status::invalid_argument("the message broke off").into()),
+            }
+        };
+        let plain = match message[0] {
+            COMPRESSED => {
+                with_prefix(UNCOMPRESSED, self.decompressor.decompress(&message[PREFIX_BYTES..]).map_err(refused)?)
+                    .into()
+            }
+            _ => message.freeze(),
+        };
+        Ok(Some((plain, self)))
+    }
+}
+
+/// An answer whose large messages are compressed.
+struct CompressedGrpcBody(Body);
+
+impl HttpBody for CompressedGrpcBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.0).poll_frame(context).map_ok(|frame| frame.map_data(compress_large_messages))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}
+
+fn compress_large_messages(frame: Bytes) -> Bytes {
+    if frame.len() < MIN_COMPRESSED_RESPONSE_BYTES {
+        return frame;
+    }
+    let (mut rest, mut sent) = (&frame[..], Vec::new());
+    while !rest.is_empty() {
+        let message = message_bytes(rest).and_then(|bytes| rest.split_off(..bytes));
+        let message = message.expect("tonic's frames hold whole messages");
+        let payload = &message[PREFIX_BYTES..];
+        let packed =
+            (payload.len() >= MIN_COMPRESSED_RESPONSE_BYTES).then(|| with_prefix(COMPRESSED, gzip_compress(payload)));
+        // Vectors grow rather than shrink.
+        sent.extend_from_slice(packed.as_deref().filter(|packed| packed.len() < message.len()).unwrap_or(message));
+    }
+    sent.into()
+}

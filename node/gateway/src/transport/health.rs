@@ -1,0 +1,118 @@
+//! `grpc.health.v1`: tells clients that balance over the nodes whether to use this one.
+//!
+//! Unlike `/readyz`, it does not ask whether every shard has a leader right now. During an election all nodes would say no at once, and a channel without
+//! a healthy node fails every call.
+
+use crate::gateway::Gateway;
+use crate::transport::connection_handler::SubscriptionMarker;
+use docent_proto::convert::error::to_status;
+use docent_proto::v1::docent_server::SERVICE_NAME;
+use docent_types::Error;
+use docent_types::placement::NodeState;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+/// Watches at once for each of `connections_max`; a channel opens one.
+const WATCHES_PER_CONNECTION: usize = 2;
+/// A request holds a service's name.
+const MAX_HEALTH_REQUEST_BYTES: usize = 4 << 10;
+
+/// The node's state as watches follow it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum GatewayServingState {
+    #[default]
+    NotServing,
+    Serving,
+    /// Final: the port is closing, and open-ended streams end.
+    Stopped,
+}
+
+impl Gateway {
+    /// Wakes the watches if the node's health has changed. Changes of the catalog are seen at the node's next [`Gateway::note_lack`].
+    pub(crate) fn refresh_health(&self) {
+        self.inner.serving_state.send_if_modified(|phase| {
+            let now = if self.is_serving() { GatewayServingState::Serving } else { GatewayServingState::NotServing };
+            *phase != GatewayServingState::Stopped && std::mem::replace(phase, now) != now
+        });
+    }
+
+    fn is_serving(&self) -> bool {
+        let Ok(view) = self.metadata_view() else { return false };
+        let own = view.cluster_metadata.nodes.get(&self.inner.router.local_node_id);
+        own.is_none_or(|node| node.state == NodeState::Active)
+            && !self.is_draining()
+            && self.local_not_ready_reason().is_none()
+    }
+}
+
+pub(crate) fn service(gateway: Gateway) -> HealthServer<impl Health> {
+    gateway.refresh_health();
+    HealthServer::new(HealthService(gateway)).max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES)
+}
+
+struct HealthService(Gateway);
+
+#[tonic::async_trait]
+impl Health for HealthService {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+        if !is_known_service(request.get_ref()) {
+            return Err(Status::not_found(format!("no such service; ask for {SERVICE_NAME} or leave the name empty")));
+        }
+        Ok(Response::new(health_response(*self.0.inner.serving_state.borrow(), true)))
+    }
+
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (phase, settings) = (&self.0.inner.serving_state, self.0.settings());
+        if phase.receiver_count() >= settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION) {
+            let message = "this node has too many health watches (two for each of gateway.connections_max)";
+            return Err(to_status(Error::overloaded(message, settings.retry_after_ms)));
+        }
+        let watch =
+            HealthWatch { states: phase.subscribe(), is_known: is_known_service(request.get_ref()), last_sent: None };
+        let mut response = Response::new(stream::try_unfold(watch, HealthWatch::next).boxed());
+        response.extensions_mut().insert(SubscriptionMarker);
+        Ok(response)
+    }
+}
+
+/// The empty name stands for the whole server.
+fn is_known_service(request: &HealthCheckRequest) -> bool {
+    request.service.is_empty() || request.service == SERVICE_NAME
+}
+
+fn health_response(phase: GatewayServingState, is_known: bool) -> HealthCheckResponse {
+    let status = match phase {
+        _ if !is_known => ServingStatus::ServiceUnknown,
+        GatewayServingState::Serving => ServingStatus::Serving,
+        GatewayServingState::NotServing | GatewayServingState::Stopped => ServingStatus::NotServing,
+    };
+    HealthCheckResponse { status: status.into() }
+}
+
+struct HealthWatch {
+    states: watch::Receiver<GatewayServingState>,
+    is_known: bool,
+    last_sent: Option<HealthCheckResponse>,
+}
+
+impl HealthWatch {
+    /// Waits for a status other than the last one sent.
+    async fn next(mut self) -> Result<Option<(HealthCheckResponse, HealthWatch)>, Status> {
+        loop {
+            let phase = *self.states.borrow_and_update();
+            let report = health_response(phase, self.is_known);
+            if self.last_sent.replace(report) != Some(report) {
+                return Ok(Some((report, self)));
+            }
+            if phase == GatewayServingState::Stopped || self.states.changed().await.is_err() {
+                return Err(Status::unavailable("this node is stopping"));
+            }
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Handlers of events, users and items.
+
+use super::body::{EmptyBody, StrictJson};
+use super::error::HttpError;
+use super::preconditions::{self, IfMatch};
+use super::query::UserEventsParams;
+use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::data::conditional_write::{DesiredUserState, ItemWrite};
+use crate::data::events::EventInput;
+use axum::extract::State;
+use axum::extract::rejection::PathRejection;
+use axum::http::HeaderName;
+use docent_api::Empty;
+use docent_api::events::{
+    DeleteEventsResponse, Event, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse,
+};
+use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
+use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
+use docent_placement::hash::{item_revision, user_revision};
+use docent_proto::convert::parse_item_ids;
+use docent_types::command::EventSelector;
+use docent_types::schema::check_attributes;
+use docent_types::user::{self, UserProfile};
+use docent_types::{Error, ErrorKind, EventId, ItemId, UserId};
+
+/// The response to a write that returns no data.
+type EmptyResult = JsonResult<Empty>;
+
+/// Events of a page where the client does not say.
+const DEFAULT_EVENTS_PAGE_SIZE: u32 = 100;
+const EMPTY_RESPONSE: EmptyResult = Ok(axum::Json(Empty {}));
+
+/// An object with its `ETag`.
+type JsonWithEtag<T> = Result<([(HeaderName, String); 1], axum::Json<T>), HttpError>;
+
+fn parse_user_id(path: PathSegment) -> Result<UserId, HttpError> {
+    Ok(UserId::new(decode_segment(path)?)?)
+}
+
+fn parse_item_id(path: PathSegment) -> Result<ItemId, HttpError> {
+    Ok(ItemId::new(decode_segment(path)?)?)
+}
+
+/// The error of a batch of one, whose client sent no list.
+fn strip_batch_index(error: Error) -> Error {
+    let field = error.field.map(|field| field.strip_prefix("items[0].").unwrap_or(&field).to_owned());
+    Error { field, ..error }
+}
+
+/// Converts every element; the error names its place.
+fn convert_list<T, U>(
+    field: &str,
+    values: Vec<T>,
+    convert: impl Fn(T) -> Result<U, Error>,
+) -> Result<Vec<U>, HttpError> {
+    let one =
+        |(i, value)| convert(value).map_err(|error| HttpError::from(error.with_field_prefix(&format!("{field}[{i}]"))));
+    values.into_iter().enumerate().map(one).collect()
+}
+
+impl From<Event> for EventInput {
+    fn from(event: Event) -> EventInput {
+        EventInput {
+            event_id: event.event_id,
+            user_id: event.user_id,
+            item_id: event.item_id,
+            event_type: event.event_type,
+            value: event.value,
+            timestamp_ms: event.timestamp.map(|timestamp| timestamp.0),
+            session_id: event.session_id,
+            recommendation_id: event.recommendation_id,
+            position: event.position,
+            context: event.context,
+            // The number of another cluster's import would be taken for one of this.
+            import: None,
+        }
+    }
+}
+
+pub(super) async fn post_events(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<IngestEventsRequest>,
+) -> JsonResult<IngestEventsResponse> {
+    let ingested = app.gateway.ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
+    Ok(axum::Json(ingested.into()))
+}
+
+pub(super) async fn put_users(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<PutUsersRequest>,
+) -> EmptyResult {
+    let profile = |user: docent_api::users::Profile| {
+        Ok(UserProfile { user_id: UserId::new(user.user_id)?, attributes: user.attributes })
+    };
+    app.gateway.put_users(convert_list("users", body.users, profile)?).await?;
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn put_user(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    StrictJson(body): StrictJson<User>,
+) -> EmptyResult {
+    let user_id = parse_user_id(path)?;
+    body.check_matches_path(user_id.as_str())?;
+    let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes };
+    profile.validate()?;
+    check_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes)?;
+    let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
+    if let Some(revision) = revision {
+        let wanted = DesiredUserState { attributes: profile.attributes, consent: body.consent.map(Into::into), blocks };
+        app.gateway.put_user_if_revision(user_id, wanted, revision).await.map_err(preconditions::to_http_error)?;
+        return EMPTY_RESPONSE;
+    }
+    // What the user refuses first: it holds whatever becomes of the rest.
+    if let Some(consent) = body.consent {
+        app.gateway.set_consent(user_id.clone(), consent.into()).await?;
+    }
+    if let Some(blocks) = blocks {
+        app.gateway.set_blocks(user_id, blocks).await?;
+    }
+    app.gateway.put_users(vec![profile]).await?;
+    EMPTY_RESPONSE
+}
+
+/// A change of a user, with checked ids.
+fn to_user_change(change: UserChange) -> Result<user::UserChange, Error> {
+    let UserChange { attributes, consent, block, unblock } = change;
+    Ok(user::UserChange {
+        attributes,
+        collect: consent.collect,
+        recommend: consent.recommend,
+        train: consent.train,
+        block: parse_item_ids("block", block)?,
+        unblock: parse_item_ids("unblock", unblock)?,
+    })
+}
+
+pub(super) async fn patch_user(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    StrictJson(body): StrictJson<UserChange>,
+) -> EmptyResult {
+    let (user_id, change) = (parse_user_id(path)?, to_user_change(body)?);
+    match revision {
+        Some(revision) => app
+            .gateway
+            .change_user_if_revision(user_id, change, revision)
+            .await
+            .map_err(preconditions::to_http_error)?,
+        None => app.gateway.change_user(user_id, change).await?,
+    }
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn get_user(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<User> {
+    let user = app.gateway.get_user(parse_user_id(path)?).await?;
+    Ok((preconditions::etag(user_revision(user.clone())), axum::Json(user.into())))
+}
+
+pub(super) async fn delete_user(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    _: EmptyBody,
+) -> EmptyResult {
+    let user_id = parse_user_id(path)?;
+    match revision {
+        Some(revision) => {
+            app.gateway.delete_user_if_revision(user_id, revision).await.map_err(preconditions::to_http_error)?
+        }
+        None => app.gateway.delete_user(user_id).await?,
+    }
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn get_events(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    page: UserEventsParams,
+) -> JsonResult<ListUserEventsResponse> {
+    if page.item_id.is_some() {
+        return Err(Error::invalid("item_id", "item_id is for DELETE; this path takes n and after").into());
+    }
+    let after = page.after.map(EventId::new).transpose()?;
+    let (events, next) =
+        app.gateway.list_user_events(parse_user_id(path)?, after, page.n.unwrap_or(DEFAULT_EVENTS_PAGE_SIZE)).await?;
+    let events = events.into_iter().map(Into::into).collect();
+    Ok(axum::Json(ListUserEventsResponse { events, next: next.map(Into::into) }))
+}
+
+/// `DELETE /v1/users/{id}/events?item_id=...`. Without an item it is refused: everything of a user is erased by its own request.
+pub(super) async fn delete_events_of_item(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    page: UserEventsParams,
+) -> JsonResult<DeleteEventsResponse> {
+    let (Some(item_id), None, None) = (page.item_id, page.n, page.after) else {
+        return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());
+    };
+    let events = app.gateway.delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?)).await?;
+    Ok(axum::Json(DeleteEventsResponse { events }))
+}
+
+pub(super) async fn delete_event(
+    State(app): State<HttpState>,
+    path: Result<axum::extract::Path<(String, String)>, PathRejection>,
+    _: EmptyBody,
+) -> JsonResult<DeleteEventsResponse> {
+    let encoding = |_| HttpError::from(Error::invalid("path", "the path is not percent-encoded UTF-8"));
+    let axum::extract::Path((user_id, event_id)) = path.map_err(encoding)?;
+    let events = EventSelector::Ids(vec![EventId::new(event_id)?]);
+    let events = app.gateway.delete_events(UserId::new(user_id)?, events).await?;
+    Ok(axum::Json(DeleteEventsResponse { events }))
+}
+
+pub(super) async fn merge_user(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    StrictJson(body): StrictJson<MergeUserRequest>,
+) -> JsonResult<MergeUserResponse> {
+    let visitor = UserId::new(body.from).map_err(|error| Error { field: Some("from".to_owned()), ..error })?;
+    Ok(axum::Json(app.gateway.merge_user(visitor, parse_user_id(path)?).await?.into()))
+}
+
+pub(super) async fn put_consent(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    StrictJson(body): StrictJson<Consent>,
+) -> EmptyResult {
+    app.gateway.set_consent(parse_user_id(path)?, body.into()).await?;
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn get_consent(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Consent> {
+    Ok(axum::Json(app.gateway.get_user(parse_user_id(path)?).await?.consent.into()))
+}
+
+pub(super) async fn put_blocks(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    StrictJson(body): StrictJson<BlockList>,
+) -> EmptyResult {
+    let blocks = parse_item_ids("item_ids", body.item_ids)?;
+    app.gateway.set_blocks(parse_user_id(path)?, blocks).await?;
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn get_blocks(State(app): State<HttpState>, path: PathSegment) -> JsonResult<BlockList> {
+    let blocks = app.gateway.get_user(parse_user_id(path)?).await?.blocks;
+    Ok(axum::Json(BlockList { item_ids: blocks.into_iter().map(Into::into).collect() }))
+}
+
+pub(super) async fn put_items(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<PutItemsRequest>,
+) -> EmptyResult {
+    app.gateway.put_items(convert_list("items", body.items, Item::into_item)?).await?;
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn put_item(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    StrictJson(body): StrictJson<Item>,
+) -> EmptyResult {
+    let item = body.into_item_for_path(&decode_segment(path)?)?;
+    item.validate()?;
+    match revision {
+        Some(revision) => write_item_conditionally(&app, item.item_id.clone(), ItemWrite::Put(item), revision).await,
+        None => {
+            app.gateway.put_items(vec![item]).await.map_err(strip_batch_index)?;
+            EMPTY_RESPONSE
+        }
+    }
+}
+
+async fn write_item_conditionally(app: &HttpState, item_id: ItemId, write: ItemWrite, revision: u64) -> EmptyResult {
+    app.gateway.write_item_if_revision(item_id, write, revision).await.map_err(preconditions::to_http_error)?;
+    EMPTY_RESPONSE
+}
+
+pub(super) async fn patch_items(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<ChangeItemsRequest>,
+) -> JsonResult<ChangeItemsResponse> {
+    let missing = app.gateway.change_items(convert_list("items", body.items, ItemChange::into_change)?).await?;
+    Ok(axum::Json(ChangeItemsResponse { missing: missing.into_iter().map(Into::into).collect() }))
+}
+
+pub(super) async fn patch_item(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    StrictJson(body): StrictJson<ItemChange>,
+) -> EmptyResult {
+    let (item_id, change) = body.into_change_for_path(&decode_segment(path)?)?;
+    if let Some(revision) = revision {
+        return write_item_conditionally(&app, item_id, ItemWrite::Change(change), revision).await;
+    }
+    let missing = app.gateway.change_items(vec![(item_id, change)]).await.map_err(strip_batch_index)?;
+    match missing.is_empty() {
+        true => EMPTY_RESPONSE,
+        false => Err(Error::new(ErrorKind::NotFound, "there is no such item").into()),
+    }
+}
+
+pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
+    let state = app.gateway.get_item(parse_item_id(path)?).await?;
+    Ok((preconditions::etag(item_revision(state.clone())), axum::Json(state.into())))
+}
+
+pub(super) async fn delete_item(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    IfMatch(revision): IfMatch,
+    _: EmptyBody,
+) -> EmptyResult {
+    let item_id = parse_item_id(path)?;
+    if let Some(revision) = revision {
+        return write_item_conditionally(&app, item_id, ItemWrite::Delete, revision).await;
+    }
+    app.gateway.delete_item(item_id).await?;
+    EMPTY_RESPONSE
+}
+
+/// `POST /v1/items/{id}:take-down` and `:restore`. Only the last suffix is the action: an id may contain colons.
+pub(super) async fn item_action(State(app): State<HttpState>, path: PathSegment, _: EmptyBody) -> EmptyResult {
+    let text = decode_segment(path)?;
+    let (id, is_taken_down) = match (text.strip_suffix(":take-down"), text.strip_suffix(":restore")) {
+        (Some(id), _) => (id, true),
+        (_, Some(id)) => (id, false),
+        _ => return Err(HttpError::from(Error::invalid("path", "known actions on an item: :take-down, :restore"))),
+    };
+    app.gateway.set_taken_down(ItemId::new(id)?, is_taken_down).await?;
+    EMPTY_RESPONSE
+}

@@ -283,7 +283,7 @@ fn kill_etcd_leader(etcd: &mut EtcdCluster) -> Result<Option<f64>> {
         for addr in &survivors {
             scope.spawn(|| {
                 let client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);
-                let time = run_failover_benchmark::time_to_first_success(killed, |_| etcd::put_probe_key(&client));
+                let time = leader_kills::time_to_first_success(killed, |_| etcd::put_probe_key(&client));
                 times.lock().unwrap_or_else(PoisonError::into_inner).push(time);
             });
         }

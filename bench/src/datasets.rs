@@ -1,6 +1,6 @@
 //! Train/test splits of datasets. A split comes from a known public dataset, from a directory, or from the generator.
 
-use crate::shared_data;
+use crate::dataset_dir;
 use anyhow::{Context, Result, bail, ensure};
 use docent_chaos::item_lists::{self, ItemLists, read};
 use docent_chaos::test_cluster;
@@ -39,11 +39,12 @@ impl DatasetSplit {
         if generated {
             return DatasetSplit::generate(dir);
         }
-        match shared_data::find_path("gowalla") {
+        match dataset_dir::find_path("gowalla") {
             Some(_) => DatasetSplit::from_name(dir, "gowalla"),
             None => {
                 println!(
-                    "../shared/data/gowalla is not here: running on generated data, without the acceptance's thresholds"
+                    "{}; running on generated data, without pass thresholds",
+                    dataset_dir::missing_message("gowalla")
                 );
                 DatasetSplit::generate(dir)
             }
@@ -54,7 +55,7 @@ impl DatasetSplit {
     /// converted files are written to `dir`.
     pub(crate) fn from_name(dir: &Path, name: &str) -> Result<DatasetSplit> {
         if KNOWN_DATASETS.contains(&name) {
-            let at = shared_data::find_path(name).with_context(|| format!("../shared/data/{name} is not here"))?;
+            let at = dataset_dir::require_path(name)?;
             return match name {
                 "citeulike" => DatasetSplit::citeulike(&at, dir),
                 "ml-latest-small" => DatasetSplit::movielens(&at, dir),
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn every_protocol_here_gives_users_that_are_known_and_items_that_they_have_not_seen() {
-        for name in KNOWN_DATASETS.into_iter().filter(|name| shared_data::find_path(name).is_some()) {
+        for name in KNOWN_DATASETS.into_iter().filter(|name| dataset_dir::find_path(name).is_some()) {
             let dir = tempfile::tempdir().unwrap();
             let split = DatasetSplit::from_name(dir.path(), name).unwrap();
             let (train, test) = (read(&split.train).unwrap(), read(&split.test).unwrap());

@@ -1,7 +1,7 @@
 //! Scores the same recommendation files with Docent's evaluator and with an independent reference evaluator,
 //! `evaluate.py`, which is stored with the external datasets.
 
-use crate::shared_data;
+use crate::dataset_dir;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::item_lists;
 use docent_model::metrics::RankingMetrics;
@@ -74,7 +74,7 @@ pub(crate) fn evaluate_with_reference(
     k: usize,
     items: usize,
 ) -> Result<Option<EvaluatorMetrics>> {
-    let Some(script) = shared_data::find_path("evaluate.py") else { return Ok(None) };
+    let Some(script) = dataset_dir::find_path("evaluate.py") else { return Ok(None) };
     let mut command = Command::new("python3");
     command.arg(script).arg("--pred").arg(predicted).arg("--test").arg(test).arg("--train").arg(train);
     let output = command.args(["--k", &k.to_string(), "--items", &items.to_string()]).output().context("python3")?;
@@ -115,7 +115,7 @@ mod tests {
             let bad = file("bad", bad);
             assert!(evaluate_with_docent(&bad, &train, &test, 3).is_err());
             assert!(
-                shared_data::find_path("evaluate.py").is_none()
+                dataset_dir::find_path("evaluate.py").is_none()
                     || evaluate_with_reference(&bad, &train, &test, 3, 9).is_err()
             );
         }

@@ -6,12 +6,12 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 
 mod cpu_usage;
+mod dataset_dir;
 mod datasets;
 mod evaluators;
 mod failover;
 mod quality;
 mod queries;
-mod shared_data;
 mod soak;
 mod training;
 mod tuned_settings;

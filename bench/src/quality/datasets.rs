@@ -1,7 +1,7 @@
 //! Reads the public datasets as events and metadata, and splits them into training and test sets.
 
+use crate::dataset_dir;
 use crate::quality::scoring::ItemsByUser;
-use crate::shared_data;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::corpus::{CorpusEvent, CorpusMetadata, seeded_random};
 use serde_json::json;
@@ -25,7 +25,7 @@ pub(crate) type TrainTestEvents = (Vec<CorpusEvent>, Vec<CorpusEvent>);
 /// Parses each line of a file, except the header of a CSV file.
 pub(crate) fn parse_lines<T>(set: &str, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let name = format!("{set}/{file}");
-    let path = shared_data::find_path(&name).with_context(|| format!("../shared/data/{name} is not here"))?;
+    let path = dataset_dir::require_path(&name)?;
     let text = std::fs::read_to_string(path).context(name.clone())?;
     let lines = text.lines().skip(usize::from(file.ends_with(".csv")));
     lines.map(|line| parse(line.trim()).with_context(|| format!("{name}: cannot read {line:?}"))).collect()
@@ -211,7 +211,7 @@ mod tests {
     fn validation_stays_within_the_training_part() {
         let splits: [fn(bool) -> Result<TrainTestEvents>; 3] = [movielens, foursquare, frappe];
         let named = [MOVIELENS, FOURSQUARE, FRAPPE].into_iter().zip(splits);
-        for (name, split) in named.filter(|(name, _)| shared_data::find_path(name).is_some()) {
+        for (name, split) in named.filter(|(name, _)| dataset_dir::find_path(name).is_some()) {
             let keys =
                 |events: Vec<CorpusEvent>| events.iter().map(|e| (e.user, e.item, e.time_ms)).collect::<BTreeSet<_>>();
             let [train, test] = <[_; 2]>::from(split(false).unwrap()).map(keys);

@@ -4,8 +4,8 @@
 //! ratings are imported, and the later likes are the test set. The same model version is evaluated twice, under a
 //! schema without dislikes and under one with them.
 
+use crate::dataset_dir;
 use crate::quality::path_str;
-use crate::shared_data;
 use anyhow::{Context, Result};
 use docent_chaos::client::NodeClient;
 use docent_chaos::item_lists::{self, ItemLists};
@@ -83,7 +83,7 @@ pub(crate) fn measure() -> Result<()> {
 }
 
 fn read_ratings() -> Result<RatingsSplit> {
-    let at = shared_data::find_path("ml-latest-small").context("../shared/data/ml-latest-small is not here")?;
+    let at = dataset_dir::require_path("ml-latest-small")?;
     let mut users: BTreeMap<String, Vec<(i64, String, f64)>> = BTreeMap::new();
     for line in std::fs::read_to_string(at.join("ratings.csv"))?.lines().skip(1) {
         let [user, item, value, time]: [&str; 4] =

@@ -6,11 +6,11 @@
 //! on gowalla are below the acceptance thresholds.
 
 use crate::cpu_usage::load_average;
+use crate::dataset_dir;
 use crate::datasets::{DatasetSplit, KNOWN_DATASETS};
 use crate::evaluators::{self, EvaluatorMetrics};
 use crate::quality::search::{ModelSearchSpec, SearchCache, TrainFlags, format_flags};
 use crate::quality::{QualityArgs, datasets, golden_hashes};
-use crate::shared_data;
 use anyhow::{Context, Result, bail, ensure};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::Value;
@@ -34,11 +34,11 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
         }
     }
     let known = || {
-        KNOWN_DATASETS.iter().filter(|name| shared_data::find_path(name).is_some()).map(ToString::to_string).collect()
+        KNOWN_DATASETS.iter().filter(|name| dataset_dir::find_path(name).is_some()).map(ToString::to_string).collect()
     };
     let names: Vec<String> = if args.data.is_empty() { known() } else { args.data.clone() };
     if let Some(file) = &args.record {
-        ensure!(!names.is_empty(), "name data sets with --data: ../shared/data is not here");
+        ensure!(!names.is_empty(), "no data set was found; set DOCENT_DATASETS or pass --data");
         return golden_hashes::run(file, &names);
     }
     let mut wrong = Vec::new();

@@ -19,7 +19,7 @@ mod rerank;
 mod scoring;
 mod search;
 
-use crate::shared_data;
+use crate::dataset_dir;
 use anyhow::{Result, ensure};
 use datasets::{AMAZON, CITEULIKE, FOURSQUARE, FRAPPE, GOWALLA, MOVIELENS};
 use id_only::{K, import, path_str};
@@ -142,8 +142,8 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
         if !is_named || !sections.iter().any(|section| args.includes_section(*section)) {
             continue;
         }
-        if args.only.is_empty() && shared_data::find_path(name).is_none() {
-            println!("{sections:?} skipped: ../shared/data/{name} is not here");
+        if args.only.is_empty() && dataset_dir::find_path(name).is_none() {
+            println!("{sections:?} skipped: {}", dataset_dir::missing_message(name));
             continue;
         }
         let start = Instant::now();

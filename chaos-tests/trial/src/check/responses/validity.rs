@@ -31,13 +31,13 @@ impl<'a> ResponseValidator<'a> {
         for operation in &history.operations {
             match &operation.call {
                 ClientCall::Event { user, item, .. } => {
-                    drop(form.seen_or_blocked.entry(user).or_default().insert(item))
+                    form.seen_or_blocked.entry(user).or_default().insert(item);
                 }
                 ClientCall::SetBlocks { user, items } => {
                     form.seen_or_blocked.entry(user).or_default().extend(items.iter().map(String::as_str));
                 }
                 ClientCall::TakeDown { item } | ClientCall::DeleteItem { item } => {
-                    drop(form.removed_items.insert(item))
+                    form.removed_items.insert(item);
                 }
                 _ => {}
             }

@@ -12,12 +12,30 @@ const FILES: &[&str] = include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
 /// # Errors
 /// Fails if a built-in scenario is invalid, which is a bug in this build.
 pub fn all() -> Result<Vec<ChaosScenario>> {
-    let read = |text: &&str| {
-        ChaosScenario::from_toml(text).with_context(|| text.lines().next().unwrap_or_default().to_owned())
-    };
-    let mut all: Vec<ChaosScenario> = FILES.iter().map(read).collect::<Result<_>>()?;
+    let files = FILES.iter().map(|text| (*text).to_owned());
+    let mut all = Vec::new();
+    for text in files.chain(move_kill_scenarios()) {
+        let first_line = text.lines().next().unwrap_or_default();
+        all.push(ChaosScenario::from_toml(&text).with_context(|| first_line.to_owned())?);
+    }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
+}
+
+/// Returns the text of the scenarios that kill each member involved in a replica move during each phase of the move.
+fn move_kill_scenarios() -> Vec<String> {
+    const TEMPLATE: &str = include_str!("../scenarios/move-kill.toml.template");
+    const PHASES: [&str; 4] = ["begun", "learner", "joint", "leaving"];
+    const ROLES_AND_TARGETS: [(&str, &str); 3] =
+        [("source", "move-source"), ("target", "move-target"), ("coordinator", "coordinator-leader")];
+
+    let mut scenarios = Vec::new();
+    for phase in PHASES {
+        for (role, target) in ROLES_AND_TARGETS {
+            scenarios.push(TEMPLATE.replace("{phase}", phase).replace("{role}", role).replace("{target}", target));
+        }
+    }
+    scenarios
 }
 
 /// Returns the built-in scenario with the given name, or else reads the scenario from a file at that path.
@@ -65,6 +83,7 @@ mod tests {
         let all = all().unwrap();
         assert!(all.windows(2).all(|pair| pair[0].name != pair[1].name));
         assert!(all.iter().any(|scenario| scenario.name == "leader-loss"));
+        assert_eq!(all.iter().filter(|scenario| scenario.name.starts_with("move-kill-")).count(), 12);
     }
 
     #[test]

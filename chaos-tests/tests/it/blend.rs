@@ -1,7 +1,7 @@
 //! Tests blends on a cluster: their scores match the documented formula, and they react to new events and take-downs.
 
-use crate::answers::{answered, dot, part_hashes};
 use crate::graph::{self, GraphFormula, GraphNormalization, source};
+use crate::sharding::{answered, dot, part_hashes};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};

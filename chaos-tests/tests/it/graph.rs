@@ -1,7 +1,7 @@
 //! Tests the graph filter on a cluster: its scores match the documented formula, and it reacts to new events and
 //! take-downs.
 
-use crate::answers::{answered, part_hashes};
+use crate::sharding::{answered, part_hashes};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};

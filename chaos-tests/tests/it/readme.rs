@@ -105,7 +105,7 @@ const SKIPPED: &[(&str, &str)] = &[
         "a part of this suite at full length",
     ),
     (
-        "DOCENT_ROUNDS=20 cargo test --release -p docent-chaos --test cluster rounds::",
+        "DOCENT_ROUNDS=20 cargo test --release -p docent-chaos --test cluster cluster_kills::",
         "a part of this suite at full length",
     ),
     (

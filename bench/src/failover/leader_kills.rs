@@ -29,8 +29,6 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The recovery timeline of a shard that lost its leader. A time is `None` if the step did not happen within 30 s.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardOutage {
-    /// The shard's name, such as `users/3`.
-    pub(crate) shard: String,
     /// When a survivor started an election, having detected the failure and learned that a majority would vote.
     pub(crate) campaigned_s: Option<f64>,
     /// When a survivor became the leader.
@@ -163,11 +161,11 @@ impl FailoverDrill<'_> {
                     (write, ask)
                 };
                 let threads: Vec<_> = survivors.iter().enumerate().map(|(place, addr)| through(addr, place)).collect();
-                probes.push((shard, threads));
+                probes.push(threads);
             }
             let mut outages = Vec::new();
-            for (shard, threads) in probes {
-                let mut outage = ShardOutage { shard, ..ShardOutage::default() };
+            for threads in probes {
+                let mut outage = ShardOutage::default();
                 for (write, ask) in threads {
                     outage.first_ack_s.push(write.join().ok().flatten());
                     outage.first_personalized_s.push(ask.join().ok().flatten());

@@ -12,7 +12,7 @@ PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
 .PHONY: help setup build programs demo test-unit test quality bench bench-training bench-failover bench-drain soak test-upgrade check
 
-help: ## What there is
+help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/'
 
 setup: ## Install missing system packages
@@ -21,8 +21,8 @@ setup: ## Install missing system packages
 build: setup ## Build the binary for production, with link-time optimisation: target/dist/docent
 	cargo build --profile dist --locked -p docent
 
-# All at once: cargo unites features over what is built together, so package by package builds dependencies anew.
-programs: setup ## Build docent and everything that measures and breaks it: target/release
+# One cargo call for all: cargo unifies features over the selected packages, so separate calls would rebuild dependencies.
+programs: setup ## Build docent, the benchmarks and the chaos tools: target/release
 	cargo build --release --locked --workspace --bins
 
 demo: setup ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
@@ -30,7 +30,7 @@ demo: setup ## Start six processes, import, train, recommend from every node. DA
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
 # Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3), and then the doctests.
-# Always with --workspace: cargo unites features over the selected packages, so another selection would build dependencies anew.
+# Always with --workspace: cargo unifies features over the selected packages, so another selection would rebuild dependencies.
 define run-tests
 if cargo nextest --version >/dev/null 2>&1; then
   cargo nextest run --locked --workspace --profile ci $(1) --test-threads $(2) -- $(3)
@@ -74,7 +74,7 @@ bench-failover: programs ## 30 rounds of kill -9 of the node that leads most sha
 	command -v etcd >/dev/null || .ci/etcd target/etcd
 	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-bench failover $(ARGS)
 
-soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, drawn and judged. ARGS="--minutes 5"
+soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, charted and checked for growth. ARGS="--minutes 5"
 	target/release/docent-bench soak $(ARGS)
 
 test-upgrade: ## Upgrade a cluster of another commit's docent of the same format to this one, under load. PREV=REF (default HEAD~1)
@@ -100,15 +100,15 @@ bench-drain: programs ## Drains of the node that leads most shards, and its retu
 	target/release/docent-bench failover --drain $(ARGS)
 
 .PHONY: chaos chaos-smoke
-chaos: programs ## 200 simulated clusters and every lab scenario once: at most 30 minutes on two cores. ARGS="--help"
+chaos: programs ## 200 simulated clusters and every scenario on real processes: at most 30 minutes on two cores. ARGS="--help"
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
 
 # What a machine does not allow (network namespaces without root) is reported here, and fails only `make chaos`.
-chaos-smoke: programs ## A dozen simulated clusters and four short lab scenarios
+chaos-smoke: programs ## A dozen simulated clusters and four short scenarios on real processes
 	target/release/docent-chaos suite --profile smoke --may-skip --time-limit 900 --regressions chaos-tests/sim/regressions.txt
 
 .PHONY: proof
-proof: programs ## A Python sceptic judges a cluster that loses a node. VICTIM=2, KEEP=DIR; SABOTAGE=ack-before-quorum must turn red
+proof: programs ## An independent Python client audits a cluster that loses a node. VICTIM=2, KEEP=DIR; SABOTAGE=ack-before-quorum must turn red
 	proof=(target/release/docent-proof $(if $(VICTIM),--victim "$(VICTIM)") $(if $(KEEP),--keep "$(KEEP)"))
 	if [ -z "$(SABOTAGE)" ]; then exec "$${proof[@]}"; fi
 	$(MAKE) build-sabotage PROFILE=release
@@ -116,17 +116,22 @@ proof: programs ## A Python sceptic judges a cluster that loses a node. VICTIM=2
 
 BUILD_PROGRAMS := cargo build --profile $(PROFILE) --locked --workspace --bins
 .PHONY: build-sabotage sabotage
-build-sabotage: setup ## Build docent and its simulation with known bugs: target/sabotage; DOCENT_SABOTAGE=NAME chooses one
-	mkdir -p target/sabotage
-	DOCENT_SABOTAGE_BUILD=yes $(BUILD_PROGRAMS) --features docent/sabotage,docent-sim/sabotage
-	# Both builds have one name: out of the way with these, before anybody takes them for the others.
-	# After a build that had nothing to do both are links to one file, which mv refuses.
+build-sabotage: setup ## Build docent and its simulation with the planted bugs: target/sabotage; DOCENT_SABOTAGE=NAME chooses one
+	# The bugs are patches, which are applied to a copy of the sources.
+	tree=target/sabotage/tree
+	rm -rf "$$tree"
+	mkdir -p "$$tree"
+	git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents --preserve=timestamps -t "$$tree"
+	for patch in chaos-tests/planted-bugs/*.patch; do git apply --directory="$$tree" "$$patch"; done
+	(cd "$$tree" && DOCENT_SABOTAGE_BUILD=yes CARGO_TARGET_DIR="$(CURDIR)/target" $(BUILD_PROGRAMS) --features docent/sabotage,docent-sim/sabotage)
+	# Both builds write binaries of the same name, so move these away before the ordinary build.
+	# After a build that had nothing to do, the old and the new name are links to one file, which mv refuses.
 	rm -f target/sabotage/docent target/sabotage/docent-sim
 	mv $(PROFILE_DIR)/docent $(PROFILE_DIR)/docent-sim target/sabotage
 	target/sabotage/docent --version | grep SABOTAGE
 	$(BUILD_PROGRAMS)
 
-sabotage: build-sabotage ## Prove the provers: each known bug must be caught. ARGS="--bug NAME" for one, PROFILE=release
+sabotage: build-sabotage ## Check that the tests detect each planted bug. ARGS="--bug NAME" for one, PROFILE=release
 	# It runs the docent that lies beside it.
 	cp $(PROFILE_DIR)/docent-chaos target/sabotage
 	$(PROFILE_DIR)/docent-sabotage --json target/sabotage/table.json $(ARGS)
@@ -142,6 +147,11 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 	    -dict=chaos-tests/fuzz/dictionary -artifact_prefix="target/fuzz/$$target-" \
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -timeout=60 -entropic_scale_per_exec_time=1 -print_final_stats=1
 	done
+
+DENY_CHECKS ?= licenses bans sources advisories
+.PHONY: deny
+deny: ## Licences, sources and security advisories of all dependencies. Needs cargo-deny, and the network for advisories
+	cargo deny --locked check $(DENY_CHECKS)
 
 check: setup ## Lints and formatting
 	cargo fmt --all --check

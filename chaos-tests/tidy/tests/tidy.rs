@@ -345,3 +345,43 @@ fn planted_bugs_are_in_no_ordinary_build() {
     }
     assert!(broken.is_empty(), "{broken:#?}");
 }
+
+#[test]
+fn planted_bugs_are_patches_that_still_apply() {
+    let mut all_patches = String::new();
+    for entry in std::fs::read_dir(root().join("chaos-tests/planted-bugs")).unwrap() {
+        let path = entry.unwrap().path();
+        let check = Command::new("git").args(["apply", "--check"]).arg(&path).current_dir(root()).output().unwrap();
+        assert!(
+            check.status.success(),
+            "{} no longer applies; docs/decisions/0014-sabotage.md says how to repair it:\n{}",
+            path.display(),
+            String::from_utf8_lossy(&check.stderr)
+        );
+        all_patches += &std::fs::read_to_string(&path).unwrap();
+    }
+
+    let registry = std::fs::read_to_string(root().join("cluster/types/src/sabotage.rs")).unwrap();
+    let (_, after_start) = registry.split_once("\nbugs! {\n").unwrap();
+    let (bug_list, _) = after_start.split_once("\n}").unwrap();
+    for line in bug_list.lines() {
+        let variant = line.split_whitespace().next().unwrap();
+        assert!(all_patches.contains(&format!("Bug::{variant}")), "no patch plants the bug {variant}");
+    }
+}
+
+#[test]
+fn product_code_contains_no_planted_bug() {
+    let mut offenders = Vec::new();
+    for path in sources() {
+        let name = path.strip_prefix(root()).unwrap().display().to_string();
+        if name.starts_with("chaos-tests/") || name == "cluster/types/src/sabotage.rs" {
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        if text.contains("is_active(Bug::") || text.contains("is_active(PlantedBug::") {
+            offenders.push(name);
+        }
+    }
+    assert!(offenders.is_empty(), "move these planted bugs to chaos-tests/planted-bugs: {offenders:#?}");
+}

@@ -66,7 +66,7 @@ impl GlobalFlags {
         let timeout = Duration::try_from_secs_f64(self.timeout).ok().filter(|timeout| !timeout.is_zero());
         let timeout = timeout
             .ok_or_else(|| CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout)))?;
-        ClusterClient::new(&self.nodes, timeout)
+        Ok(ClusterClient::new(&self.nodes, timeout)?)
     }
 
     /// Whether a script reads the output.

@@ -1,17 +1,18 @@
-//! Command failures: a specific message, advice on fixing it, and the exit code.
+//! The error type of all commands: a message, a hint on what to do next, and the process's exit code.
 
+use docent_client::AddressError;
 use docent_types::{Error, ErrorKind};
 use std::fmt;
 use std::path::Path;
 
-/// The exit codes, a promise to scripts. 0 is success.
+/// The exit codes of a failed command. Scripts rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitStatusCode {
     /// The command was understood and failed.
     Failed = 1,
-    /// The command line or a settings file is wrong (clap uses the same code).
+    /// The command line or a settings file is invalid. clap exits with the same code.
     Usage = 2,
-    /// No node of the cluster answers, or the cluster is not ready.
+    /// No node of the cluster is reachable, or the cluster is not ready.
     Unreachable = 3,
     /// More lines were rejected than `--max-errors` allows.
     Rejected = 4,
@@ -20,73 +21,85 @@ pub enum ExitStatusCode {
 /// A command's error, with its exit code and optional advice.
 #[derive(Debug)]
 pub struct CliError {
-    /// The exit code.
+    /// The code with which the process exits.
     pub exit_code: ExitStatusCode,
-    /// The message is lower case and names the object concerned. Boxed to keep results small.
+    /// The error, whose message is in lower case and names the object concerned. It is boxed to keep results small.
     pub error: Box<Error>,
     /// The suggested next step.
     pub hint: Option<String>,
 }
 
-/// Result of a command.
+/// The result of a command.
 pub type Result<T, E = CliError> = std::result::Result<T, E>;
 
 impl CliError {
-    fn new(exit: ExitStatusCode, kind: ErrorKind, message: impl Into<String>) -> CliError {
-        CliError { exit_code: exit, error: Box::new(Error::new(kind, message)), hint: None }
+    fn new(exit_code: ExitStatusCode, kind: ErrorKind, message: impl Into<String>) -> CliError {
+        CliError { exit_code, error: Box::new(Error::new(kind, message)), hint: None }
     }
 
-    /// The command failed.
+    /// Creates the error for a valid command that failed.
     pub fn failed(message: impl Into<String>) -> CliError {
         CliError::new(ExitStatusCode::Failed, ErrorKind::Conflict, message)
     }
 
-    /// The command line, or a file it names, asks for something impossible.
+    /// Creates the error for an invalid command line, or an invalid file that it names.
     pub fn usage(message: impl Into<String>) -> CliError {
         CliError::new(ExitStatusCode::Usage, ErrorKind::Invalid, message)
     }
 
-    /// No node answers, or the cluster cannot answer yet.
+    /// Creates the error for a cluster that is unreachable or not ready.
     pub fn unreachable(message: impl Into<String>) -> CliError {
         CliError::new(ExitStatusCode::Unreachable, ErrorKind::Unavailable, message)
     }
 
-    /// Too many lines were rejected.
+    /// Creates the error for an import that rejected too many lines.
     pub fn rejected(message: impl Into<String>) -> CliError {
         CliError::new(ExitStatusCode::Rejected, ErrorKind::Invalid, message)
     }
 
-    /// The operating system refused: `doing` is a phrase like `read`.
-    pub fn io(doing: &str, path: &Path, error: &std::io::Error) -> CliError {
-        CliError::failed(format!("cannot {doing} {}: {error}", path.display()))
+    /// Creates the error for a failed file operation. `action` is a verb, such as `read`.
+    pub fn io(action: &str, path: &Path, error: &std::io::Error) -> CliError {
+        CliError::failed(format!("cannot {action} {}: {error}", path.display()))
     }
 
-    /// Adds what to do next.
+    /// Sets the hint that tells the user what to do next.
     #[must_use]
-    pub fn with_hint(mut self, advice: impl Into<String>) -> CliError {
-        self.hint = Some(advice.into());
+    pub fn with_hint(mut self, hint: impl Into<String>) -> CliError {
+        self.hint = Some(hint.into());
         self
     }
 }
 
 impl From<Error> for CliError {
     fn from(error: Error) -> CliError {
-        let (exit, advice) = match error.kind {
+        if docent_client::is_cluster_unreachable(&error) {
+            return CliError::unreachable(error.message).with_hint(
+                "start a local cluster with `docent up`, or name a running node with --node host:port or DOCENT_NODES",
+            );
+        }
+        let (exit_code, hint) = match error.kind {
             ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 (ExitStatusCode::Unreachable, Some("wait for the cluster with `docent status --wait`, then try again"))
             }
             ErrorKind::Overloaded => {
-                (ExitStatusCode::Unreachable, Some("the cluster is busy: nothing was done, try again a little later"))
+                (ExitStatusCode::Unreachable, Some("the cluster is overloaded and nothing was done; try again later"))
             }
             ErrorKind::DeadlineExceeded => {
-                (ExitStatusCode::Failed, Some("look at `docent status`, or allow more time with --timeout"))
+                (ExitStatusCode::Failed, Some("check `docent status`, or allow more time with --timeout"))
             }
             ErrorKind::Unknown => {
-                (ExitStatusCode::Failed, Some("it may or may not have been done: check before retrying"))
+                (ExitStatusCode::Failed, Some("the request may have been applied; check before retrying"))
             }
             _ => (ExitStatusCode::Failed, None),
         };
-        CliError { exit_code: exit, error: Box::new(error), hint: advice.map(str::to_owned) }
+        CliError { exit_code, error: Box::new(error), hint: hint.map(str::to_owned) }
+    }
+}
+
+impl From<AddressError> for CliError {
+    fn from(error: AddressError) -> CliError {
+        CliError::usage(error.to_string())
+            .with_hint("give a node's query address as host:port in --node or DOCENT_NODES, such as 127.0.0.1:7501")
     }
 }
 
@@ -99,7 +112,7 @@ impl fmt::Display for CliError {
             _ => f.write_str(&self.error.message)?,
         }
         match &self.hint {
-            Some(advice) => write!(f, "\n  -> {advice}"),
+            Some(hint) => write!(f, "\n  -> {hint}"),
             None => Ok(()),
         }
     }
@@ -112,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_names_the_field_and_the_way_out() {
+    fn an_error_names_its_field_and_the_next_step() {
         let failure = CliError::from(Error::invalid("n", "must be 1 to 1000"));
         assert_eq!((failure.exit_code, failure.to_string().as_str()), (ExitStatusCode::Failed, "n: must be 1 to 1000"));
         let failure = CliError::from(Error::new(ErrorKind::Unavailable, "users/3 has no leader"));

@@ -18,6 +18,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-meta", &["types", "runtime"]),
     ("docent-raft", &["types", "runtime", "journal"]),
     ("docent-rpc", &["types", "runtime", "proto", "raft"]),
+    ("docent-client", &["types", "proto"]),
     ("docent-shard", &["types", "placement"]),
     ("docent-store", &["types", "runtime", "shard"]),
     ("docent-index", &[]),
@@ -49,7 +50,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-coordinator", &["types", "placement", "runtime", "proto", "rpc", "raft", "journal", "meta"]),
-    ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "coordinator", "node"]),
+    ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "client", "coordinator", "node"]),
     ("docent-trial", &[]),
     ("docent-tidy", &[]),
     (
@@ -95,7 +96,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("turmoil", &["docent-sim"]),
     ("stateright", &["docent-trial"]),
     ("prost", &["docent-proto"]),
-    ("tonic", &["docent-proto", "docent-rpc", "docent-gateway", "docent", "docent-chaos"]),
+    ("tonic", &["docent-proto", "docent-rpc", "docent-client", "docent-gateway", "docent", "docent-chaos"]),
 ];
 
 /// Crates that must stay pure: they may not depend on any crate in the next list, even transitively.

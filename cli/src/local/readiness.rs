@@ -45,7 +45,7 @@ pub async fn wait_until_ready(
     let nodes: Vec<ClusterClient> = nodes
         .iter()
         .map(|addr| ClusterClient::new(std::slice::from_ref(addr), Duration::from_secs(2)))
-        .collect::<Result<_>>()?;
+        .collect::<Result<_, _>>()?;
     let mut progress = ProgressReporter::new("starting", 0);
     loop {
         let mut state = None;

@@ -1,0 +1,275 @@
+//! The connections to a cluster's nodes and the failover between them.
+
+use crate::error::{AddressError, root_cause, server_error, unreachable_error};
+use docent_proto::v1::docent_client::DocentClient;
+use docent_types::limits::MAX_MESSAGE_BYTES;
+use docent_types::{Error, ErrorKind};
+use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
+
+/// Within one data center a connection succeeds quickly or not at all, so waiting longer only delays the failover.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+
+/// The generated gRPC client for one node. It has one method for each RPC of `docent.v1`.
+pub type GrpcClient = DocentClient<Channel>;
+
+/// Whether a request may be sent again when it is unknown whether a node executed it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallRetryPolicy {
+    /// The request is a read, or a write that has the same effect when applied twice. It is sent to the next node.
+    Idempotent,
+    /// The request must not be applied twice. The call fails with [`ErrorKind::Unknown`].
+    Never,
+}
+
+/// A client that calls any reachable node of one cluster. It can be shared between tasks.
+pub struct ClusterClient {
+    nodes: Vec<NodeConnection>,
+    /// The index in `nodes` of the node that last served a call successfully.
+    preferred_index: AtomicUsize,
+    timeout: Duration,
+}
+
+impl ClusterClient {
+    /// Creates a client for nodes given as `host:port` or `http://host:port`. Connections are opened on first use.
+    ///
+    /// `timeout` limits each attempt, so a call that tries several nodes can take a multiple of it.
+    ///
+    /// # Errors
+    /// Fails if `addresses` is empty or one of them is malformed.
+    pub fn new(addresses: &[String], timeout: Duration) -> Result<ClusterClient, AddressError> {
+        if addresses.is_empty() {
+            return Err(AddressError::NoNodes);
+        }
+        let nodes = addresses.iter().map(|address| NodeConnection::new(address)).collect::<Result<_, _>>()?;
+        Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout })
+    }
+
+    /// Returns the number of nodes that the client was given.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Returns the timeout of one attempt on one node.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Calls `method`, such as `GrpcClient::recommend`, with a request that is safe to send twice.
+    ///
+    /// # Errors
+    /// See [`ClusterClient::call_starting_at`].
+    pub async fn call_idempotent<R: Clone, T>(
+        &self,
+        method: impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
+        request: R,
+    ) -> Result<T, Error> {
+        self.call_method(CallRetryPolicy::Idempotent, &method, &request).await
+    }
+
+    /// Calls `method` with a request that must not be applied twice. It fails over only when a node certainly did not
+    /// execute the request.
+    ///
+    /// # Errors
+    /// See [`ClusterClient::call_starting_at`].
+    pub async fn call_at_most_once<R: Clone, T>(
+        &self,
+        method: impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
+        request: R,
+    ) -> Result<T, Error> {
+        self.call_method(CallRetryPolicy::Never, &method, &request).await
+    }
+
+    async fn call_method<R: Clone, T>(
+        &self,
+        retry_policy: CallRetryPolicy,
+        method: &impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
+        request: &R,
+    ) -> Result<T, Error> {
+        self.call(retry_policy, |mut client| async move { method(&mut client, request.clone()).await }).await
+    }
+
+    /// Runs `attempt` on the node that responded last, and on the others in turn if that fails.
+    ///
+    /// # Errors
+    /// See [`ClusterClient::call_starting_at`].
+    pub async fn call<T, F, Fut>(&self, retry_policy: CallRetryPolicy, attempt: F) -> Result<T, Error>
+    where
+        F: Fn(GrpcClient) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_starting_at(self.preferred_index.load(Ordering::Relaxed), retry_policy, attempt).await
+    }
+
+    /// Runs `attempt` on node `first_index` (modulo the number of nodes), and on the following nodes if that fails.
+    /// Each node is tried once. Callers vary `first_index` to spread load over the nodes.
+    ///
+    /// # Errors
+    /// - A node's error is returned immediately if it is not retryable, or if the cluster is overloaded.
+    /// - [`ErrorKind::Unknown`] means that an attempt under [`CallRetryPolicy::Never`] got no response.
+    /// - When all nodes have failed, the result is the last error response. If there was none, it is an error for
+    ///   which [`is_cluster_unreachable`](crate::is_cluster_unreachable) returns true.
+    pub async fn call_starting_at<T, F, Fut>(
+        &self,
+        first_index: usize,
+        retry_policy: CallRetryPolicy,
+        attempt: F,
+    ) -> Result<T, Error>
+    where
+        F: Fn(GrpcClient) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let mut last_server_error = None;
+        let mut transport_failures = Vec::new();
+        for offset in 0..self.nodes.len() {
+            let node_index = first_index.wrapping_add(offset) % self.nodes.len();
+            let node = &self.nodes[node_index];
+            let client = match node.client().await {
+                Ok(client) => client,
+                Err(reason) => {
+                    transport_failures.push(format!("{} ({reason})", node.address));
+                    continue;
+                }
+            };
+
+            let reason = match tokio::time::timeout(self.timeout, attempt(client)).await {
+                Ok(Ok(response)) => {
+                    self.preferred_index.store(node_index, Ordering::Relaxed);
+                    return Ok(response.into_inner());
+                }
+                Ok(Err(status)) => match server_error(&status) {
+                    // Trying another node of an overloaded cluster would only add load.
+                    Some(error) if error.kind.is_retryable() && error.kind != ErrorKind::Overloaded => {
+                        last_server_error = Some(error);
+                        continue;
+                    }
+                    Some(error) => return Err(error),
+                    None => root_cause(&status),
+                },
+                Err(_) => format!("timed out after {} s", self.timeout.as_secs_f64()),
+            };
+
+            if retry_policy == CallRetryPolicy::Never {
+                let message = format!("the request was sent to {} but got no response: {reason}", node.address);
+                return Err(Error::new(ErrorKind::Unknown, message));
+            }
+            transport_failures.push(format!("{} ({reason})", node.address));
+        }
+        Err(last_server_error.unwrap_or_else(|| unreachable_error(&transport_failures)))
+    }
+}
+
+/// One node's address and its lazily opened connection.
+struct NodeConnection {
+    /// The address as `host:port`, for messages.
+    address: String,
+    endpoint: Endpoint,
+    client: OnceCell<GrpcClient>,
+}
+
+impl NodeConnection {
+    fn new(address: &str) -> Result<NodeConnection, AddressError> {
+        let address = address.trim().trim_end_matches('/');
+        let host_and_port = address.strip_prefix("http://").unwrap_or(address);
+        let is_well_formed =
+            host_and_port.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+        if !is_well_formed {
+            return Err(AddressError::Malformed(address.to_owned()));
+        }
+
+        let endpoint = Endpoint::from_shared(format!("http://{host_and_port}"))
+            .map_err(|_| AddressError::Malformed(address.to_owned()))?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_nodelay(true)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES);
+        Ok(NodeConnection { address: host_and_port.to_owned(), endpoint, client: OnceCell::new() })
+    }
+
+    /// Returns the node's client, connecting first if no earlier attempt has succeeded.
+    async fn client(&self) -> Result<GrpcClient, String> {
+        self.client.get_or_try_init(|| self.connect()).await.cloned()
+    }
+
+    async fn connect(&self) -> Result<GrpcClient, String> {
+        let channel = self.endpoint.connect().await.map_err(|error| root_cause(&error))?;
+        // Pages of exports can exceed tonic's default limit of 4 MiB.
+        Ok(DocentClient::new(channel)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{is_cluster_unreachable, v1};
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Returns a client whose nodes count as connected, so that a test's closure decides the result of each attempt.
+    fn connected_client(node_count: usize) -> ClusterClient {
+        let cluster = ClusterClient::new(&vec!["127.0.0.1:1".to_owned(); node_count], TIMEOUT).unwrap();
+        for node in &cluster.nodes {
+            node.client.set(DocentClient::new(node.endpoint.connect_lazy())).unwrap();
+        }
+        cluster
+    }
+
+    /// Makes a call whose first attempt fails with `status`. Returns the number of the attempt that succeeded.
+    async fn fail_once(cluster: &ClusterClient, policy: CallRetryPolicy, status: Status) -> Result<usize, Error> {
+        let attempt_count = AtomicUsize::new(0);
+        let attempt = |_| {
+            let number = attempt_count.fetch_add(1, Ordering::Relaxed) + 1;
+            std::future::ready(if number == 1 { Err(status.clone()) } else { Ok(Response::new(number)) })
+        };
+        cluster.call(policy, attempt).await
+    }
+
+    #[test]
+    fn an_address_needs_a_host_and_a_port() {
+        assert_eq!(ClusterClient::new(&[], TIMEOUT).err(), Some(AddressError::NoNodes));
+        for address in ["localhost", ":7501", "127.0.0.1:x", "", "http://h"] {
+            let error = ClusterClient::new(&[address.to_owned()], TIMEOUT).err();
+            assert_eq!(error, Some(AddressError::Malformed(address.to_owned())));
+        }
+        for address in ["localhost:7501", "http://10.0.0.1:80/", "[::1]:7501"] {
+            assert!(ClusterClient::new(&[address.to_owned()], TIMEOUT).is_ok(), "{address}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_idempotent_call_fails_over_and_the_client_remembers_the_node() {
+        let cluster = connected_client(3);
+        let result = fail_once(&cluster, CallRetryPolicy::Idempotent, Status::unavailable("connection reset")).await;
+        assert_eq!(result.unwrap(), 2);
+        assert_eq!(cluster.preferred_index.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn any_other_call_reports_an_unknown_outcome_when_its_connection_breaks() {
+        let result = fail_once(&connected_client(3), CallRetryPolicy::Never, Status::unavailable("reset")).await;
+        assert_eq!(result.unwrap_err().kind, ErrorKind::Unknown);
+    }
+
+    #[tokio::test]
+    async fn a_rejected_request_is_not_sent_to_another_node() {
+        let result = fail_once(&connected_client(3), CallRetryPolicy::Idempotent, Status::invalid_argument("n")).await;
+        assert!(result.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_cluster_is_reported_with_every_address() {
+        let addresses = ["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+        let cluster = ClusterClient::new(&addresses, TIMEOUT).unwrap();
+        let error = cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest {}).await.unwrap_err();
+        assert!(is_cluster_unreachable(&error), "{error}");
+        assert!(addresses.iter().all(|address| error.message.contains(address)), "{error}");
+    }
+}

@@ -1,0 +1,33 @@
+//! A gRPC client for Docent that fails over between the nodes of a cluster.
+//!
+//! Every node can serve every request. [`ClusterClient`] therefore calls the node that responded last and tries the
+//! others in turn when that node is down. Requests and responses are the messages of the `docent.v1` API, in [`v1`].
+//!
+//! ```no_run
+//! use docent_client::{ClusterClient, GrpcClient, v1};
+//! use std::time::Duration;
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let nodes = ["10.0.0.1:7501".to_owned(), "10.0.0.2:7501".to_owned()];
+//! let cluster = ClusterClient::new(&nodes, Duration::from_secs(2))?;
+//!
+//! let request = v1::RecommendRequest { user_id: "u1".to_owned(), n: 10, ..Default::default() };
+//! let response = cluster.call_idempotent(GrpcClient::recommend, request).await?;
+//! for item in response.items {
+//!     println!("{} {}", item.id, item.score);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! When a connection breaks during a call, the client cannot know whether the node executed it.
+//! [`ClusterClient::call_idempotent`] then sends the request to the next node. [`ClusterClient::call_at_most_once`]
+//! returns an error of kind [`ErrorKind::Unknown`] instead, and suits requests such as starting a training job.
+
+mod cluster_client;
+mod error;
+
+pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient};
+pub use docent_proto::v1;
+pub use docent_types::{Error, ErrorKind};
+pub use error::{AddressError, is_cluster_unreachable, server_error};

@@ -1,14 +1,14 @@
 //! The readers of `docent import` for CSV and JSON lines. The first line of an input names the reader.
 
 use crate::choose_parser;
-use docent::error::Result;
-use docent::import::csv::{CsvDialect, CsvEventSource};
-use docent::import::entities::{self, EntityReadOptions};
-use docent::import::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
-use docent::import::file::InputFile;
-use docent::import::records::QuoteStyle;
-use docent::import::row::ImportSource;
-use docent::import::time::TimestampParser;
+use docent_ingest::Result;
+use docent_ingest::csv::{CsvDialect, CsvEventSource};
+use docent_ingest::entities::{self, EntityReadOptions};
+use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
+use docent_ingest::file::InputFile;
+use docent_ingest::records::QuoteStyle;
+use docent_ingest::row::ImportSource;
+use docent_ingest::time::TimestampParser;
 use std::io::Write;
 
 /// The first bytes of gzip, zstd and Parquet. Libraries unpack these, and their cost follows the unpacked size.

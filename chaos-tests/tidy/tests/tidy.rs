@@ -19,6 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-raft", &["types", "runtime", "journal"]),
     ("docent-rpc", &["types", "runtime", "proto", "raft"]),
     ("docent-client", &["types", "proto"]),
+    ("docent-ingest", &["types", "runtime", "proto"]),
     ("docent-shard", &["types", "placement"]),
     ("docent-store", &["types", "runtime", "shard"]),
     ("docent-index", &[]),
@@ -50,7 +51,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-coordinator", &["types", "placement", "runtime", "proto", "rpc", "raft", "journal", "meta"]),
-    ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "client", "coordinator", "node"]),
+    ("docent", &["types", "api", "placement", "runtime", "proto", "rpc", "ingest", "client", "coordinator", "node"]),
     ("docent-trial", &[]),
     ("docent-tidy", &[]),
     (
@@ -74,7 +75,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("docent-chaos", &["api", "model", "proto", "trial"]),
     ("docent-bench", &["model", "chaos"]),
-    ("docent-fuzz", &["types", "api", "proto", "steering", "gateway", "coordinator", "docent"]),
+    ("docent-fuzz", &["types", "api", "proto", "ingest", "steering", "gateway", "coordinator", "docent"]),
 ];
 
 /// Third-party crates, each with the only workspace crates that may depend on it directly.
@@ -88,6 +89,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("siphasher", &["docent-placement"]),
     ("forust-ml", &["docent-families"]),
     ("peg", &["docent-steering"]),
+    ("parquet", &["docent-ingest"]),
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
     ("axum", &["docent-gateway"]),

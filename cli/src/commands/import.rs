@@ -7,26 +7,27 @@ use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
 use crate::generate::dataset::SyntheticDataset;
 use crate::import::attributes::preview_attributes;
-use crate::import::columns;
-use crate::import::csv::{CsvDialect, CsvEventSource};
-use crate::import::datasets::{self, DatasetDefinition};
-use crate::import::entities::{self, EntityReadOptions};
 use crate::import::event_preview::preview_events;
-use crate::import::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
-use crate::import::file::{self, InputFile};
 use crate::import::generated::{self, GeneratedEventSource};
-use crate::import::multi_item::MultiItemFormat;
 use crate::import::pipeline::{self, PipelineOptions};
-use crate::import::properties::PropertyTableSource;
-use crate::import::records::QuoteStyle;
 use crate::import::registry::ActiveImport;
 use crate::import::report::ImportReport;
-use crate::import::row::{self, EntityUpdate, ImportEntity};
 use crate::import::sender::{BatchSender, ImportTarget};
-use crate::import::time::{self, TimestampParser, TimestampUnit};
-use crate::import::{folders, undo};
+use crate::import::undo;
 use crate::{output, scenarios, schedules, schema};
 use clap::Parser;
+use docent_ingest::columns;
+use docent_ingest::csv::{CsvDialect, CsvEventSource};
+use docent_ingest::datasets::{self, DatasetDefinition};
+use docent_ingest::entities::{self, EntityReadOptions};
+use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
+use docent_ingest::file::{self, InputFile};
+use docent_ingest::folders;
+use docent_ingest::multi_item::MultiItemFormat;
+use docent_ingest::properties::PropertyTableSource;
+use docent_ingest::records::QuoteStyle;
+use docent_ingest::row::{self, EntityUpdate, ImportEntity};
+use docent_ingest::time::{self, TimestampParser, TimestampUnit};
 use docent_proto::v1::Event;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::limits::MAX_BATCH_SIZE;
@@ -195,12 +196,62 @@ struct DelimitedFileFlags {
     delimiter: String,
     /// Handling of double quotes
     #[arg(long, value_enum, default_value_t)]
-    quotes: QuoteStyle,
+    quotes: QuotesFlag,
     /// Treat the first line as data; use column numbers in --map
     #[arg(long)]
     no_header: bool,
     #[command(flatten)]
     text: TextFlags,
+}
+
+/// The values of `--quotes`.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum QuotesFlag {
+    /// Quoted fields may contain delimiters and line breaks; a doubled quote is a literal quote
+    #[default]
+    Doubled,
+    /// Like doubled, but a backslash in a quoted field also escapes the next character
+    Backslash,
+    /// Quotes are ordinary characters
+    None,
+}
+
+impl From<QuotesFlag> for QuoteStyle {
+    fn from(flag: QuotesFlag) -> QuoteStyle {
+        match flag {
+            QuotesFlag::Doubled => QuoteStyle::Doubled,
+            QuotesFlag::Backslash => QuoteStyle::Backslash,
+            QuotesFlag::None => QuoteStyle::None,
+        }
+    }
+}
+
+/// The values of `--timestamp-unit`.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum TimestampUnitFlag {
+    /// Inferred from the magnitude of the number.
+    #[default]
+    Auto,
+    /// Seconds since 1970.
+    S,
+    /// Milliseconds since 1970.
+    Ms,
+    /// Microseconds since 1970.
+    Us,
+    /// Nanoseconds since 1970.
+    Ns,
+}
+
+impl From<TimestampUnitFlag> for TimestampUnit {
+    fn from(flag: TimestampUnitFlag) -> TimestampUnit {
+        match flag {
+            TimestampUnitFlag::Auto => TimestampUnit::Auto,
+            TimestampUnitFlag::S => TimestampUnit::S,
+            TimestampUnitFlag::Ms => TimestampUnit::Ms,
+            TimestampUnitFlag::Us => TimestampUnit::Us,
+            TimestampUnitFlag::Ns => TimestampUnit::Ns,
+        }
+    }
 }
 
 /// Flags for a file's encoding and time formats.
@@ -212,7 +263,7 @@ struct TextFlags {
     encoding: Option<&'static encoding_rs::Encoding>,
     /// Unit of numeric timestamps
     #[arg(long, value_enum, default_value_t)]
-    timestamp_unit: TimestampUnit,
+    timestamp_unit: TimestampUnitFlag,
     /// Format of ambiguous timestamps, in strptime syntax: '%d/%m/%Y %H:%M'; may be repeated
     #[arg(long, value_name = "FORM", value_parser = time::validate_format)]
     time_format: Vec<String>,
@@ -227,7 +278,7 @@ impl TextFlags {
     }
 
     fn timestamp_parser(&self) -> TimestampParser {
-        TimestampParser { unit: self.timestamp_unit, formats: self.time_format.clone() }
+        TimestampParser { unit: self.timestamp_unit.into(), formats: self.time_format.clone() }
     }
 }
 
@@ -284,7 +335,7 @@ impl DelimitedFileFlags {
         };
         Ok(CsvDialect {
             delimiter: delimiter.to_owned(),
-            quotes: self.quotes,
+            quotes: self.quotes.into(),
             has_header: !self.no_header,
             map: self.map.clone(),
             context_columns: context.to_vec(),
@@ -308,7 +359,7 @@ pub async fn run(shared: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         }
     }
     if let ImportCommand::Dataset { name: None, definitions: forms, .. } = &args.source {
-        println!("{}", format_dataset_list(&datasets::load_definitions(forms.as_deref())?));
+        println!("{}", format_dataset_list(&load_dataset_definitions(forms.as_deref())?));
         return Ok(());
     }
     let options = PipelineOptions {
@@ -478,6 +529,16 @@ struct DatasetImportStep {
     source: ImportCommand,
 }
 
+/// Returns the built-in dataset definitions and those of `custom_file`, which win where both have the same name.
+fn load_dataset_definitions(custom_file: Option<&Path>) -> Result<BTreeMap<String, DatasetDefinition>> {
+    let mut definitions = datasets::built_in_definitions()?;
+    if let Some(path) = custom_file {
+        let text = crate::settings_file::read(path)?;
+        definitions.extend(datasets::parse_definitions(path, &text)?);
+    }
+    Ok(definitions)
+}
+
 /// Lists the data sets with their descriptions, one per line.
 fn format_dataset_list(known: &BTreeMap<String, DatasetDefinition>) -> String {
     known.iter().map(|(name, set)| format!("{name:<16}{}", set.about)).collect::<Vec<_>>().join("\n")
@@ -490,7 +551,7 @@ async fn import_dataset(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let known = datasets::load_definitions(forms)?;
+    let known = load_dataset_definitions(forms)?;
     let set = known.get(name).ok_or_else(|| {
         CliError::usage(format!("unknown data set {name:?}"))
             .with_hint(format!("there are {}", known.keys().cloned().collect::<Vec<_>>().join(", ")))

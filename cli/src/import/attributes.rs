@@ -3,11 +3,11 @@
 
 use crate::client::{self, ClusterClient};
 use crate::error::Result;
-use crate::import::convert::AttributeConverter;
-use crate::import::preview::PreviewedSource;
-use crate::import::row::{EntityUpdate, ImportEntity, ImportSource};
-use crate::import::time::TimestampParser;
 use crate::schema;
+use docent_ingest::convert::AttributeConverter;
+use docent_ingest::preview::PreviewedSource;
+use docent_ingest::row::{EntityUpdate, ImportEntity, ImportSource};
+use docent_ingest::time::TimestampParser;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::schema::{AttributeTypes, check_attributes};

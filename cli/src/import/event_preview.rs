@@ -2,9 +2,9 @@
 
 use crate::client::ClusterClient;
 use crate::error::Result;
-use crate::import::preview::PreviewedSource;
-use crate::import::row::ImportSource;
 use crate::{output, schema};
+use docent_ingest::preview::PreviewedSource;
+use docent_ingest::row::ImportSource;
 use docent_proto::v1::Event;
 use docent_types::schema::{EventType, RatingScale, Schema, defaults};
 use docent_types::{Error, ErrorKind};

@@ -1,10 +1,10 @@
 //! The generator as a source: what `docent generate` writes, without files in between.
 
-use crate::error::Result;
 use crate::generate::dataset::SyntheticDataset;
 use crate::generate::events::EventGenerator;
-use crate::import::entities::FULL_CONSENT;
-use crate::import::row::{ImportRecord, ImportSource, SourceRow};
+use docent_ingest::Result;
+use docent_ingest::entities::FULL_CONSENT;
+use docent_ingest::row::{ImportRecord, ImportSource, SourceRow};
 use docent_proto::v1::{Event, Item, Profile, User};
 use std::sync::Arc;
 

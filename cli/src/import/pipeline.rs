@@ -2,9 +2,9 @@
 
 use crate::error::{CliError, Result};
 use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
-use crate::import::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
 use crate::import::sender::{BatchResult, BatchSender, RecordOutcome};
 use crate::output::{self, ProgressReporter};
+use docent_ingest::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::{Error, ErrorKind};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -269,23 +269,25 @@ mod tests {
     use super::*;
     use futures::FutureExt;
     use futures::future::BoxFuture;
+    use parking_lot::Mutex;
     use std::collections::BTreeSet;
-    use std::sync::Mutex;
 
-    /// A source of numbers of which every tenth is bad.
+    /// A source of the numbers 1 to `end`, in which every multiple of `bad_every` is rejected.
     struct Numbers {
         next: u64,
         end: u64,
         bad_every: u64,
     }
 
-    impl ImportRecord for u64 {
+    struct Number(u64);
+
+    impl ImportRecord for Number {
         fn size_bytes(&self) -> usize {
             MAX_BATCH_BYTES / 50
         }
 
         fn ordering_key(&self) -> Option<&str> {
-            (self % 100 == 1).then_some("the same item")
+            (self.0 % 100 == 1).then_some("the same item")
         }
     }
 
@@ -293,13 +295,13 @@ mod tests {
     #[derive(Default)]
     struct Recorder(Mutex<Vec<Vec<u64>>>);
 
-    impl BatchSender<u64> for Recorder {
-        fn send_batch<'a>(&'a self, _: usize, batch: &'a [u64]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    impl BatchSender<Number> for Recorder {
+        fn send_batch<'a>(&'a self, _: usize, batch: &'a [Number]) -> BoxFuture<'a, Result<BatchResult, Error>> {
             async move {
-                if batch[0] == 1 {
+                if batch[0].0 == 1 {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                self.0.lock().unwrap().push(batch.to_vec());
+                self.0.lock().push(batch.iter().map(|number| number.0).collect());
                 Ok(vec![RecordOutcome::Accepted; batch.len()].into())
             }
             .boxed()
@@ -312,7 +314,7 @@ mod tests {
         let mut report = ImportReport::new(0, None, false).unwrap();
         let source = Numbers { next: 0, end: 300, bad_every: 1_000 };
         run("numbers", source, &to, PipelineOptions::default(), &mut report).await.unwrap();
-        let batches = to.0.into_inner().unwrap();
+        let batches = to.0.into_inner();
         assert!(batches.iter().all(|batch| batch.len() <= 51));
         assert_eq!(batches.concat().into_iter().filter(|number| number % 100 == 1).collect::<Vec<_>>(), [1, 101, 201]);
     }
@@ -327,7 +329,7 @@ mod tests {
     }
 
     impl ImportSource for Numbers {
-        type Record = u64;
+        type Record = Number;
         fn name(&self) -> &str {
             "numbers"
         }
@@ -337,20 +339,20 @@ mod tests {
         fn position(&self) -> u64 {
             self.next
         }
-        fn next_row(&mut self) -> Result<Option<SourceRow<u64>>> {
+        fn next_row(&mut self) -> docent_ingest::Result<Option<SourceRow<Number>>> {
             if self.next == self.end {
                 return Ok(None);
             }
             self.next += 1;
             let record = match self.next % self.bad_every {
                 0 => Err(RejectReason::for_field("n", "bad")),
-                _ => Ok(self.next),
+                _ => Ok(Number(self.next)),
             };
             Ok(Some(SourceRow { line: self.next, record }))
         }
     }
 
-    /// A cluster that loses answers: it remembers what it has, fails every other call, and leaves some outcomes unknown.
+    /// A cluster that loses responses: it fails two calls out of three, and leaves some outcomes of the third unknown.
     #[derive(Default)]
     struct Flaky {
         kept: Mutex<BTreeSet<u64>>,
@@ -358,17 +360,18 @@ mod tests {
         is_down: bool,
     }
 
-    /// An error after which the next attempt may follow at once.
+    /// Returns an error that allows an almost immediate retry.
     fn soon(kind: ErrorKind) -> Error {
         Error { retry_after_ms: Some(1), ..Error::new(kind, "down") }
     }
 
-    impl BatchSender<u64> for Flaky {
-        fn send_batch<'a>(&'a self, _: usize, batch: &'a [u64]) -> BoxFuture<'a, Result<BatchResult, Error>> {
-            let mut calls = self.calls.lock().unwrap();
+    impl BatchSender<Number> for Flaky {
+        fn send_batch<'a>(&'a self, _: usize, batch: &'a [Number]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+            let batch: Vec<u64> = batch.iter().map(|number| number.0).collect();
+            let mut calls = self.calls.lock();
             *calls += 1;
             let call = *calls;
-            let mut kept = self.kept.lock().unwrap();
+            let mut kept = self.kept.lock();
             let answer = match call % 3 {
                 _ if self.is_down => Err(soon(ErrorKind::Unavailable)),
                 0 => Err(Error::overloaded("busy", 1)),
@@ -401,7 +404,7 @@ mod tests {
         let to = Flaky::default();
         let mut report = ImportReport::new(0, None, false).unwrap();
         run("numbers", Numbers { next: 0, end: 1_000, bad_every: 10 }, &to, options(), &mut report).await.unwrap();
-        let kept = to.kept.lock().unwrap();
+        let kept = to.kept.lock();
         assert_eq!(kept.len(), 900);
         assert!(report.finish(output::OutputFormat::Json).unwrap_err().to_string().contains("100 lines rejected"));
     }

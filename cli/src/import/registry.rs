@@ -2,10 +2,11 @@
 
 use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient, to_cli_error};
 use crate::commands::export::next_page;
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::import::report::ImportReport;
-use crate::import::row::{ImportSource, SourceRow};
 use crate::output;
+use docent_ingest::IngestError;
+use docent_ingest::row::{ImportSource, SourceRow};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::Error;
@@ -132,7 +133,7 @@ impl ImportSource for ImportedEventSource {
         self.read_count
     }
 
-    fn next_row(&mut self) -> Result<Option<SourceRow<v1::Event>>, CliError> {
+    fn next_row(&mut self) -> Result<Option<SourceRow<v1::Event>>, IngestError> {
         loop {
             if let Some(event) = self.page.next() {
                 self.read_count += 1;
@@ -141,7 +142,10 @@ impl ImportSource for ImportedEventSource {
             match self.runtime.block_on(next_page(&mut self.stream)) {
                 Ok(Some(page)) => self.page = page.events.into_iter(),
                 Ok(None) => return Ok(None),
-                Err(failure) => return Err(failure.with_hint("some events may be left: run the command again")),
+                Err(error) => {
+                    let error = error.with_hint("some events may be left: run the command again");
+                    return Err(IngestError::External(Box::new(error)));
+                }
             }
         }
     }

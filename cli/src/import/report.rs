@@ -1,8 +1,8 @@
 //! Rejected lines and the summary of an import.
 
 use crate::error::{CliError, Result};
-use crate::import::row::RejectReason;
 use crate::output;
+use docent_ingest::row::RejectReason;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::File;

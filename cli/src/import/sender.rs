@@ -2,7 +2,7 @@
 
 use crate::client::{CallRetryPolicy, ClusterClient};
 use crate::import::registry::ActiveImport;
-use crate::import::row::{EntityUpdate, RejectReason};
+use docent_ingest::row::{EntityUpdate, RejectReason};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
 use futures::future::BoxFuture;

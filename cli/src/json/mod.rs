@@ -2,8 +2,6 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`read`] | a JSON object to an event, item or profile, every complaint by field |
 //! | [`write`] | events, items, profiles and answers to JSON |
 
-pub mod read;
 pub mod write;

@@ -1,8 +1,8 @@
 //! A source whose first records are read before the first is sent, so that people are told what they say.
 
 use crate::error::Result;
-use crate::import::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
-use crate::import::warnings::ImportWarnings;
+use crate::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
+use crate::warnings::ImportWarnings;
 use std::collections::VecDeque;
 
 /// The head ends early at this size.

@@ -1,11 +1,11 @@
 //! Reads a file of JSON lines or a Parquet file as a sequence of JSON objects.
 
-use crate::error::{CliError, Result};
-use crate::import::file::InputFile;
-use crate::import::lines::LineReader;
-use crate::import::parquet::ParquetRows;
-use crate::import::row::SourceRow;
-use crate::json::read::{self, JsonObject};
+use crate::error::{IngestError, Result};
+use crate::file::InputFile;
+use crate::json::{self, JsonObject};
+use crate::lines::LineReader;
+use crate::parquet::ParquetRows;
+use crate::row::SourceRow;
 
 /// The objects of one file, each with the file's partition columns added.
 pub struct ObjectReader {
@@ -39,7 +39,7 @@ impl ObjectReader {
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
             ObjectFormat::JsonLines(lines) => next_json_line(lines)
-                .map_err(|error| CliError::failed(format!("cannot read {}: {error}", self.input.name())))?,
+                .map_err(|error| IngestError::unreadable(format!("cannot read {}: {error}", self.input.name())))?,
             ObjectFormat::Parquet(rows) => {
                 let row = rows.next_row()?;
                 self.input.set_position(rows.progress(self.input.size_bytes()));
@@ -58,7 +58,7 @@ impl ObjectReader {
 fn next_json_line(lines: &mut LineReader) -> std::io::Result<Option<SourceRow<JsonObject>>> {
     while let Some(line) = lines.next_line()? {
         if !line.is_blank() {
-            let record = line.text().and_then(|text| read::parse_object(text.as_bytes()));
+            let record = line.text().and_then(|text| json::parse_object(text.as_bytes()));
             return Ok(Some(SourceRow { line: line.number, record }));
         }
     }

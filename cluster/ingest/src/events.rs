@@ -1,16 +1,16 @@
 //! Events of files: what is common to all of them, JSON lines and adjacency lists. Delimited files are in `table`.
 
-use crate::error::{CliError, Result};
-use crate::import::columns;
-use crate::import::file::InputFile;
-use crate::import::lines::LineReader;
-use crate::import::object_mapper::ObjectMapper;
-use crate::import::object_reader::ObjectReader;
-use crate::import::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
-use crate::import::time::TimestampParser;
-use crate::import::warnings::ImportWarnings;
-use crate::json::read::JsonObject;
-use crate::output;
+use crate::columns;
+use crate::error::{IngestError, Result};
+use crate::file::InputFile;
+use crate::json::JsonObject;
+use crate::lines::LineReader;
+use crate::messages;
+use crate::object_mapper::ObjectMapper;
+use crate::object_reader::ObjectReader;
+use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
+use crate::time::TimestampParser;
+use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
 use docent_types::schema::{INTERACTION, RATING};
 
@@ -29,19 +29,19 @@ pub struct EventDefaults {
 }
 
 /// An input, with the defaults that complete its events.
-pub(super) struct EventFileContext {
-    pub(super) input: InputFile,
-    pub(super) defaults: EventDefaults,
-    pub(super) warnings: ImportWarnings,
+pub(crate) struct EventFileContext {
+    pub(crate) input: InputFile,
+    pub(crate) defaults: EventDefaults,
+    pub(crate) warnings: ImportWarnings,
 }
 
 impl EventFileContext {
-    pub(super) fn new(input: InputFile, defaults: EventDefaults) -> EventFileContext {
+    pub(crate) fn new(input: InputFile, defaults: EventDefaults) -> EventFileContext {
         EventFileContext { input, defaults, warnings: ImportWarnings::default() }
     }
 
     /// Completes an event and checks it. `is_opinion`: a value of it would be one, by the name of its column or key.
-    pub(super) fn complete_event(&self, mut event: Event, is_opinion: bool, line: u64) -> SourceRow<Event> {
+    pub(crate) fn complete_event(&self, mut event: Event, is_opinion: bool, line: u64) -> SourceRow<Event> {
         let defaults = &self.defaults;
         event.value = event.value.filter(|value| defaults.unrated != Some(*value));
         if event.r#type.is_empty() {
@@ -66,7 +66,7 @@ impl EventFileContext {
     }
 
     /// Says what events are whose lines do not name a type.
-    pub(super) fn missing_type_note(&self) -> String {
+    pub(crate) fn missing_type_note(&self) -> String {
         format!(
             "{}: nothing in it is the type: events are of type {INTERACTION}, which are likes and hide their items; override with --type or --map type=NAME",
             self.input.name()
@@ -74,19 +74,19 @@ impl EventFileContext {
     }
 
     /// Says where the time comes from when the file has none.
-    pub(super) fn missing_time_note(&self) -> String {
+    pub(crate) fn missing_time_note(&self) -> String {
         let name = self.input.name();
         match self.defaults.timestamp_ms {
-            Some(ms) => format!("{name}: every event gets the time {} (--timestamp)", output::format_time(ms)),
+            Some(ms) => format!("{name}: every event gets the time {} (--timestamp)", messages::format_time(ms)),
             None => format!(
                 "{name}: nothing in it is the time: every event gets {}, when the file was last written; override with --map timestamp=NAME or --timestamp",
-                output::format_time(self.input.modified_ms())
+                messages::format_time(self.input.modified_ms())
             ),
         }
     }
 
-    pub(super) fn read_error(&self, error: &std::io::Error) -> CliError {
-        CliError::failed(format!("cannot read {}: {error}", self.input.name()))
+    pub(crate) fn read_error(&self, error: &std::io::Error) -> IngestError {
+        IngestError::unreadable(format!("cannot read {}: {error}", self.input.name()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Cells with several items, each perhaps with an ending that says what became of it: `N5-1 N3-0`.
 
-use crate::import::row::RejectReason;
-use crate::import::time;
+use crate::row::RejectReason;
+use crate::time;
 use docent_proto::v1::Event;
 
 /// Items of one cell, which are held at once: an answer has fewer.

@@ -1,6 +1,6 @@
 //! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
-use crate::error::{CliError, Result};
+use crate::error::{IngestError, Result};
 use std::collections::BTreeMap;
 
 /// A field of ours and the names that mean it, in lower case without `_`, `-`, `.` and spaces; the first that is there counts.
@@ -132,7 +132,7 @@ fn known_field(known: &[FieldSynonyms], field: &str, column: &str) -> Result<&'s
     let found = known.iter().find(|(name, _)| *name == field).map(|(name, _)| *name);
     found.ok_or_else(|| {
         let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-        CliError::usage(format!("--map {field}={column}: no field {field:?}"))
+        IngestError::invalid_options(format!("--map {field}={column}: no field {field:?}"))
             .with_hint(format!("fields are {}", names.join(", ")))
     })
 }
@@ -176,7 +176,7 @@ impl ColumnMapping {
             file,
             &at,
             required,
-            &format!("its first line is: {}", crate::import::time::truncate_for_message(&header.join(","))),
+            &format!("its first line is: {}", crate::time::truncate_for_message(&header.join(","))),
         )?;
         Ok(ColumnMapping { index_by_field: at, header: header.to_vec() })
     }
@@ -277,8 +277,10 @@ fn resolve_explicit_mapping(
         match by_name.or(by_number) {
             Some(i) if header.is_empty() || i < header.len() => at.insert(field, i),
             _ => {
-                return Err(CliError::usage(format!("--map {field}={column}: {file} has no column {column:?}"))
-                    .with_hint(format!("its columns are {}", header.join(", "))));
+                return Err(IngestError::invalid_options(format!(
+                    "--map {field}={column}: {file} has no column {column:?}"
+                ))
+                .with_hint(format!("its columns are {}", header.join(", "))));
             }
         };
     }
@@ -288,7 +290,7 @@ fn resolve_explicit_mapping(
 fn check_required_fields(file: &str, at: &BTreeMap<&'static str, usize>, required: &[&str], seen: &str) -> Result<()> {
     match required.iter().find(|field| !at.contains_key(**field)) {
         None => Ok(()),
-        Some(field) => Err(CliError::usage(format!("{file} has no column for {field}: {seen}")).with_hint(format!(
+        Some(field) => Err(IngestError::invalid_options(format!("{file} has no column for {field}: {seen}")).with_hint(format!(
             "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column numbers from 1"
         ))),
     }

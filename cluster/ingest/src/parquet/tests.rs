@@ -1,10 +1,10 @@
 //! Tests of the Parquet reader, on files that they write themselves.
 
 use super::*;
-use crate::import::events::{EventDefaults, JsonlEventSource};
-use crate::import::file::InputFile;
-use crate::import::row::ImportSource;
-use crate::import::time::TimestampParser;
+use crate::events::{EventDefaults, JsonlEventSource};
+use crate::file::InputFile;
+use crate::row::ImportSource;
+use crate::time::TimestampParser;
 use docent_proto::v1::Event;
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::{ByteArray, FixedLenByteArray, Int96};
@@ -14,29 +14,29 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The values of one leaf column. Integers are cast to the column's physical type.
-pub(in crate::import) enum TestValues {
+pub(crate) enum TestValues {
     Integers(Vec<i64>),
     Floats(Vec<f64>),
     Bytes(Vec<Vec<u8>>),
 }
 use TestValues::{Bytes, Floats, Integers};
 
-pub(in crate::import) struct TestColumn {
+pub(crate) struct TestColumn {
     values: TestValues,
     definitions: Vec<i16>,
     repetitions: Vec<i16>,
 }
 
 impl TestValues {
-    pub(in crate::import) fn texts(texts: &[&str]) -> TestValues {
+    pub(crate) fn texts(texts: &[&str]) -> TestValues {
         Bytes(texts.iter().map(|text| text.as_bytes().to_vec()).collect())
     }
 
-    pub(in crate::import) fn required(self) -> TestColumn {
+    pub(crate) fn required(self) -> TestColumn {
         self.nested(&[], &[])
     }
 
-    pub(in crate::import) fn nested(self, definitions: &[i16], repetitions: &[i16]) -> TestColumn {
+    pub(crate) fn nested(self, definitions: &[i16], repetitions: &[i16]) -> TestColumn {
         TestColumn { values: self, definitions: definitions.to_vec(), repetitions: repetitions.to_vec() }
     }
 }
@@ -45,7 +45,7 @@ fn map_all<T, U>(values: Vec<T>, convert: impl Fn(T) -> U) -> Vec<U> {
     values.into_iter().map(convert).collect()
 }
 
-pub(in crate::import) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
+pub(crate) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
     let schema = Arc::new(parse_message_type(&format!("message table {{ {fields} }}")).unwrap());
     let mut writer = SerializedFileWriter::new(std::fs::File::create(path).unwrap(), schema, Arc::default()).unwrap();
     let mut group = writer.next_row_group().unwrap();
@@ -200,7 +200,7 @@ fn a_decoder_that_ends_early_fails_the_import() {
         let failure = all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
         let expected = "f cannot be read as a parquet file: it ended after 3 of 6 rows";
         assert!(failure.to_string().starts_with(expected), "{failure}");
-        assert_eq!(failure.exit_code, crate::error::ExitStatusCode::Failed);
+        assert!(matches!(failure, IngestError::Unreadable { .. }));
     }
 }
 

@@ -4,8 +4,8 @@
 
 use super::RowResult;
 use super::values::{self, ValueKind};
-use crate::import::row::RejectReason;
-use crate::json::read::JsonObject;
+use crate::json::JsonObject;
+use crate::row::RejectReason;
 use parquet::basic::{ConvertedType, LogicalType, Repetition, Type as PhysicalType};
 use parquet::column::page::PageReader;
 use parquet::column::reader::ColumnReaderImpl;

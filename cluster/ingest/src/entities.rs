@@ -1,20 +1,20 @@
 //! Items and users of CSV and JSONL files, and MovieLens's movies.
 
-use crate::error::{CliError, Result};
-use crate::import::columns::{self, ColumnMapping};
-use crate::import::csv::CsvDialect;
-use crate::import::file::InputFile;
-use crate::import::object_mapper::ObjectMapper;
-use crate::import::object_reader::ObjectReader;
-use crate::import::records::{DelimitedReader, DelimitedRecord};
-use crate::import::row::{
+use crate::columns::{self, ColumnMapping};
+use crate::csv::CsvDialect;
+use crate::error::{IngestError, Result};
+use crate::file::InputFile;
+use crate::json::JsonObject;
+use crate::messages;
+use crate::object_mapper::ObjectMapper;
+use crate::object_reader::ObjectReader;
+use crate::records::{DelimitedReader, DelimitedRecord};
+use crate::row::{
     EntityUpdate, ImportEntity, ImportSource, RejectReason, SourceRow, check_item, check_user, warn_if_float_id,
 };
-use crate::import::time::{self, TimestampParser};
-use crate::import::warnings::ImportWarnings;
-use crate::import::{cells, convert};
-use crate::json::read::JsonObject;
-use crate::output;
+use crate::time::{self, TimestampParser};
+use crate::warnings::ImportWarnings;
+use crate::{cells, convert};
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
 use docent_types::limits::MAX_TEXT_BYTES;
@@ -34,7 +34,7 @@ const MAX_TRACKED_IDS: usize = 1_500_000;
 /// A cell is split into at most this many categories, which is far more than an item may have.
 const MAX_PARSED_CATEGORIES: usize = 10_000;
 
-pub(super) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
+pub(crate) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
 
 enum EntityReader<T> {
     Csv { records: DelimitedReader, columns: ColumnMapping, others: Vec<(String, usize)>, read: CsvEntityParser<T> },
@@ -42,13 +42,13 @@ enum EntityReader<T> {
 }
 
 /// One record of a delimited file, with what is needed to read it.
-pub(super) struct TableRow<'a> {
-    pub(super) columns: &'a ColumnMapping,
+pub(crate) struct TableRow<'a> {
+    pub(crate) columns: &'a ColumnMapping,
     /// The names and indexes of the columns that become attributes.
-    pub(super) attribute_columns: &'a [(String, usize)],
-    pub(super) fields: &'a [String],
-    pub(super) timestamp_parser: &'a TimestampParser,
-    pub(super) warnings: &'a ImportWarnings,
+    pub(crate) attribute_columns: &'a [(String, usize)],
+    pub(crate) fields: &'a [String],
+    pub(crate) timestamp_parser: &'a TimestampParser,
+    pub(crate) warnings: &'a ImportWarnings,
 }
 
 /// Parsing options for a file of items or users.
@@ -71,7 +71,7 @@ pub struct EntitySource<T> {
 }
 
 /// Checks an item; gives its id and what is worth a remark.
-pub(super) fn validate_item(item: &Item) -> Result<(&str, Option<&'static str>), RejectReason> {
+pub(crate) fn validate_item(item: &Item) -> Result<(&str, Option<&'static str>), RejectReason> {
     check_item(item)?;
     let now_ms = SystemClock::default().now_ms();
     let remark = if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
@@ -201,7 +201,7 @@ impl TableRow<'_> {
 }
 
 /// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
-pub(super) fn parse_categories(text: &str) -> Option<Vec<String>> {
+pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
     let names = match cells::parse_list(text) {
         Some(elements) => cells::element_names(&elements)?,
         None => {
@@ -212,7 +212,7 @@ pub(super) fn parse_categories(text: &str) -> Option<Vec<String>> {
     Some(names.map(str::to_owned).collect())
 }
 
-pub(super) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
+pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
     let published_ms = match row.cell("published") {
         Some("0000") => None,
         text => match text.and_then(time::parse_year) {
@@ -243,7 +243,7 @@ pub(super) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
 }
 
 /// A cell that says yes or no.
-pub(super) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
+pub(crate) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
     cells::parse_flag(text).ok_or_else(|| {
         RejectReason::for_field(
             "is_taken_down",
@@ -298,7 +298,7 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
     }
 
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
-        let io = |error: std::io::Error| CliError::failed(format!("cannot read {}: {error}", self.input.name()));
+        let io = |error: std::io::Error| IngestError::unreadable(format!("cannot read {}: {error}", self.input.name()));
         let (line, thing) = match &mut self.reader {
             EntityReader::Csv { records, columns, others, read } => {
                 let Some(DelimitedRecord { line, fields }) = records.next_record().map_err(io)? else {
@@ -307,7 +307,7 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
                 let whole = |fields: Vec<String>| match columns.width() {
                     Some(width) if fields.len() != width => Err(RejectReason::for_line(format!(
                         "{} where the header has {width}",
-                        output::pluralize(fields.len() as u64, "field")
+                        messages::pluralize(fields.len() as u64, "field")
                     ))),
                     _ => {
                         let ObjectMapper { timestamp_parser: times, warnings: remarks, .. } = &self.mapper;

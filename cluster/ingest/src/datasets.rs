@@ -1,7 +1,7 @@
 //! Import recipes for known data sets: a table of names and flags, which users can extend with a file.
 
-use crate::error::{CliError, Result};
-use crate::import::folders;
+use crate::error::{IngestError, Result};
+use crate::folders;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -42,23 +42,26 @@ pub struct DatasetFileGroup {
     pub import_args: Vec<String>,
 }
 
-/// Every data set by name; those of `forms` come first where both have one.
+/// Returns the built-in dataset definitions by name.
 ///
 /// # Errors
-/// `forms` cannot be read, or is no such table.
-pub fn load_definitions(forms: Option<&Path>) -> Result<BTreeMap<String, DatasetDefinition>> {
-    let mut all = parse(Path::new("datasets.toml"), BUILT_IN_DEFINITIONS)?;
-    if let Some(path) = forms {
-        let text = crate::settings_file::read(path)?;
-        all.extend(parse(path, &text)?);
-    }
-    Ok(all)
+/// Fails only if the definitions that are compiled into the crate are malformed.
+pub fn built_in_definitions() -> Result<BTreeMap<String, DatasetDefinition>> {
+    parse_definitions(Path::new("datasets.toml"), BUILT_IN_DEFINITIONS)
 }
 
-fn parse(path: &Path, text: &str) -> Result<BTreeMap<String, DatasetDefinition>> {
+/// Parses a TOML file of dataset definitions. `path` is used only in error messages.
+///
+/// # Errors
+/// Fails with the line number if `text` is not a valid table of definitions.
+pub fn parse_definitions(path: &Path, text: &str) -> Result<BTreeMap<String, DatasetDefinition>> {
     toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start.min(text.len())].matches('\n').count());
-        CliError::usage(format!("{}:{line}: {}", path.display(), error.message().trim().replace('\n', ", ")))
+        IngestError::invalid_options(format!(
+            "{}:{line}: {}",
+            path.display(),
+            error.message().trim().replace('\n', ", ")
+        ))
     })
 }
 
@@ -83,10 +86,12 @@ impl DatasetDefinition {
             }
         }
         if found.is_empty() {
-            return Err(CliError::usage(format!("{} has none of the files {}", dir.display(), missing.join(", ")))
-                .with_hint(
-                    "unpack the archive first; other names are read with `docent import csv|jsonl|items|users`",
-                ));
+            return Err(IngestError::invalid_options(format!(
+                "{} has none of the files {}",
+                dir.display(),
+                missing.join(", ")
+            ))
+            .with_hint("unpack the archive first; other names are read with `docent import csv|jsonl|items|users`"));
         }
         let others: Vec<&str> = names.iter().filter(|name| !taken.contains(name)).map(String::as_str).collect();
         let more = others.len().saturating_sub(MAX_LISTED_UNREAD_FILES);
@@ -118,7 +123,7 @@ mod tests {
         for name in ["meta_Toys.jsonl.gz", "Toys.jsonl", "Toys.csv"] {
             std::fs::write(dir.path().join(name), "x").unwrap();
         }
-        let all = load_definitions(None).unwrap();
+        let all = built_in_definitions().unwrap();
         let (found, rest) = all["amazon-reviews"].find_files(dir.path()).unwrap();
         let names: Vec<_> =
             found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.import_args[0])).collect();
@@ -129,14 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_one_s_own_adds_and_replaces_and_its_mistakes_have_a_line() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("mine.toml");
+    fn custom_definitions_are_parsed_and_their_errors_name_the_line() {
+        let path = Path::new("mine.toml");
         let text = "[shop]\nabout = \"Ours\"\nfiles = [{ name = \"log.csv\", read = [\"csv\"] }]\n";
-        std::fs::write(&path, text).unwrap();
-        assert_eq!(load_definitions(Some(&path)).unwrap()["shop"].about, "Ours");
-        std::fs::write(&path, text.replace("about", "abuot")).unwrap();
-        let refused = load_definitions(Some(&path)).unwrap_err().to_string();
+        assert_eq!(parse_definitions(path, text).unwrap()["shop"].about, "Ours");
+        let refused = parse_definitions(path, &text.replace("about", "abuot")).unwrap_err().to_string();
         assert!(refused.contains("mine.toml:2:") && refused.contains("abuot"), "{refused}");
     }
 }

@@ -6,12 +6,12 @@
 mod assemble;
 mod pages;
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;
 mod values;
 
-use crate::error::{CliError, Result};
-use crate::import::row::{RejectReason, SourceRow};
-use crate::json::read::JsonObject;
+use crate::error::{IngestError, Result};
+use crate::json::JsonObject;
+use crate::row::{RejectReason, SourceRow};
 use assemble::{ColumnCursor, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
 use parquet::basic::Compression;
@@ -20,7 +20,7 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-pub(super) use values::unreadable_reason;
+pub(crate) use values::unreadable_reason;
 
 /// A row, or the reason why this row alone cannot be imported.
 type RowResult = Result<JsonObject, RejectReason>;
@@ -31,7 +31,7 @@ trait RowDecoder: Send {
 }
 
 /// The rows of one file. The end is reported only after as many rows as the file's footer announces.
-pub(super) struct ParquetRows {
+pub(crate) struct ParquetRows {
     name: String,
     decoder: Box<dyn RowDecoder>,
     rows_read: u64,
@@ -40,7 +40,7 @@ pub(super) struct ParquetRows {
 
 impl ParquetRows {
     /// Reads the footer, and checks that the schema and the compression are supported.
-    pub(super) fn open(path: &Path) -> Result<ParquetRows> {
+    pub(crate) fn open(path: &Path) -> Result<ParquetRows> {
         ParquetRows::open_with_limits(path, PageLimits::default())
     }
 
@@ -52,7 +52,7 @@ impl ParquetRows {
     }
 
     /// Returns the next row; rows are numbered from 1.
-    pub(super) fn next_row(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
+    pub(crate) fn next_row(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let cause = match catch_panic(|| self.decoder.next_row()) {
             Ok(Some(record)) => {
                 self.rows_read += 1;
@@ -66,14 +66,14 @@ impl ParquetRows {
     }
 
     /// Scales `total` by the share of the rows that have been read.
-    pub(super) fn progress(&self, total: u64) -> u64 {
+    pub(crate) fn progress(&self, total: u64) -> u64 {
         let rows_read = u128::from(self.rows_read.min(self.row_count));
         (u128::from(total) * rows_read / u128::from(self.row_count.max(1))) as u64
     }
 }
 
-fn read_error(name: &str, why: &str) -> CliError {
-    CliError::failed(format!("{name} cannot be read as a parquet file: {why}"))
+fn read_error(name: &str, why: &str) -> IngestError {
+    IngestError::unreadable(format!("{name} cannot be read as a parquet file: {why}"))
 }
 
 /// Runs library code on outside input. After an error the caller never uses the decoder again.

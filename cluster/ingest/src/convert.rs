@@ -4,10 +4,10 @@
 //! The schema's declaration decides how a column is read. Without one, the column's first values decide together, so
 //! that one album called `Yes` or one country `NO` is not taken for a flag.
 
-use crate::import::cells;
-use crate::import::row::{EntityUpdate, ImportEntity};
-use crate::import::time::TimestampParser;
-use crate::import::warnings::ImportWarnings;
+use crate::cells;
+use crate::row::{EntityUpdate, ImportEntity};
+use crate::time::TimestampParser;
+use crate::warnings::ImportWarnings;
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
@@ -105,7 +105,7 @@ fn is_numeric(value: &Value) -> bool {
 }
 
 /// Joins a printed list of numbers with commas.
-pub(super) fn join_numbers(text: &str) -> Option<String> {
+pub(crate) fn join_numbers(text: &str) -> Option<String> {
     let elements = cells::parse_list(text).filter(|elements| elements.iter().all(is_numeric))?;
     Some(cells::element_names(&elements)?.join(","))
 }

@@ -1,6 +1,6 @@
 //! Counts an import's warnings, as opposed to its rejected lines. Sources record them and the summary reports them.
 
-use crate::import::row::truncate_message;
+use crate::row::truncate_message;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 

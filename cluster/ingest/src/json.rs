@@ -1,7 +1,7 @@
 //! A JSON object to an event, an item or a user: unknown fields, wrong types and bad times are named by field.
 
-use crate::import::row::RejectReason;
-use crate::import::time;
+use crate::row::RejectReason;
+use crate::time;
 use docent_proto::v1;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -204,7 +204,7 @@ fn type_error(field: &str, wanted: &str, got: &Value) -> RejectReason {
     RejectReason::for_field(field, format!("must be {wanted}, not {}", type_name(got)))
 }
 
-/// An event in the form of `POST /v1/events`. Values are checked by [`crate::import::row::check_event`], not here.
+/// An event in the form of `POST /v1/events`. Values are checked by [`crate::row::check_event`], not here.
 pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
     let mut fields = FieldReader(object);
     let event = v1::Event {
@@ -295,7 +295,6 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::write;
     use proptest::prelude::*;
 
     fn event(line: &[u8]) -> Result<v1::Event> {
@@ -348,41 +347,6 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn an_exported_event_is_read_as_it_was_and_taken_over_http(
-            ids in proptest::array::uniform4("[^\\x00]{1,12}"),
-            value in proptest::option::of(-1e6f32..1e6),
-            timestamp_ms in proptest::option::of(0i64..4_000_000_000_000),
-            position in proptest::option::of(any::<u32>()),
-            context in proptest::collection::btree_map("[a-z]{1,3}", ".{0,5}", 0..3),
-        ) {
-            let [event_id, user_id, item_id, session_id] = ids;
-            let sent = v1::Event {
-                event_id, user_id, item_id, session_id, value, timestamp_ms, position, context,
-                r#type: "view".to_owned(), recommendation_id: String::new(), import: 0,
-            };
-            let line = write::event(&sent).to_string();
-            let taken: docent_api::events::Event = serde_json::from_str(&line).unwrap();
-            prop_assert_eq!((&taken.user_id, taken.value, taken.position), (&sent.user_id, sent.value, sent.position));
-            prop_assert_eq!(event(line.as_bytes()).unwrap(), sent);
-        }
-
-        #[test]
-        fn an_exported_user_is_read_as_it_was_and_taken_over_http(
-            flags in any::<[bool; 3]>(),
-            blocks in proptest::collection::vec("[^\\x00]{1,12}", 0..3),
-            attributes in proptest::collection::btree_map("[a-z]{1,3}", ".{0,5}", 0..3),
-        ) {
-            let [collect, recommend, train] = flags;
-            let consent = Some(v1::Consent { collect, recommend, train });
-            let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
-            let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
-            let line = write::user(&sent).to_string();
-            let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
-            prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));
-            prop_assert_eq!(user(line.as_bytes()).unwrap(), sent);
-        }
-
         #[test]
         fn no_bytes_panic_a_reader(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = (event(&bytes), item(&bytes), user(&bytes));

@@ -1,12 +1,12 @@
 //! Items of a table with a line a property, such as `timestamp,itemid,property,value`: an item has the newest value of each.
 
-use crate::error::{CliError, Result};
-use crate::import::columns::{self, ColumnMapping};
-use crate::import::entities::{self, EntityReadOptions, TableRow};
-use crate::import::file::InputFile;
-use crate::import::records::{self, DelimitedReader, DelimitedRecord};
-use crate::import::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
-use crate::import::warnings::ImportWarnings;
+use crate::columns::{self, ColumnMapping};
+use crate::entities::{self, EntityReadOptions, TableRow};
+use crate::error::{IngestError, Result};
+use crate::file::InputFile;
+use crate::records::{self, DelimitedReader, DelimitedRecord};
+use crate::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
+use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -158,7 +158,7 @@ impl PropertyTableSource {
     /// The next line of all files.
     fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
         loop {
-            let unreadable = |error| CliError::failed(format!("cannot read {}: {error}", self.name));
+            let unreadable = |error| IngestError::unreadable(format!("cannot read {}: {error}", self.name));
             if let Some(record) = pass.records.next_record().map_err(unreadable)? {
                 return Ok(Some(record));
             }

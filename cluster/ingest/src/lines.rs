@@ -1,6 +1,6 @@
 //! Lines of a file of any size in bounded memory: LF or CRLF, an optional byte order mark, UTF-8.
 
-use crate::import::row::RejectReason;
+use crate::row::RejectReason;
 use std::collections::VecDeque;
 use std::io::{BufRead, Read};
 

@@ -1,7 +1,7 @@
 //! A record with its line, or the reason why there is none.
 
-use crate::error::CliError;
-use crate::import::warnings::ImportWarnings;
+use crate::error::IngestError;
+use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
 use docent_types::limits::MAX_NAME_BYTES;
@@ -15,7 +15,7 @@ const MAX_REASON_BYTES: usize = 1_000;
 const ENTRY_BYTES: usize = 64;
 
 /// Cuts a text that quotes the input down to a bounded length.
-pub(super) fn truncate_message(text: String) -> String {
+pub(crate) fn truncate_message(text: String) -> String {
     if text.len() <= MAX_REASON_BYTES {
         return text;
     }
@@ -238,11 +238,11 @@ pub trait ImportSource: Send {
         ImportWarnings::default()
     }
     /// The next record. A failure ends the source: the file cannot be read on.
-    fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, CliError>;
+    fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, IngestError>;
 }
 
 /// Warns of an id such as `101.0`. It is kept as written, because text is never reinterpreted.
-pub(super) fn warn_if_float_id(field: &str, id: &str, remarks: &ImportWarnings) {
+pub(crate) fn warn_if_float_id(field: &str, id: &str, remarks: &ImportWarnings) {
     let digits = id.strip_suffix(".0").unwrap_or_default();
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         remarks.record(format!(

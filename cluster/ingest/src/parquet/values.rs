@@ -1,7 +1,7 @@
 //! Converts Parquet values to JSON by their logical type, so that an id or a time means what its writer meant.
 
-use crate::import::lines::MAX_LINE_BYTES;
-use crate::json::read;
+use crate::json;
+use crate::lines::MAX_LINE_BYTES;
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, date};
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
@@ -84,7 +84,7 @@ pub(super) fn unsupported(type_name: &str) -> Value {
 }
 
 /// Returns why a value, or an element of a list, could not be converted.
-pub(in crate::import) fn unreadable_reason(value: &Value) -> Option<&str> {
+pub(crate) fn unreadable_reason(value: &Value) -> Option<&str> {
     match value {
         Value::Array(elements) => elements.iter().find_map(unreadable_reason),
         other => other.get(UNREADABLE_KEY)?.as_str(),
@@ -149,7 +149,7 @@ pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
     match (kind, bytes) {
         (ValueKind::Decimal { scale }, _) => decimal(bytes, scale),
         (ValueKind::Uuid, _) => uuid(bytes).into(),
-        (ValueKind::Json, _) => read::parse_value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
+        (ValueKind::Json, _) => json::parse_value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
         (ValueKind::Float16, &[low, high]) => float(float16(u16::from_le_bytes([low, high]))),
         (ValueKind::Unsupported(type_name), _) => unsupported(type_name),
         _ => match std::str::from_utf8(bytes) {

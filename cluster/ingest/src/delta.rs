@@ -3,17 +3,17 @@
 //! This follows `PROTOCOL.md` of Delta Lake. A table that needs more than a list of files to be read correctly, such as
 //! deletion vectors or column mapping, is refused.
 
-use crate::error::{CliError, Result};
-use crate::import::file::{InputFile, PartitionColumn};
-use crate::import::folders::{self, MAX_FILES};
-use crate::import::object_reader::ObjectReader;
+use crate::error::{IngestError, Result};
+use crate::file::{InputFile, PartitionColumn};
+use crate::folders::{self, MAX_FILES};
+use crate::object_reader::ObjectReader;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-pub(super) const LOG_FOLDER: &str = "_delta_log";
-pub(super) const EXPORT_HINT: &str = "export the table's current rows as plain Parquet, and import that. In Spark: \
+pub(crate) const LOG_FOLDER: &str = "_delta_log";
+pub(crate) const EXPORT_HINT: &str = "export the table's current rows as plain Parquet, and import that. In Spark: \
                                         spark.table(NAME).write.parquet(FOLDER)";
 
 const MAX_READER_VERSION: u32 = 3;
@@ -77,16 +77,16 @@ struct LogicalFile {
 }
 
 /// The newest version of a table.
-pub(super) struct DeltaSnapshot {
+pub(crate) struct DeltaSnapshot {
     version: u64,
     files: BTreeMap<PathBuf, Vec<PartitionColumn>>,
 }
 
 impl DeltaSnapshot {
     /// Reads the log of the table at the canonical path `table`.
-    pub(super) fn read(table: &Path) -> Result<DeltaSnapshot> {
+    pub(crate) fn read(table: &Path) -> Result<DeltaSnapshot> {
         let refuse = |why: String| {
-            CliError::failed(format!("the Delta table {} cannot be read: {why}", table.display()))
+            IngestError::unreadable(format!("the Delta table {} cannot be read: {why}", table.display()))
                 .with_hint(EXPORT_HINT)
         };
         let segment = LogSegment::from_files(folders::list_entries(&table.join(LOG_FOLDER))?).map_err(refuse)?;
@@ -109,17 +109,17 @@ impl DeltaSnapshot {
         Ok(DeltaSnapshot { version: segment.version, files })
     }
 
-    pub(super) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     /// The current files, with their partition columns.
-    pub(super) fn files(&self) -> impl Iterator<Item = (&Path, &[PartitionColumn])> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&Path, &[PartitionColumn])> {
         self.files.iter().map(|(path, partition)| (path.as_path(), partition.as_slice()))
     }
 
     /// Returns `None` if the file is not part of this version.
-    pub(super) fn partition_for_file(&self, path: &Path) -> Option<&[PartitionColumn]> {
+    pub(crate) fn partition_for_file(&self, path: &Path) -> Option<&[PartitionColumn]> {
         self.files.get(path).map(Vec::as_slice)
     }
 }
@@ -187,7 +187,7 @@ impl LogReplay {
         while let Some(row) = reader.next_object()? {
             let damaged = |why: String| {
                 let message = format!("{}:{}: the Delta log cannot be read: {why}", path.display(), row.line);
-                CliError::failed(message).with_hint(EXPORT_HINT)
+                IngestError::unreadable(message).with_hint(EXPORT_HINT)
             };
             let object = row.record.map_err(|reason| damaged(reason.message))?;
             let action: LogAction =
@@ -237,7 +237,7 @@ impl LogReplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::parquet::tests::{TestValues, write_file};
+    use crate::parquet::tests::{TestValues, write_file};
     use serde_json::json;
 
     /// A table with the data files `a`, `b c` and `d`, of which the first commit adds the first two.

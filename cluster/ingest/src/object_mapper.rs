@@ -1,12 +1,12 @@
 //! JSON objects in anybody's words: `--map` and common names say which key is which field, as in a delimited file.
 
-use crate::import::columns::{self, FieldSynonyms};
-use crate::import::parquet::unreadable_reason;
-use crate::import::row::{EntityUpdate, RejectReason};
-use crate::import::time::{self, TimestampParser};
-use crate::import::warnings::ImportWarnings;
-use crate::import::{cells, entities};
-use crate::json::read::{self, JsonObject};
+use crate::columns::{self, FieldSynonyms};
+use crate::json::{self, JsonObject};
+use crate::parquet::unreadable_reason;
+use crate::row::{EntityUpdate, RejectReason};
+use crate::time::{self, TimestampParser};
+use crate::warnings::ImportWarnings;
+use crate::{cells, entities};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
@@ -41,20 +41,20 @@ impl ObjectMapper {
         // Tables often keep JSON in a column of text.
         found.convert_field("context", |value| match &value {
             Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-            Value::String(text) => read::parse_value(text.as_bytes()).map_err(|reason| reason.message),
+            Value::String(text) => json::parse_value(text.as_bytes()).map_err(|reason| reason.message),
             _ => Ok(value),
         })?;
         // Decimals and partition columns are text, and data frames write 3 as 3.0.
         found.convert_field("position", |value| {
             let digits = match &value {
                 Value::String(text) => Some(text.clone()),
-                Value::Number(number) => read::integer_digits(number).ok(),
+                Value::Number(number) => json::integer_digits(number).ok(),
                 _ => None,
             };
             Ok(digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from))
         })?;
         found.unmapped.keys().for_each(|key| self.warnings.record(format!("the field {key} is not used")));
-        Ok((read::event_from_object(found.fields)?, is_rating))
+        Ok((json::event_from_object(found.fields)?, is_rating))
     }
 
     /// An item; keys that mean no field become attributes.
@@ -71,7 +71,7 @@ impl ObjectMapper {
             let year = match &value {
                 Value::String(text) => time::parse_year(text),
                 Value::Number(number) => {
-                    read::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
+                    json::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
                 }
                 _ => None,
             };
@@ -96,7 +96,7 @@ impl ObjectMapper {
             found.convert_field(field, |value| Ok(coerce_to_text(value)))?;
         }
         let keys: Vec<String> = found.fields.keys().cloned().collect();
-        let mut update = found.into_update(read::item_from_object, &self.warnings)?;
+        let mut update = found.into_update(json::item_from_object, &self.warnings)?;
         update.remove_empty_fields(|field| {
             let exported_name = match field {
                 "published" => "published_ms",
@@ -127,7 +127,7 @@ impl ObjectMapper {
                 into.insert(key.to_owned(), value);
             }
         }
-        found.into_update(read::user_from_object, &self.warnings)
+        found.into_update(json::user_from_object, &self.warnings)
     }
 
     fn is_mapped(&self, field: &str) -> bool {
@@ -224,7 +224,7 @@ impl MappedObject {
             for (key, value) in self.unmapped {
                 if let Some(reason) = unreadable_reason(&value) {
                     remarks.record(format!("the field {key} is not used: {reason}"));
-                } else if value.is_object() || value.is_array() && read::join_list(&value).is_none() {
+                } else if value.is_object() || value.is_array() && json::join_list(&value).is_none() {
                     remarks.record(format!("the field {key} is not used: it is not a single value"));
                 } else {
                     let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
@@ -265,7 +265,7 @@ fn coerce_categories(value: Value) -> Option<Value> {
     match value {
         Value::String(text) => entities::parse_categories(&text).map(Value::from),
         Value::Array(elements) => cells::element_names(&elements).map(Value::from),
-        Value::Number(number) => Some(json!([read::integer_digits(&number).unwrap_or_else(|_| number.to_string())])),
+        Value::Number(number) => Some(json!([json::integer_digits(&number).unwrap_or_else(|_| number.to_string())])),
         other => Some(other),
     }
 }
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &[u8]) -> JsonObject {
-        read::parse_object(line).unwrap()
+        json::parse_object(line).unwrap()
     }
 
     fn objects(map: &[(&str, &str)]) -> ObjectMapper {

@@ -15,7 +15,7 @@ const UNITS: [(f64, f64); 4] = [(1e17, 1e9), (1e14, 1e6), (1e11, 1e3), (0.0, 1.0
 const UNAMBIGUOUS_FORMATS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
 
 /// The unit of numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimestampUnit {
     /// Inferred from the magnitude of the number.
     #[default]

@@ -3,10 +3,10 @@
 //! Delta, Iceberg, Hudi and Paimon leave deleted rows in old Parquet files. Rows are often deleted because a person
 //! asked for it, so such files are read only if the table's log says that they are current.
 
-use crate::error::{CliError, Result};
-use crate::import::delta::{self, DeltaSnapshot};
-use crate::import::file::{InputFile, PartitionColumn};
-use crate::output;
+use crate::delta::{self, DeltaSnapshot};
+use crate::error::{IngestError, Result};
+use crate::file::{InputFile, PartitionColumn};
+use crate::messages;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,10 @@ pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
             let found_before = search.inputs.len();
             search.add_folder(path)?;
             if search.inputs.len() == found_before && search.snapshots.is_empty() && paths.len() == 1 {
-                return Err(CliError::usage(format!("the folder {} has no files to import", path.display())));
+                return Err(IngestError::invalid_options(format!(
+                    "the folder {} has no files to import",
+                    path.display()
+                )));
             }
         } else if is_json_lines(path) {
             // An export of nothing is an empty file.
@@ -50,7 +53,11 @@ pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
     let mut notes = search.notes;
     for (why, SkippedFiles { count, names }) in search.skipped {
         let more = if count > names.len() { ", ..." } else { "" };
-        notes.push(format!("skipped {} ({why}): {}{more}", output::pluralize(count as u64, "path"), names.join(", ")));
+        notes.push(format!(
+            "skipped {} ({why}): {}{more}",
+            messages::pluralize(count as u64, "path"),
+            names.join(", ")
+        ));
     }
     Ok(FoundFiles { inputs: search.inputs, notes })
 }
@@ -151,7 +158,7 @@ impl FileSearch {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let snapshot = DeltaSnapshot::read(table)?;
-                let files = output::pluralize(snapshot.files().count() as u64, "file");
+                let files = messages::pluralize(snapshot.files().count() as u64, "file");
                 let version = snapshot.version();
                 self.notes.push(format!("{} is a Delta table; its version {version} has {files}", table.display()));
                 Ok(entry.insert(snapshot))
@@ -160,13 +167,14 @@ impl FileSearch {
     }
 }
 
-pub(super) fn too_many_files() -> CliError {
-    CliError::usage(format!("there are more than {MAX_FILES} files")).with_hint("compact them, or import them in parts")
+pub(crate) fn too_many_files() -> IngestError {
+    IngestError::invalid_options(format!("there are more than {MAX_FILES} files"))
+        .with_hint("compact them, or import them in parts")
 }
 
 /// Lists a folder, sorted by name.
-pub(super) fn list_entries(folder: &Path) -> Result<Vec<PathBuf>> {
-    let unreadable = |error: std::io::Error| CliError::io("read", folder, &error);
+pub(crate) fn list_entries(folder: &Path) -> Result<Vec<PathBuf>> {
+    let unreadable = |error: std::io::Error| IngestError::io(folder, &error);
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(unreadable)? {
         if paths.len() == MAX_FILES {
@@ -178,12 +186,12 @@ pub(super) fn list_entries(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-pub(super) fn file_name(path: &Path) -> String {
+pub(crate) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn canonicalize(path: &Path) -> Result<PathBuf> {
-    path.canonicalize().map_err(|error| CliError::io("read", path, &error))
+    path.canonicalize().map_err(|error| IngestError::io(path, &error))
 }
 
 /// Returns true for what writers put beside their data, and a shell pattern such as `table/*` picks up.
@@ -215,7 +223,7 @@ fn find_delta_table(path: &Path) -> Result<Option<&Path>> {
             continue;
         };
         let message = format!("{} is {format} table, whose files may hold deleted and outdated rows", folder.display());
-        return Err(CliError::failed(message).with_hint(delta::EXPORT_HINT));
+        return Err(IngestError::unreadable(message).with_hint(delta::EXPORT_HINT));
     }
     Ok(None)
 }
@@ -241,8 +249,8 @@ fn partition_from_path(path: &Path) -> Vec<PartitionColumn> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::csv::CsvDialect;
-    use crate::import::object_reader::ObjectReader;
+    use crate::csv::CsvDialect;
+    use crate::object_reader::ObjectReader;
     use serde_json::{Value, json};
 
     fn folder_of(files: &[(&str, &str)]) -> tempfile::TempDir {

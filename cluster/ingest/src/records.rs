@@ -3,10 +3,10 @@
 //! Our own splitter rather than the `csv` crate's reader: a quote that is never closed must cost one line, not swallow the file into
 //! memory as one field, and every record must know its first line.
 
-use crate::error::{CliError, Result};
-use crate::import::file::PartitionColumn;
-use crate::import::lines::{InputLine, LineReader};
-use crate::import::row::RejectReason;
+use crate::error::{IngestError, Result};
+use crate::file::PartitionColumn;
+use crate::lines::{InputLine, LineReader};
+use crate::row::RejectReason;
 
 /// Lines that one quoted field may span, and bytes of such a record: a description, not half a file.
 const MAX_RECORD_LINES: usize = 200;
@@ -15,7 +15,7 @@ const MAX_RECORD_BYTES: usize = 1 << 20;
 const MAX_FIELDS: usize = 10_000;
 
 /// The quoting convention of a delimited file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QuoteStyle {
     /// Quoted fields may contain delimiters and line breaks; a doubled quote is a literal quote
     #[default]
@@ -200,10 +200,10 @@ pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<V
 /// The header of a file, or the failure that there is none.
 pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<String>> {
     match records.next_record() {
-        Err(error) => Err(CliError::failed(format!("cannot read {name}: {error}"))),
-        Ok(None) => Err(CliError::failed(format!("{name} has no lines"))),
+        Err(error) => Err(IngestError::unreadable(format!("cannot read {name}: {error}"))),
+        Ok(None) => Err(IngestError::unreadable(format!("{name} has no lines"))),
         Ok(Some(DelimitedRecord { line, fields: Err(reason) })) => {
-            Err(CliError::failed(format!("{name}:{line}: {reason}")))
+            Err(IngestError::unreadable(format!("{name}:{line}: {reason}")))
         }
         Ok(Some(DelimitedRecord { fields: Ok(fields), .. })) => {
             Ok(fields.iter().map(|field| field.trim().to_owned()).collect())

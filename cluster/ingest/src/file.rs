@@ -1,7 +1,7 @@
 //! Opening a source: what it is packed and written in, and formats that are refused by name rather than line by line.
 
-use crate::error::{CliError, Result};
-use crate::import::lines::LineReader;
+use crate::error::{IngestError, Result};
+use crate::lines::LineReader;
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::fs::File;
@@ -61,7 +61,7 @@ impl InputFile {
     pub fn open(path: &Path) -> Result<InputFile> {
         let input = InputFile::open_or_empty(path)?;
         if input.size_bytes == 0 {
-            return Err(CliError::failed(format!("{} is empty", path.display())));
+            return Err(IngestError::unreadable(format!("{} is empty", path.display())));
         }
         Ok(input)
     }
@@ -71,19 +71,19 @@ impl InputFile {
     /// # Errors
     /// A file that cannot be read, or is no text.
     pub fn open_or_empty(path: &Path) -> Result<InputFile> {
-        let io = |error: std::io::Error| CliError::io("read", path, &error);
+        let io = |error: std::io::Error| IngestError::io(path, &error);
         let metadata = std::fs::metadata(path).map_err(io)?;
         if metadata.is_dir() {
-            return Err(CliError::usage(format!("{} is a directory, not a file", path.display())));
+            return Err(IngestError::invalid_options(format!("{} is a directory, not a file", path.display())));
         }
         if !metadata.is_file() {
-            return Err(CliError::usage(format!("{} is not a regular file", path.display()))
+            return Err(IngestError::invalid_options(format!("{} is not a regular file", path.display()))
                 .with_hint("write the data to a file first; .gz and .zst are read as they are"));
         }
         let mut start = Vec::new();
         File::open(path).map_err(io)?.take(4).read_to_end(&mut start).map_err(io)?;
         if let Some((_, what, advice)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| start.starts_with(bytes)) {
-            return Err(CliError::failed(format!("{} is {what}", path.display())).with_hint(*advice));
+            return Err(IngestError::unreadable(format!("{} is {what}", path.display())).with_hint(*advice));
         }
         let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(InputFile {
@@ -125,7 +125,7 @@ impl InputFile {
     }
 
     /// Records the progress of a reader that does not use [`InputFile::lines`].
-    pub(super) fn set_position(&self, bytes: u64) {
+    pub(crate) fn set_position(&self, bytes: u64) {
         self.bytes_read.store(bytes, Relaxed);
     }
 
@@ -134,10 +134,10 @@ impl InputFile {
     /// # Errors
     /// The file cannot be opened, or its first packed block is damaged.
     pub fn lines(&self) -> Result<LineReader> {
-        let io = |error: std::io::Error| CliError::io("read", &self.path, &error);
+        let io = |error: std::io::Error| IngestError::io(&self.path, &error);
         self.bytes_read.store(0, Relaxed);
         if self.compression == FileCompression::Parquet {
-            return Err(CliError::usage(format!("{} is a parquet file", self.name))
+            return Err(IngestError::invalid_options(format!("{} is a parquet file", self.name))
                 .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
         }
         let file = CountingReader { file: File::open(&self.path).map_err(io)?, bytes_read: self.bytes_read.clone() };

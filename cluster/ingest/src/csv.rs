@@ -1,16 +1,16 @@
 //! Events of delimited files.
 
-use crate::error::{CliError, Result};
-use crate::import::columns::{self, ColumnMapping};
-use crate::import::events::{EventDefaults, EventFileContext};
-use crate::import::file::InputFile;
-use crate::import::multi_item::{CellEvents, MultiItemFormat};
-use crate::import::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
-use crate::import::row::{ImportSource, RejectReason, SourceRow};
-use crate::import::time;
-use crate::import::warnings::ImportWarnings;
-use crate::json::read;
-use crate::output;
+use crate::columns::{self, ColumnMapping};
+use crate::error::{IngestError, Result};
+use crate::events::{EventDefaults, EventFileContext};
+use crate::file::InputFile;
+use crate::json;
+use crate::messages;
+use crate::multi_item::{CellEvents, MultiItemFormat};
+use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
+use crate::row::{ImportSource, RejectReason, SourceRow};
+use crate::time;
+use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
 use std::collections::BTreeMap;
 
@@ -51,7 +51,8 @@ impl CsvDialect {
             return Ok(DelimitedReader::new(lines, &self.delimiter, self.quotes)
                 .with_partition(input.partition(), self.has_header));
         }
-        let unreadable = |error: std::io::Error| CliError::failed(format!("cannot read {}: {error}", input.name()));
+        let unreadable =
+            |error: std::io::Error| IngestError::unreadable(format!("cannot read {}: {error}", input.name()));
         let first = lines.next_line().map_err(unreadable)?;
         let text = first.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
         let delimiter = records::detect_delimiter(text, self.quotes);
@@ -60,7 +61,7 @@ impl CsvDialect {
     }
 
     /// The columns of a file, whose header is read where it has one.
-    pub(super) fn read_columns(
+    pub(crate) fn read_columns(
         &self,
         input: &InputFile,
         records: &mut DelimitedReader,
@@ -105,7 +106,7 @@ impl CsvEventSource {
             match others.iter().find(|(other, _)| other == columns::strip_type_suffix(name)) {
                 Some(column) => context.push(column.clone()),
                 None => {
-                    return Err(CliError::usage(format!(
+                    return Err(IngestError::invalid_options(format!(
                         "--context {name}: {} has no free column {name:?}",
                         input.name()
                     )));
@@ -134,13 +135,13 @@ impl CsvEventSource {
         {
             return Err(RejectReason::for_line(format!(
                 "{} where the header has {width}",
-                output::pluralize(fields.len() as u64, "field")
+                messages::pluralize(fields.len() as u64, "field")
             )));
         }
         let text = |field: &str| self.columns.cell(fields, field).unwrap_or_default().to_owned();
         let mut context: BTreeMap<String, String> = match self.columns.cell(fields, "context") {
             None => BTreeMap::new(),
-            Some(object) => read::parse_value(object.as_bytes())
+            Some(object) => json::parse_value(object.as_bytes())
                 .ok()
                 .and_then(|value| serde_json::from_value(value).ok())
                 .ok_or_else(|| {
@@ -254,7 +255,7 @@ impl ImportSource for CsvEventSource {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::time::TimestampParser;
+    use crate::time::TimestampParser;
 
     fn input(text: &[u8]) -> (tempfile::TempDir, InputFile) {
         let dir = tempfile::tempdir().unwrap();

@@ -1,0 +1,52 @@
+//! Checks that the import readers and the HTTP API both accept the lines that an export writes.
+
+use crate::json::write;
+use docent_ingest::json;
+use docent_ingest::row::RejectReason;
+use docent_proto::v1;
+use proptest::prelude::*;
+
+fn event(line: &[u8]) -> Result<v1::Event, RejectReason> {
+    json::parse_object(line).and_then(json::event_from_object)
+}
+
+fn user(line: &[u8]) -> Result<v1::User, RejectReason> {
+    json::parse_object(line).and_then(json::user_from_object)
+}
+
+proptest! {
+    #[test]
+    fn an_exported_event_is_read_as_it_was_and_taken_over_http(
+        ids in proptest::array::uniform4("[^\\x00]{1,12}"),
+        value in proptest::option::of(-1e6f32..1e6),
+        timestamp_ms in proptest::option::of(0i64..4_000_000_000_000),
+        position in proptest::option::of(any::<u32>()),
+        context in proptest::collection::btree_map("[a-z]{1,3}", ".{0,5}", 0..3),
+    ) {
+        let [event_id, user_id, item_id, session_id] = ids;
+        let sent = v1::Event {
+            event_id, user_id, item_id, session_id, value, timestamp_ms, position, context,
+            r#type: "view".to_owned(), recommendation_id: String::new(), import: 0,
+        };
+        let line = write::event(&sent).to_string();
+        let taken: docent_api::events::Event = serde_json::from_str(&line).unwrap();
+        prop_assert_eq!((&taken.user_id, taken.value, taken.position), (&sent.user_id, sent.value, sent.position));
+        prop_assert_eq!(event(line.as_bytes()).unwrap(), sent);
+    }
+
+    #[test]
+    fn an_exported_user_is_read_as_it_was_and_taken_over_http(
+        flags in any::<[bool; 3]>(),
+        blocks in proptest::collection::vec("[^\\x00]{1,12}", 0..3),
+        attributes in proptest::collection::btree_map("[a-z]{1,3}", ".{0,5}", 0..3),
+    ) {
+        let [collect, recommend, train] = flags;
+        let consent = Some(v1::Consent { collect, recommend, train });
+        let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
+        let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
+        let line = write::user(&sent).to_string();
+        let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
+        prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));
+        prop_assert_eq!(user(line.as_bytes()).unwrap(), sent);
+    }
+}

@@ -1,0 +1,60 @@
+//! Reads events, items and users from files: CSV, JSON Lines, adjacency lists, Parquet and Delta tables.
+//!
+//! Every reader is an [`ImportSource`](row::ImportSource) that yields validated records with their line numbers. A bad
+//! line is rejected on its own and does not stop the source. Memory use is bounded whatever the size of a file. An
+//! event without an id gets one derived from its content, so importing a corrected or extended file again adds only
+//! the new events.
+//!
+//! The crate does not print or talk to a cluster. Sending the records is up to the caller.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`row`] | the source trait, rows, rejection reasons and record validation |
+//! | [`warnings`] | counting warnings about lines that are imported anyway |
+//! | [`preview`] | sampling the start of a source before anything is sent |
+//! | [`folders`] | finding the files of an import: folders, partitions and table formats |
+//! | `delta` | listing the current files of a Delta table |
+//! | [`datasets`] | file layouts of well-known public datasets |
+//! | [`file`](mod@file) | opening a file: compression, encoding and format detection |
+//! | [`lines`] | splitting text into lines of bounded length |
+//! | [`records`] | splitting lines into delimited, quoted fields |
+//! | `parquet` | decoding Parquet rows into JSON objects |
+//! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
+//! | [`columns`] | mapping columns to fields |
+//! | [`object_mapper`] | mapping JSON keys to fields |
+//! | [`json`] | turning JSON objects into events, items and users |
+//! | [`cells`] | parsing flags, lists and prices |
+//! | [`time`] | parsing timestamps |
+//! | [`convert`] | inferring and normalizing the format of attribute columns |
+//! | [`multi_item`] | splitting cells that hold several items |
+//! | [`csv`] | CSV dialects, and events from delimited files |
+//! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
+//! | [`entities`] | items and users from files with one record per entity |
+//! | [`properties`] | items from tables with one line per property |
+
+pub mod cells;
+pub mod columns;
+pub mod convert;
+pub mod csv;
+pub mod datasets;
+mod delta;
+pub mod entities;
+mod error;
+pub mod events;
+pub mod file;
+pub mod folders;
+pub mod json;
+pub mod lines;
+mod messages;
+pub mod multi_item;
+pub mod object_mapper;
+pub mod object_reader;
+mod parquet;
+pub mod preview;
+pub mod properties;
+pub mod records;
+pub mod row;
+pub mod time;
+pub mod warnings;
+
+pub use error::{IngestError, Result};

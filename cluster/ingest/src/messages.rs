@@ -1,0 +1,32 @@
+//! Formats counts and times for notes, warnings and error messages.
+
+/// Formats a count with grouped thousands and a regular noun: `1 file`, `1,200 files`.
+pub(crate) fn pluralize(count: u64, noun: &str) -> String {
+    let mut digits = count.to_string();
+    for position in (1..digits.len()).rev().skip(2).step_by(3) {
+        digits.insert(position, ',');
+    }
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{digits} {noun}{plural}")
+}
+
+/// Formats milliseconds since 1970 as RFC 3339, or as the plain number if it is outside the calendar's range.
+pub(crate) fn format_time(timestamp_ms: i64) -> String {
+    match jiff::Timestamp::from_millisecond(timestamp_ms) {
+        Ok(time) => format!("{time:.0}"),
+        Err(_) => timestamp_ms.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_have_grouped_thousands_and_the_right_plural() {
+        for (count, text) in [(1, "1 file"), (999, "999 files"), (1_000, "1,000 files"), (1_234_567, "1,234,567 files")]
+        {
+            assert_eq!(pluralize(count, "file"), text);
+        }
+    }
+}

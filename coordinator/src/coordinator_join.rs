@@ -279,5 +279,4 @@ pub(crate) fn new_replica_id(coordinator: u64, random: [u8; 4]) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "admission_tests.rs"]
 mod tests;

@@ -203,5 +203,4 @@ pub(crate) fn desired_moves(
 }
 
 #[cfg(test)]
-#[path = "moves_tests.rs"]
 mod tests;

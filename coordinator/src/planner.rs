@@ -269,5 +269,4 @@ fn fail_rejected_model(
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 pub(crate) mod tests;

@@ -235,5 +235,4 @@ fn model_problems(state: &CoordinatorState) -> impl Iterator<Item = HealthProble
 }
 
 #[cfg(test)]
-#[path = "problems_tests.rs"]
 mod tests;

@@ -1,4 +1,5 @@
-//! Writes that count only while their object is as the client saw it.
+//! Conditional writes (optimistic concurrency): a command is applied only if its user or item still has the revision
+//! that the client read.
 
 use crate::ApplyEffects;
 use crate::item::ItemShard;
@@ -10,33 +11,37 @@ use docent_types::error::Result;
 use docent_types::{ItemId, TenantId, UserId};
 
 impl UserShard {
+    /// Executes `command` if the user's revision is `expected_revision`, and rejects it otherwise.
     pub(crate) fn apply_if_revision(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
-        (tenant, user_id): (TenantId, UserId),
-        seen: u64,
+        log_index: u64,
+        tenant: TenantId,
+        user_id: UserId,
+        expected_revision: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         match self.profile(tx, &tenant, &user_id)?.map(user_revision) {
             None => Ok((UserOutcome::NotFound, ApplyEffects::for_tenant(tenant))),
-            Some(revision) if revision == seen => self.execute(tx, index, command),
+            Some(revision) if revision == expected_revision => self.execute(tx, log_index, command),
             Some(_) => Ok((UserOutcome::Rejected(revision_mismatch_error()), ApplyEffects::for_tenant(tenant))),
         }
     }
 }
 
 impl ItemShard {
+    /// Executes `command` if the item's revision is `expected_revision`, and rejects it otherwise.
     pub(crate) fn apply_if_revision(
         &self,
         tx: &mut Transaction<'_>,
-        (tenant, item_id): (TenantId, ItemId),
-        seen: u64,
+        tenant: TenantId,
+        item_id: ItemId,
+        expected_revision: u64,
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         match self.item(tx, &tenant, &item_id)?.map(item_revision) {
             None => Ok((ItemOutcome::NotFound, ApplyEffects::for_tenant(tenant))),
-            Some(revision) if revision == seen => self.execute(tx, command),
+            Some(revision) if revision == expected_revision => self.execute(tx, command),
             Some(_) => Ok((ItemOutcome::Rejected(0, revision_mismatch_error()), ApplyEffects::for_tenant(tenant))),
         }
     }

@@ -1,4 +1,5 @@
-//! The conformance suite for a [`StateView`] and a [`Transaction`] over it, run by the tests of the fake and of the store.
+//! The conformance suite for implementations of [`StateView`], including a [`Transaction`] on top of one. The in-memory
+//! fake and the real store both run it in their tests.
 
 use crate::view::{InMemoryView, StateView, Transaction, WriteBatch};
 use bytes::Bytes;
@@ -7,13 +8,13 @@ use std::ops::ControlFlow;
 
 /// A store under test.
 pub trait StoreUnderTest {
-    /// Commits the writes.
+    /// Commits a batch of writes atomically.
     fn commit(&mut self, batch: WriteBatch);
-    /// The state as it is now, whatever is committed later.
+    /// Returns a snapshot of the current state, which later commits must not change.
     fn view(&self) -> Box<dyn StateView + '_>;
 }
 
-/// Everything in `view`, in order.
+/// Returns all records of `view` in key order.
 pub fn contents(view: &dyn StateView) -> Vec<(Vec<u8>, Bytes)> {
     scan_range(view, b"", None)
 }
@@ -24,11 +25,14 @@ fn scan_range(view: &dyn StateView, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<
         found.push((key.to_vec(), Bytes::copy_from_slice(value)));
         Ok(ControlFlow::Continue(()))
     });
-    assert_eq!(scanned, Ok(()), "a scan fails");
+    assert_eq!(scanned, Ok(()), "the scan failed");
     found
 }
 
-/// Panics where `subject`, which must be empty, is not as a [`StateView`] has to be.
+/// Runs the suite against `subject`, which must be empty.
+///
+/// # Panics
+/// If the subject breaks the contract of [`StateView`].
 pub fn check(subject: &mut dyn StoreUnderTest) {
     let keys: [&[u8]; 7] = [b"\x01a", b"\x01a\x00", b"\x01a\xff", b"\x01b", b"\x02", b"\x02\xff\xff", b"\x03"];
     assert_eq!(contents(&*subject.view()), [], "the subject is not empty");
@@ -44,7 +48,7 @@ pub fn check(subject: &mut dyn StoreUnderTest) {
     check_transactions(subject, &mut model, &keys);
 }
 
-/// Gets, ranges and prefixes agree with the model's.
+/// Asserts that point reads, range scans and prefix scans return the same as they do on `model`.
 fn assert_same_reads(view: &dyn StateView, model: &InMemoryView, keys: &[&[u8]]) {
     for key in keys.iter().chain(&[&b""[..], b"\x00", b"\x01", b"\x01aa", b"\xff"]) {
         assert_eq!(view.get(key), model.get(key), "get of {key:?}");
@@ -64,18 +68,19 @@ fn assert_same_reads(view: &dyn StateView, model: &InMemoryView, keys: &[&[u8]])
 }
 
 fn check_scan_stops_early(view: &dyn StateView) {
-    let mut seen = 0;
+    let mut visit_count = 0;
     let scanned = view.scan(b"", None, &mut |_, _| {
-        seen += 1;
-        Ok(if seen == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        visit_count += 1;
+        Ok(if visit_count == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     });
-    assert_eq!((scanned, seen), (Ok(()), 2), "a break ends a scan");
+    assert_eq!((scanned, visit_count), (Ok(()), 2), "a break ends a scan");
     let error = Error::new(ErrorKind::Corrupt, "the visitor's");
     let scanned = view.scan(b"", None, &mut |_, _| Err(error.clone()));
     assert_eq!(scanned, Err(error), "a visitor's error comes out");
 }
 
-/// A transaction reads its writes, at every point of a scan; nobody else does before the commit.
+/// Checks that a transaction reads its own writes wherever they fall in a scan, and that other readers see them only
+/// after the commit.
 fn check_transactions(subject: &mut dyn StoreUnderTest, model: &mut InMemoryView, keys: &[&[u8]]) {
     let before = contents(model);
     let batch = {
@@ -93,34 +98,29 @@ fn check_transactions(subject: &mut dyn StoreUnderTest, model: &mut InMemoryView
             assert_eq!(
                 tx.put_if_absent(key.to_vec(), true, || Bytes::from_static(b"new")),
                 Ok(is_new),
-                "put_new of {key:?}"
+                "put_if_absent of {key:?}"
             );
         }
-        let expected = {
-            let mut expected = model.clone();
-            let mut own = Transaction::new(model);
-            own.put(b"unused".to_vec(), Bytes::new());
-            assert_eq!(own.into_batch().len(), 1);
-            let [put, delete] = [true, false];
-            for (key, value, what) in [
-                (&b"\x01a"[..], "new", put),
-                (b"\x01a\x00", "changed", put),
-                (b"\x01aa", "between", put),
-                (b"\x04", "after", put),
-                (b"\x00", "before", put),
-                (b"\x06", "new", put),
-                (b"\x02", "", delete),
-                (b"\x02\xff\xff", "", delete),
-            ] {
-                let mut one = WriteBatch::default();
-                match what {
-                    true => one.put(key.to_vec(), Bytes::from(value)),
-                    false => one.delete(key.to_vec()),
-                }
-                expected.commit(one);
-            }
-            expected
-        };
+
+        let mut other_tx = Transaction::new(model);
+        other_tx.put(b"unused".to_vec(), Bytes::new());
+        assert_eq!(other_tx.into_batch().len(), 1);
+
+        let mut expected_writes = WriteBatch::default();
+        for (key, value) in [
+            (&b"\x01a"[..], "new"),
+            (b"\x01a\x00", "changed"),
+            (b"\x01aa", "between"),
+            (b"\x04", "after"),
+            (b"\x00", "before"),
+            (b"\x06", "new"),
+        ] {
+            expected_writes.put(key.to_vec(), Bytes::from(value));
+        }
+        expected_writes.delete(b"\x02".to_vec());
+        expected_writes.delete(b"\x02\xff\xff".to_vec());
+        let mut expected = model.clone();
+        expected.commit(expected_writes);
         assert_same_reads(&tx, &expected, keys);
         check_scan_stops_early(&tx);
         assert_eq!(contents(&*view), before, "a transaction leaks before its commit");

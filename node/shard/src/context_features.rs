@@ -1,4 +1,5 @@
-//! Reads users' attributes and contexts as cues. Training and serving both come through here.
+//! Encodes user attributes and request contexts as hashed features. Training and serving share this code, so that a
+//! model is served with the features that it was trained on.
 
 use docent_placement::hash::fingerprint;
 use docent_types::context::{ContextFeature, EncodedContext, LOCATION_KEY};
@@ -6,36 +7,37 @@ use docent_types::schema::Schema;
 use docent_types::schema::attribute::{AttributeType, parse_location};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Cues of a user's attributes; tags could make thousands.
+/// The maximum number of features from one user's attributes. Lists of tags could otherwise produce thousands.
 const MAX_ATTRIBUTE_FEATURES: usize = 64;
 
-/// The cue of a key of a context. Case and surrounding spaces of the value do not count.
+/// Hashes one key and value of a context into a feature. The value's case and surrounding whitespace are ignored.
 pub fn context_feature(key: &str, value: &str) -> ContextFeature {
     (fingerprint(key) as u32, fingerprint(&value.trim().to_lowercase()) as u32)
 }
 
-/// Reads the context of an event or a request.
+/// Encodes the context of an event or a request. The location is parsed as coordinates; all other keys become features.
 pub fn encode_context<'a>(context: impl Iterator<Item = (&'a str, &'a str)>) -> EncodedContext {
-    let mut situation = EncodedContext::default();
+    let mut encoded = EncodedContext::default();
     for (key, value) in context {
-        match key {
-            LOCATION_KEY => {
-                situation.location = parse_location(value).map(|degrees| degrees.map(|degree| degree as f32))
-            }
-            _ => situation.features.push(context_feature(key, value)),
+        if key == LOCATION_KEY {
+            encoded.location = parse_location(value).map(|degrees| degrees.map(|degree| degree as f32));
+        } else {
+            encoded.features.push(context_feature(key, value));
         }
     }
-    situation
+    encoded
 }
 
-/// Reads a user's attributes by their declared types; undeclared ones are texts.
+/// Encodes a user's attributes according to their declared types, treating undeclared ones as text. The result is
+/// sorted and has no duplicates.
 pub(crate) fn attribute_features(attributes: &BTreeMap<String, String>, schema: &Schema) -> Vec<ContextFeature> {
-    let cues = attributes.iter().flat_map(|(name, value)| {
-        let declared = schema.attributes.users.get(name).copied().unwrap_or(AttributeType::Text);
-        declared.labels(value).into_iter().map(move |label| context_feature(name, &label))
+    let features = attributes.iter().flat_map(|(name, value)| {
+        let attribute_type = schema.attributes.users.get(name).copied().unwrap_or(AttributeType::Text);
+        attribute_type.labels(value).into_iter().map(move |label| context_feature(name, &label))
     });
-    // Set apart from the keys of contexts, so that a request cannot pose as a user with an attribute.
-    cues.map(|(key, value)| (!key, !value))
+    // Inverting the bits separates these from context features, so a request's context cannot imitate an attribute.
+    features
+        .map(|(key, value)| (!key, !value))
         .take(MAX_ATTRIBUTE_FEATURES)
         .collect::<BTreeSet<ContextFeature>>()
         .into_iter()

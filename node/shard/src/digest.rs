@@ -1,12 +1,13 @@
-//! Digests of a shard's state: replicas that applied the same log have the same, and so does a shard restored from a backup.
+//! Digests of a shard's state, used to compare replicas with each other and a restored shard with its backup.
 //!
-//! There are two in one pass:
+//! One pass over the records computes two digests:
 //!
-//! * **state**: blake3 of every record as it is stored. Equal on replicas at one log index, whatever they went through.
-//! * **content**: what a client put in, independent of the log that carried it. A chain over records in key order,
-//!   `next = blake3(previous, key length, key, value)`, so that a restore can compute it part by part. In it are users, block lists,
-//!   events and items, and the marks of those that were erased or deleted. Left out is what depends on the lineage: an event's place in the log (its *stamp*); the counts of a user shard,
-//!   which follow from its events; the counts of an item shard, which its user shards publish anew; the lineage itself.
+//! - The **state** digest is the BLAKE3 hash of every record as stored. Replicas at the same log index must agree on
+//!   it.
+//! - The **content** digest covers only the data that clients wrote: users, block lists, events, items, undo logs and
+//!   tombstones. It omits whatever depends on the log that carried the data, such as the sequence numbers of events and
+//!   the restore lineage. It is a hash chain in key order, `next = blake3(previous, key length, key, value)`, so that a
+//!   restore can compute it one chunk at a time.
 
 use crate::key::{self, RecordKind};
 use crate::record::{EventSequence, corruption_error, skip_first_field};
@@ -18,15 +19,15 @@ use std::ops::ControlFlow;
 /// A digest of a shard's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardDigest {
-    /// Records of content.
+    /// The number of records that the content digest covers.
     pub record_count: u64,
-    /// Of the content.
+    /// The digest of the data that clients wrote. It survives a backup and restore.
     pub content: [u8; 32],
-    /// Of every stored byte.
+    /// The digest of every stored byte.
     pub state: [u8; 32],
 }
 
-/// The content's digest as far as it goes.
+/// The content digest of the records added so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ContentHashChain {
     pub(crate) record_count: u64,
@@ -34,28 +35,33 @@ pub(crate) struct ContentHashChain {
 }
 
 impl ContentHashChain {
-    /// Takes in the next record. Keys must ascend.
+    /// Adds the next record. Keys must be added in ascending order.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let parts =
-            key::parse(key).ok_or_else(|| corruption_error("a stored key is malformed, or of a newer docent"))?;
-        match parts.kind {
-            RecordKind::User | RecordKind::Blocks | RecordKind::Item | RecordKind::Erased | RecordKind::Deleted => {
-                self.extend_chain(key, &[value])
-            }
-            RecordKind::ImportedErasure | RecordKind::ImportedErasureKeys => self.extend_chain(key, &[value]),
+        let parsed_key = key::parse(key).ok_or_else(|| {
+            corruption_error("a stored key is malformed, or was written by a newer version of Docent")
+        })?;
+        match parsed_key.kind {
+            RecordKind::User
+            | RecordKind::Blocks
+            | RecordKind::Item
+            | RecordKind::Erased
+            | RecordKind::Deleted
+            | RecordKind::ImportedErasure
+            | RecordKind::ImportedErasureKeys
+            | RecordKind::ImportUndo => self.extend_chain(key, &[value]),
             RecordKind::Event => {
-                let rest = skip_first_field::<EventSequence>("event", value)?;
-                self.extend_chain(key, &[&[FORMAT_VERSION], rest]);
+                let without_sequence = skip_first_field::<EventSequence>("event", value)?;
+                self.extend_chain(key, &[&[FORMAT_VERSION], without_sequence]);
             }
-            RecordKind::ImportUndo => self.extend_chain(key, &[value]),
-            RecordKind::UserLineage | RecordKind::ItemLineage => {}
-            // Not in backups.
-            RecordKind::StoredRecommendation
+            // Backups do not contain these records.
+            RecordKind::UserLineage
+            | RecordKind::ItemLineage
+            | RecordKind::StoredRecommendation
             | RecordKind::RecommendationWindow
             | RecordKind::IngestCount
             | RecordKind::MergeActivity
-            | RecordKind::PendingErasures => {}
-            RecordKind::WriteOutcome
+            | RecordKind::PendingErasures
+            | RecordKind::WriteOutcome
             | RecordKind::WriteExpiry
             | RecordKind::ItemWriteOutcome
             | RecordKind::ItemWriteExpiry => {}
@@ -63,18 +69,18 @@ impl ContentHashChain {
         Ok(())
     }
 
-    fn extend_chain(&mut self, key: &[u8], value: &[&[u8]]) {
+    fn extend_chain(&mut self, key: &[u8], value_pieces: &[&[u8]]) {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.digest).update(&(key.len() as u32).to_le_bytes()).update(key);
-        value.iter().for_each(|part| {
-            hasher.update(part);
-        });
+        for piece in value_pieces {
+            hasher.update(piece);
+        }
         self.digest = *hasher.finalize().as_bytes();
         self.record_count += 1;
     }
 }
 
-/// Takes a digest record by record.
+/// Computes a [`ShardDigest`] one record at a time.
 #[derive(Clone, Debug, Default)]
 pub struct DigestBuilder {
     content: ContentHashChain,
@@ -82,37 +88,38 @@ pub struct DigestBuilder {
 }
 
 impl DigestBuilder {
-    /// Takes in the next record. Keys must ascend.
+    /// Adds the next record. Keys must be added in ascending order.
     ///
     /// # Errors
-    /// `Corrupt` for a record that cannot be one.
+    /// Returns `Corrupt` if the record is malformed.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.state.update(&(key.len() as u32).to_le_bytes()).update(key);
         self.state.update(&(value.len() as u32).to_le_bytes()).update(value);
         self.content.add(key, value)
     }
 
-    /// The digest of all records so far.
+    /// Returns the digest of the records added so far.
     pub fn finish(&self) -> ShardDigest {
-        let ContentHashChain { record_count: records, digest } = self.content;
-        ShardDigest { record_count: records, content: digest, state: *self.state.finalize().as_bytes() }
+        let ContentHashChain { record_count, digest } = self.content;
+        ShardDigest { record_count, content: digest, state: *self.state.finalize().as_bytes() }
     }
 }
 
-/// The digest of a whole state; `None` where `is_over` said so before the end. Reads every record.
+/// Computes the digest of all records in `view`. Returns `None` if `is_cancelled`, which is polled before each record,
+/// returns true.
 ///
 /// # Errors
-/// The store's; `Corrupt` for a record that cannot be one.
-pub fn compute_digest(view: &dyn StateView, is_over: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
-    let mut digester = DigestBuilder::default();
-    let mut broke_off = false;
+/// Fails if the store cannot be read, or with `Corrupt` if a record is malformed.
+pub fn compute_digest(view: &dyn StateView, is_cancelled: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
+    let mut builder = DigestBuilder::default();
+    let mut was_cancelled = false;
     view.scan(b"", None, &mut |key, value| {
-        broke_off = is_over();
-        if broke_off {
+        was_cancelled = is_cancelled();
+        if was_cancelled {
             return Ok(ControlFlow::Break(()));
         }
-        digester.add(key, value)?;
+        builder.add(key, value)?;
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok((!broke_off).then(|| digester.finish()))
+    Ok(if was_cancelled { None } else { Some(builder.finish()) })
 }

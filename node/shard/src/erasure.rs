@@ -117,8 +117,8 @@ impl UserShard {
         let mark = self.erase_id(tx, &tenant, &user_id, user, erased_ms)?;
 
         let mut pending = self.pending_erasures(tx, &tenant, &user_id)?;
-        for (visitor, adopted) in visitors {
-            let link = MergeLink { visitor, account: user_id.clone(), merge_id: adopted.merge_id };
+        for (visitor, merged_visitor) in visitors {
+            let link = MergeLink { visitor, account: user_id.clone(), merge_id: merged_visitor.merge_id };
             pending.push(PendingAliasErasure { link, erased_ms: mark.erased_ms, consent: mark.consent });
         }
         let outcome = if !pending.is_empty() {
@@ -136,7 +136,7 @@ impl UserShard {
     /// Deletes everything that is stored under one id and leaves a mark, which it returns.
     ///
     /// An unknown id gets a mark too, because older events may still be on their way. The mark's time is the latest of
-    /// `erased_ms`, earlier marks and the erased events, so that those events are refused even if a clock was wrong.
+    /// `erased_ms`, earlier marks and the erased events, so that those events are rejected even if a clock was wrong.
     pub(crate) fn erase_id(
         &self,
         tx: &mut Transaction<'_>,
@@ -150,12 +150,12 @@ impl UserShard {
             // An import tells the erasures of a user apart by their times, so each needs a time of its own.
             erased_ms = erased_ms.max(earlier_ms.saturating_add(i64::from(user.is_some())));
         }
-        let mut event_ids = Vec::new();
+        let mut event_id_hashes = Vec::new();
         if user.is_some() {
             if !is_active(Bug::EraseKeepsHistory) {
                 let removed = self.remove_events(tx, tenant, user_id)?;
                 erased_ms = erased_ms.max(removed.latest_ms);
-                event_ids = removed.newest_id_hashes;
+                event_id_hashes = removed.newest_id_hashes;
             }
             tx.delete(self.key(tenant, RecordKind::User, user_id));
             tx.delete(self.key(tenant, RecordKind::Blocks, user_id));
@@ -164,12 +164,12 @@ impl UserShard {
 
         let user = user.unwrap_or_else(|| earlier.initial_record());
         let mark_key = self.own_mark_key(tenant, user_id);
-        event_ids.extend(user.moved_event_hashes.into_iter().rev());
+        event_id_hashes.extend(user.moved_event_hashes.into_iter().rev());
         if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
-            event_ids.extend(earlier_mark.event_id_hashes);
+            event_id_hashes.extend(earlier_mark.event_id_hashes);
         }
-        event_ids.truncate(MAX_ERASED_EVENT_IDS);
-        let mark = ErasedRecord { erased_ms, consent: user.consent, event_id_hashes: event_ids };
+        event_id_hashes.truncate(MAX_ERASED_EVENT_IDS);
+        let mark = ErasedRecord { erased_ms, consent: user.consent, event_id_hashes };
         tx.put(mark_key, encode(&mark));
         Ok(mark)
     }
@@ -234,7 +234,7 @@ impl UserShard {
     /// Returns the marks of the users of one slot who were erased in this cluster.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read or a record is corrupt.
     pub fn own_erasure_marks(&self, view: &dyn StateView, tenant: &TenantId, slot: Slot) -> Result<Vec<ErasureMark>> {
         let prefix = key::prefix(slot, tenant, RecordKind::Erased);
         let mut marks = Vec::new();
@@ -249,7 +249,7 @@ impl UserShard {
 /// Returns up to `limit` imported marks that come after `after`, in key order. Every user shard has the same ones.
 ///
 /// # Errors
-/// The store's.
+/// Fails if the store cannot be read or a record is corrupt.
 pub fn imported_marks(
     view: &dyn StateView,
     tenant: &TenantId,
@@ -271,7 +271,8 @@ pub fn imported_marks(
     Ok(marks)
 }
 
-/// Stores the marks of another cluster. Of two marks for the same user, everything that either refuses stays refused.
+/// Stores the marks of another cluster. Two marks for the same user are combined so that the restrictions of both
+/// apply.
 pub(crate) fn import_marks(
     tx: &mut Transaction<'_>,
     tenant: &TenantId,
@@ -315,8 +316,8 @@ fn read_mark(view: &dyn StateView, key: &[u8]) -> Result<Option<ErasedRecord>> {
 
 fn portable_mark(hash_key: [u8; 16], user_hash: &[u8], value: &[u8]) -> Result<ErasureMark> {
     let user_hash = u64::from_be_bytes(user_hash.try_into().map_err(|_| malformed_key())?);
-    let ErasedRecord { erased_ms, consent, event_id_hashes: event_ids } = decode("mark of an erased user", value)?;
-    Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes: event_ids })
+    let ErasedRecord { erased_ms, consent, event_id_hashes: event_hashes } = decode("mark of an erased user", value)?;
+    Ok(ErasureMark { hash_key, user_hash, erased_ms, consent, event_hashes })
 }
 
 fn malformed_key() -> docent_types::Error {

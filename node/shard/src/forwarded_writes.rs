@@ -22,7 +22,7 @@ impl UserShard {
     pub(crate) fn apply_forwarded(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         tenant: TenantId,
         links: &[MergeLink],
         command: UserCommand,
@@ -40,7 +40,7 @@ impl UserShard {
 
         let (account_id, change) = match command {
             UserCommand::Change { user_id, change, .. } => (user_id, change),
-            // A request without any opt-out can only be meant as an opt-in, which must be refused and not ignored.
+            // A request without any opt-out can only be meant as an opt-in, which must be rejected and not ignored.
             UserCommand::SetConsent { user_id, consent, .. } if consent == Consent::default() => {
                 let opt_in =
                     UserChange { collect: Some(true), recommend: Some(true), train: Some(true), ..Default::default() };
@@ -57,10 +57,8 @@ impl UserShard {
             // Profiles and imported users are forwarded one at a time.
             UserCommand::PutProfiles { mut profiles, .. } if profiles.len() == 1 => {
                 let profile = profiles.remove(0);
-                (
-                    profile.user_id,
-                    UserChange { attributes: attribute_assignments(profile.attributes), ..Default::default() },
-                )
+                let attributes = attribute_assignments(profile.attributes);
+                (profile.user_id, UserChange { attributes, ..Default::default() })
             }
             UserCommand::ImportUsers { mut users, .. } if users.len() == 1 => {
                 let user = users.remove(0);
@@ -73,7 +71,7 @@ impl UserShard {
                 attributes.extend(attribute_assignments(user.attributes));
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_out_change(user.consent) })
             }
-            other => return self.execute(tx, index, other),
+            other => return self.execute(tx, log_index, other),
         };
 
         if self.lifts_restriction(tx, &tenant, &account_id, &change)? {
@@ -81,7 +79,7 @@ impl UserShard {
                            GET /v1/users/{id} names as merged_into";
             return Ok((conflict(message), ApplyEffects::for_tenant(tenant)));
         }
-        self.execute(tx, index, UserCommand::Change { tenant, user_id: account_id, change })
+        self.execute(tx, log_index, UserCommand::Change { tenant, user_id: account_id, change })
     }
 
     fn lifts_restriction(
@@ -103,7 +101,7 @@ impl UserShard {
     }
 }
 
-/// Returns a change that turns off what `consent` refuses and leaves the other flags alone.
+/// Returns a change that applies the opt-outs of `consent` and leaves the other flags alone.
 fn opt_out_change(consent: Consent) -> UserChange {
     let opt_out = |is_allowed: bool| if is_allowed { None } else { Some(false) };
     UserChange {

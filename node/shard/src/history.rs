@@ -1,7 +1,9 @@
-//! Reads of a user shard: users, histories, exports. Pure functions of a [`StateView`].
+//! Reads users, their histories and pages of events from a user shard. All reads are pure functions of a [`StateView`].
 //!
-//! Histories do not depend on the order of the log: the same distinct events give the same bytes on any cluster. What needs the order (newest first, exports) has it in [`SequencedEvent::at`].
+//! A history does not depend on the order of the log: the same set of events gives the same history on any cluster.
+//! Callers that need the order of arrival find it in [`SequencedEvent::sequence`].
 
+use crate::context_features::attribute_features;
 use crate::feedback::{aggregate_dislikes, aggregate_likes};
 use crate::key::{self, RecordKind};
 use crate::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
@@ -19,7 +21,7 @@ use std::ops::ControlFlow;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Interaction {
     pub item_id: ItemId,
-    /// The weight of the heaviest event that says it, above 0.
+    /// The weight of the strongest event; always positive.
     pub confidence: f32,
     /// The time of the newest event, in milliseconds since the Unix epoch.
     pub last_ms: i64,
@@ -30,13 +32,14 @@ pub struct Interaction {
 pub struct UserHistoryView {
     /// The caller must enforce this: the other fields are filled in regardless of consent.
     pub consent: Consent,
-    /// The user whose history replaces this one.
+    /// The account that this id is an alias of. The account's history must be used instead of this one.
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
-    /// Items that events hide now, sorted.
+    /// Items that the user's events currently exclude from recommendations, sorted.
     pub hidden: Vec<ItemId>,
-    /// The moment at which the first of them is hidden no more, milliseconds since 1970; `i64::MAX` where none is known.
+    /// When the first of the `hidden` items becomes visible again, in milliseconds since the Unix epoch; `i64::MAX` if
+    /// never.
     pub hidden_until_ms: i64,
     /// The user's attributes.
     pub attribute_features: Vec<ContextFeature>,
@@ -44,7 +47,7 @@ pub struct UserHistoryView {
     pub positives: Vec<Interaction>,
     /// Dislikes, sorted by item.
     pub negatives: Vec<Interaction>,
-    /// False where there are more events than were asked for: then `hidden`, `positives` and `negatives` are empty.
+    /// False if the user has more events than the reader's limit. `hidden`, `positives` and `negatives` are then empty.
     pub is_complete: bool,
 }
 
@@ -65,36 +68,31 @@ impl Default for UserHistoryView {
 }
 
 impl UserHistoryView {
-    /// The opinions of events that are not stored: items with their [word](Schema::word) and time in milliseconds.
-    pub fn from_signals(words: &[(ItemId, f32, i64)]) -> Result<UserHistoryView> {
-        let mut gathered = HistoryAggregator::default();
-        for &(ref item_id, word, timestamp_ms) in words {
-            let start = gathered.item_id_buffer.len();
-            gathered.item_id_buffer.push_str(item_id.as_str());
-            gathered.events.push(HistoryEvent {
-                item_id_range: start..gathered.item_id_buffer.len(),
-                signal: word,
-                timestamp_ms,
-                hidden_until_ms: None,
-            });
+    /// Builds a history from events that are not stored. Each is an item, its [signal](Schema::signal) and a timestamp
+    /// in milliseconds.
+    pub fn from_signals(signals: &[(ItemId, f32, i64)]) -> Result<UserHistoryView> {
+        let mut aggregator = HistoryAggregator::default();
+        for &(ref item_id, signal, timestamp_ms) in signals {
+            let item_id_range = aggregator.push_item_id(item_id.as_str());
+            aggregator.events.push(HistoryEvent { item_id_range, signal, timestamp_ms, hidden_until_ms: None });
         }
-        gathered.finish()
+        aggregator.finish()
     }
 }
 
-/// By what events are read.
+/// What a reader needs in order to interpret stored events.
 #[derive(Clone, Copy, Debug)]
 pub struct EventInterpretation<'a> {
     /// Defines the meaning of events.
     pub schema: &'a Schema,
-    /// The reader's clock, milliseconds since 1970: an event may hide its item for a time.
+    /// The current time in milliseconds since the Unix epoch. It decides whether an event still hides its item.
     pub now_ms: i64,
 }
 
-/// An event and where in the log it was kept.
+/// An event with its position in the shard's log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SequencedEvent {
-    /// Rises with the log.
+    /// Orders the events of a shard by arrival.
     pub sequence: EventSequence,
     pub event: Event,
 }
@@ -103,7 +101,7 @@ pub struct SequencedEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportCursor {
     slot: u16,
-    /// The last key of the page before.
+    /// The last key of the previous page.
     last_key: Vec<u8>,
 }
 
@@ -112,12 +110,12 @@ pub struct ExportCursor {
 pub struct EventPage {
     /// Sorted by slot, user id and event id.
     pub events: Vec<SequencedEvent>,
-    /// `None` at the end.
+    /// Where the next page starts; `None` on the last page.
     pub next: Option<ExportCursor>,
 }
 
 impl UserShard {
-    /// A user as clients see it; `None` where nothing is kept. Counts the events by a scan of the user's history.
+    /// Returns a user as the API shows it, or `None` if nothing is stored. Scans the user's events to count them.
     pub fn user(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<Option<User>> {
         let Some(user) = self.profile(view, tenant, user_id)? else { return Ok(None) };
         let mut events = 0;
@@ -128,7 +126,7 @@ impl UserShard {
         Ok(Some(User { events, ..user }))
     }
 
-    /// A user without the count of events.
+    /// Returns a user without scanning their events. The `events` count is left at zero.
     pub(crate) fn profile(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<Option<User>> {
         let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
         Ok(Some(User {
@@ -163,72 +161,76 @@ impl UserShard {
         view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
-        reading: EventInterpretation<'_>,
+        interpretation: EventInterpretation<'_>,
     ) -> Result<Option<UserHistoryView>> {
-        self.bounded_history(view, tenant, user_id, reading, usize::MAX)
+        self.bounded_history(view, tenant, user_id, interpretation, usize::MAX)
     }
 
-    /// As [`Self::history`] for a user with at most `events_max` events; of another, consent and blocks alone, after reading so many.
+    /// Like [`Self::history`], but stops reading after `max_events` events. A user who has more gets a result without
+    /// interactions and with [`UserHistoryView::is_complete`] false.
     pub fn bounded_history(
         &self,
         view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
-        reading: EventInterpretation<'_>,
-        events_max: usize,
+        interpretation: EventInterpretation<'_>,
+        max_events: usize,
     ) -> Result<Option<UserHistoryView>> {
         let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
-        let (mut gathered, mut is_whole) = (HistoryAggregator::default(), true);
+        let mut aggregator = HistoryAggregator::default();
+        let mut is_complete = true;
         view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
-            is_whole = gathered.events.len() < events_max;
-            if !is_whole {
+            if aggregator.events.len() >= max_events {
+                is_complete = false;
                 return Ok(ControlFlow::Break(()));
             }
-            gathered.add(&decode("event", value)?, reading);
+            aggregator.add(&decode("event", value)?, interpretation);
             Ok(ControlFlow::Continue(()))
         })?;
-        let gathered = if is_whole { gathered.finish()? } else { UserHistoryView::default() };
-        let blocks = self.blocks(view, tenant, user_id)?;
-        let (consent, merged_into) = (record.consent, record.merged_into().cloned());
-        let cues = crate::context_features::attribute_features(&record.attributes, reading.schema);
+
+        let interactions = if is_complete { aggregator.finish()? } else { UserHistoryView::default() };
         Ok(Some(UserHistoryView {
-            consent,
-            merged_into,
-            blocks,
-            attribute_features: cues,
-            is_complete: is_whole,
-            ..gathered
+            consent: record.consent,
+            merged_into: record.merged_into().cloned(),
+            blocks: self.blocks(view, tenant, user_id)?,
+            attribute_features: attribute_features(&record.attributes, interpretation.schema),
+            is_complete,
+            ..interactions
         }))
     }
 
-    /// A page of a user's kept events by their ids, after `after`: at most `n`, and about `bytes_max` stored bytes. The second value is where the
-    /// next page begins; `None` at the end.
+    /// Returns a page of a user's events in order of event id, starting after `after`, and the cursor for the next page
+    /// (`None` on the last). The page has at most `max_events` events and about `max_bytes` stored bytes.
     pub fn events_after(
         &self,
         view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
         after: Option<&EventId>,
-        (n, bytes_max): (usize, usize),
+        (max_events, max_bytes): (usize, usize),
     ) -> Result<(Vec<Event>, Option<EventId>)> {
         let prefix = self.key(tenant, RecordKind::Event, user_id);
-        // The least key above one is that key and a zero byte.
-        let from = after.map_or_else(|| prefix.clone(), |after| [&key::event(&prefix, after)[..], &[0]].concat());
-        let (mut events, mut bytes, mut is_full) = (Vec::new(), 0, false);
+        let from = match after {
+            Some(event_id) => key::next_key(&key::event(&prefix, event_id)),
+            None => prefix.clone(),
+        };
+        let mut events = Vec::new();
+        let mut page_bytes = 0;
+        let mut is_full = false;
         view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
-            if events.len() >= n || bytes >= bytes_max {
+            if events.len() >= max_events || page_bytes >= max_bytes {
                 is_full = true;
                 return Ok(ControlFlow::Break(()));
             }
-            bytes += key.len() + value.len();
+            page_bytes += key.len() + value.len();
             events.push(decode_sequenced_event(user_id.clone(), &key[prefix.len()..], value)?.event);
             Ok(ControlFlow::Continue(()))
         })?;
-        let next = events.last().filter(|_| is_full).map(|event| event.event_id.clone());
+        let next = if is_full { events.last().map(|event| event.event_id.clone()) } else { None };
         Ok((events, next))
     }
 
-    /// All kept events of a user, oldest first in the log.
+    /// Returns all stored events of a user in order of arrival.
     pub fn user_events(
         &self,
         view: &dyn StateView,
@@ -245,7 +247,7 @@ impl UserShard {
         Ok(events)
     }
 
-    /// Whether any event of the user is kept.
+    /// Returns true if at least one event of the user is stored.
     pub fn has_events(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<bool> {
         let mut has_events = false;
         view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, _| {
@@ -275,7 +277,7 @@ impl UserShard {
     }
 }
 
-/// Visits the known users of `slots` by (slot, id bytes), with their consent.
+/// Visits each user of `slots` with their consent, ordered by slot and then by id.
 pub fn scan_users(
     view: &dyn StateView,
     tenant: &TenantId,
@@ -284,52 +286,53 @@ pub fn scan_users(
 ) -> Result<()> {
     for slot in slots.first..slots.end {
         let prefix = key::prefix(Slot(slot), tenant, RecordKind::User);
-        let mut is_over = false;
+        let mut is_stopped = false;
         view.scan_prefix(&prefix, &mut |key, value| {
             let (user_id, _) = key::split_id(&key[prefix.len()..])?;
-            let flow = visit(check_stored_id(UserId::new(user_id))?, decode::<UserRecord>("user", value)?.consent)?;
-            is_over = flow.is_break();
+            let user_id = check_stored_id(UserId::new(user_id))?;
+            let record: UserRecord = decode("user", value)?;
+            let flow = visit(user_id, record.consent)?;
+            is_stopped = flow.is_break();
             Ok(flow)
         })?;
-        if is_over {
+        if is_stopped {
             break;
         }
     }
     Ok(())
 }
 
-/// A page of the kept events of `slots` that come after `after`: at least one where there is one, then up to about `bytes_max`
-/// stored bytes.
+/// Returns the page of the events in `slots` that follows `after`. A page has about `max_bytes` stored bytes, and at
+/// least one event if any remain.
 pub fn export_events(
     view: &dyn StateView,
     tenant: &TenantId,
     slots: SlotRange,
     after: Option<&ExportCursor>,
-    bytes_max: usize,
+    max_bytes: usize,
 ) -> Result<EventPage> {
     let mut page = EventPage { events: Vec::new(), next: None };
-    let mut bytes = 0;
-    let first = after.map_or(slots.first, |cursor| cursor.slot.max(slots.first));
-    for slot in first..slots.end {
+    let mut page_bytes = 0;
+    let first_slot = after.map_or(slots.first, |cursor| cursor.slot.max(slots.first));
+    for slot in first_slot..slots.end {
         let prefix = key::prefix(Slot(slot), tenant, RecordKind::Event);
-        // The least key above the cursor's is that key and a zero byte.
         let from = match after {
-            Some(cursor) if cursor.slot == slot => [&cursor.last_key[..], &[0]].concat(),
+            Some(cursor) if cursor.slot == slot => key::next_key(&cursor.last_key),
             _ => prefix.clone(),
         };
-        let mut last = Vec::new();
+        let mut last_key = Vec::new();
         view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
-            let (user, event_id) = key::split_id(&key[prefix.len()..])?;
-            page.events.push(decode_sequenced_event(check_stored_id(UserId::new(user))?, event_id, value)?);
-            bytes += key.len() + value.len();
-            if bytes < bytes_max {
+            let (user_id, event_id) = key::split_id(&key[prefix.len()..])?;
+            page.events.push(decode_sequenced_event(check_stored_id(UserId::new(user_id))?, event_id, value)?);
+            page_bytes += key.len() + value.len();
+            if page_bytes < max_bytes {
                 return Ok(ControlFlow::Continue(()));
             }
-            last = key.to_vec();
+            last_key = key.to_vec();
             Ok(ControlFlow::Break(()))
         })?;
-        if !last.is_empty() {
-            page.next = Some(ExportCursor { slot, last_key: last });
+        if !last_key.is_empty() {
+            page.next = Some(ExportCursor { slot, last_key });
             break;
         }
     }
@@ -345,7 +348,7 @@ fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Res
     })
 }
 
-/// Events of one user on their way to positives: ids side by side in one buffer, because most of them repeat.
+/// Aggregates one user's events by item. Item ids share one buffer, which avoids an allocation for each event.
 #[derive(Default)]
 struct HistoryAggregator {
     item_id_buffer: String,
@@ -356,44 +359,61 @@ struct HistoryEvent {
     item_id_range: std::ops::Range<usize>,
     signal: f32,
     timestamp_ms: i64,
-    /// Until when the event hides the item, where it does.
+    /// Until when the event hides its item, if it currently does.
     hidden_until_ms: Option<i64>,
 }
 
 impl HistoryAggregator {
-    fn add(&mut self, event: &EventRecord<'_>, EventInterpretation { schema, now_ms }: EventInterpretation<'_>) {
-        let declared = schema.types.get(event.event_type);
+    /// Appends an item id to the shared buffer and returns its byte range.
+    fn push_item_id(&mut self, item_id: &str) -> std::ops::Range<usize> {
         let start = self.item_id_buffer.len();
-        self.item_id_buffer.push_str(event.item_id);
+        self.item_id_buffer.push_str(item_id);
+        start..self.item_id_buffer.len()
+    }
+
+    fn add(&mut self, event: &EventRecord<'_>, interpretation: EventInterpretation<'_>) {
+        let event_type = interpretation.schema.types.get(event.event_type);
+        let item_id_range = self.push_item_id(event.item_id);
         self.events.push(HistoryEvent {
-            item_id_range: start..self.item_id_buffer.len(),
-            signal: declared.map_or(0.0, |declared| declared.signal(event.value)),
+            item_id_range,
+            signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
             timestamp_ms: event.timestamp_ms,
-            hidden_until_ms: declared
-                .and_then(|declared| declared.hidden_until(event.value, event.timestamp_ms, now_ms)),
+            hidden_until_ms: event_type
+                .and_then(|event_type| event_type.hidden_until(event.value, event.timestamp_ms, interpretation.now_ms)),
         });
     }
 
-    /// The history without what the user allows: hidden items and opinions, sorted by item.
+    /// Returns a history in which only the likes, dislikes and hidden items are filled in, each sorted by item id.
     fn finish(self) -> Result<UserHistoryView> {
-        let HistoryAggregator { item_id_buffer: text, events: mut rows } = self;
-        let item = |row: &HistoryEvent| &text[row.item_id_range.clone()];
-        rows.sort_by(|a, b| item(a).cmp(item(b)));
+        let HistoryAggregator { item_id_buffer, mut events } = self;
+        let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
+        events.sort_by(|a, b| item_id_str(a).cmp(item_id_str(b)));
+
         let mut history = UserHistoryView::default();
-        for rows in rows.chunk_by(|a, b| item(a) == item(b)) {
-            let newest_like_ms = rows.iter().filter(|row| row.signal > 0.0).map(|row| row.timestamp_ms).max();
-            // A later like takes back a dislike, and with it the dislike's hiding.
-            let in_force = rows.iter().filter(|row| row.signal >= 0.0 || Some(row.timestamp_ms) >= newest_like_ms);
-            let hidden_until_ms = in_force.filter_map(|row| row.hidden_until_ms).max();
-            let words = || rows.iter().map(|row| (row.signal, row.timestamp_ms));
-            let (liked, disliked) = (aggregate_likes(words()), aggregate_dislikes(words()));
-            if hidden_until_ms.is_none() && liked.is_none() && disliked.is_none() {
+        for item_events in events.chunk_by(|a, b| item_id_str(a) == item_id_str(b)) {
+            let likes = item_events.iter().filter(|event| event.signal > 0.0);
+            let newest_like_ms = likes.map(|event| event.timestamp_ms).max();
+            // A dislike stops hiding its item once a later like has overridden it.
+            let hidden_until_ms = item_events
+                .iter()
+                .filter(|event| event.signal >= 0.0 || Some(event.timestamp_ms) >= newest_like_ms)
+                .filter_map(|event| event.hidden_until_ms)
+                .max();
+
+            let signals = item_events.iter().map(|event| (event.signal, event.timestamp_ms));
+            let like = aggregate_likes(signals.clone());
+            let dislike = aggregate_dislikes(signals);
+            if hidden_until_ms.is_none() && like.is_none() && dislike.is_none() {
                 continue;
             }
-            let item_id = check_stored_id(ItemId::new(item(&rows[0])))?;
-            let opinion = |(confidence, last_ms)| Interaction { item_id: item_id.clone(), confidence, last_ms };
-            history.positives.extend(liked.map(opinion));
-            history.negatives.extend(disliked.map(opinion));
+
+            let item_id = check_stored_id(ItemId::new(item_id_str(&item_events[0])))?;
+            if let Some((confidence, last_ms)) = like {
+                history.positives.push(Interaction { item_id: item_id.clone(), confidence, last_ms });
+            }
+            if let Some((confidence, last_ms)) = dislike {
+                history.negatives.push(Interaction { item_id: item_id.clone(), confidence, last_ms });
+            }
             if let Some(until_ms) = hidden_until_ms {
                 history.hidden_until_ms = history.hidden_until_ms.min(until_ms);
                 history.hidden.push(item_id);

@@ -1,5 +1,8 @@
-//! Writes that may arrive twice. A gateway that gets no answer from a leader asks the next one; the first copy can still be on its way, and must not undo
-//! what was written since. So every such write has a number, and a shard remembers those of its latest entries with their outcomes.
+//! Deduplicates retried writes.
+//!
+//! A gateway that gets no response from a leader retries with the next one. The first copy may still arrive later, and
+//! must not undo what has been written in between. Such a write therefore carries an idempotency key, and a shard
+//! stores the keys and outcomes of its most recent log entries.
 
 use crate::key;
 use crate::record::{decode, encode};
@@ -9,33 +12,36 @@ use docent_types::{Keyspace, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Log entries after which a number may be forgotten. Part of the replicated behaviour.
+/// The number of log entries after which a key may be evicted. All replicas must use the same value.
 const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 1 << 16;
 
-/// The outcome of the write with this number, if it was applied.
+/// Returns the outcome of the write with this key, if it has been applied already.
 pub(crate) fn stored_outcome<T: DeserializeOwned>(
     tx: &Transaction<'_>,
     keyspace: Keyspace,
-    write: u64,
+    idempotency_key: u64,
 ) -> Result<Option<T>> {
-    tx.get(&key::write_outcome(keyspace, write))?.map(|bytes| decode("outcome of a write", &bytes)).transpose()
+    tx.get(&key::write_outcome(keyspace, idempotency_key))?
+        .map(|bytes| decode("outcome of a write", &bytes))
+        .transpose()
 }
 
-/// Remembers a write of log index `index`, in the place of one that is [`IDEMPOTENCY_WINDOW_ENTRIES`] entries older or more.
+/// Stores the outcome of a write. Keys form a ring indexed by log index, so this may evict a key that is at least
+/// [`IDEMPOTENCY_WINDOW_ENTRIES`] entries old.
 pub(crate) fn store_outcome<T: Serialize>(
     tx: &mut Transaction<'_>,
     keyspace: Keyspace,
-    index: u64,
-    write: u64,
+    log_index: u64,
+    idempotency_key: u64,
     outcome: &T,
 ) -> Result<()> {
-    let place = key::write_expiry(keyspace, index % IDEMPOTENCY_WINDOW_ENTRIES);
-    if let Some(old) = tx.get(&place)? {
-        tx.delete(old.to_vec());
+    let ring_key = key::write_expiry(keyspace, log_index % IDEMPOTENCY_WINDOW_ENTRIES);
+    if let Some(evicted_key) = tx.get(&ring_key)? {
+        tx.delete(evicted_key.to_vec());
     }
-    let key = key::write_outcome(keyspace, write);
-    tx.put(place, Bytes::copy_from_slice(&key));
-    tx.put(key, encode(outcome));
+    let outcome_key = key::write_outcome(keyspace, idempotency_key);
+    tx.put(ring_key, Bytes::copy_from_slice(&outcome_key));
+    tx.put(outcome_key, encode(outcome));
     Ok(())
 }
 
@@ -46,17 +52,16 @@ mod tests {
     use docent_types::command::UserOutcome;
 
     #[test]
-    fn a_write_is_known_until_so_many_entries_have_come() {
+    fn an_outcome_is_stored_until_the_window_has_passed() {
         let view = InMemoryView::default();
         let mut tx = Transaction::new(&view);
-        let mut remember =
-            |index, write, outcome| store_outcome(&mut tx, Keyspace::Users, index, write, &outcome).unwrap();
-        remember(5, 77, UserOutcome::NotFound);
-        remember(6, 78, UserOutcome::Done);
-        let known = |tx: &Transaction<'_>, write| stored_outcome::<UserOutcome>(tx, Keyspace::Users, write).unwrap();
-        assert_eq!(known(&tx, 77), Some(UserOutcome::NotFound));
+        let mut store = |index, key, outcome| store_outcome(&mut tx, Keyspace::Users, index, key, &outcome).unwrap();
+        store(5, 77, UserOutcome::NotFound);
+        store(6, 78, UserOutcome::Done);
+        let lookup = |tx: &Transaction<'_>, key| stored_outcome::<UserOutcome>(tx, Keyspace::Users, key).unwrap();
+        assert_eq!(lookup(&tx, 77), Some(UserOutcome::NotFound));
         super::store_outcome(&mut tx, Keyspace::Users, 5 + IDEMPOTENCY_WINDOW_ENTRIES, 79, &UserOutcome::Done).unwrap();
-        assert_eq!(known(&tx, 77), None);
-        assert!(known(&tx, 78).is_some() && known(&tx, 79).is_some());
+        assert_eq!(lookup(&tx, 77), None);
+        assert!(lookup(&tx, 78).is_some() && lookup(&tx, 79).is_some());
     }
 }

@@ -21,10 +21,10 @@ pub fn record(tx: &mut Transaction<'_>, outcome: &UserOutcome) -> Result<()> {
     add(tx, accepted as u64)
 }
 
-/// Raises the count. Adding nothing writes nothing, so a shard that has refused every event stays empty.
-pub fn add(tx: &mut Transaction<'_>, events: u64) -> Result<()> {
-    if events > 0 {
-        let count = read(tx)?.saturating_add(events);
+/// Raises the count. Adding zero writes nothing, so a shard that has rejected every event stays empty.
+pub fn add(tx: &mut Transaction<'_>, event_count: u64) -> Result<()> {
+    if event_count > 0 {
+        let count = read(tx)?.saturating_add(event_count);
         tx.put(key::ingest_count(), encode(&count));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The item shard's state machine: metadata, take-down, deletion.
+//! The state machine of an item shard: item metadata, take-downs and deletions.
 
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
@@ -12,50 +12,53 @@ use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The stored bytes of the items that one command may change. This is part of the replicated behaviour.
+/// The total stored size of the items that one command may change. All replicas must use the same value.
 pub const MAX_CHANGED_BYTES: usize = 8 << 20;
 
 /// An item with the changes of a command applied, before it is validated and written.
 struct ChangedItem {
     record: ItemRecord,
-    /// The place in the command of the last change that names the item.
+    /// The index, within the command, of the last change to the item.
     last_change_index: u32,
 }
 
-/// An item shard. Holds no state: that is in the [`StateView`].
+/// Applies commands to an item shard and reads from it. The state itself is in a [`StateView`].
 ///
-/// **Invariant:** an item has a [`RecordKind::Item`] record or, once it was deleted, a [`RecordKind::Deleted`] one; never both.
+/// **Invariant:** an item has either a [`RecordKind::Item`] record or a [`RecordKind::Deleted`] tombstone, never both.
 #[derive(Clone, Copy, Debug)]
 pub struct ItemShard {
     hasher: SlotHasher,
 }
 
 impl ItemShard {
-    /// A shard that finds slots with `hasher`, which is fixed at the cluster's birth.
+    /// Creates a shard that maps ids to slots with `hasher`, which is fixed when the cluster is bootstrapped.
     pub fn new(hasher: SlotHasher) -> ItemShard {
         ItemShard { hasher }
     }
 
-    /// Applies the command at log index `index`, which must rise from call to call. Errors are the store's and stop the replica; what is refused
-    /// is an outcome.
+    /// Applies the command at `log_index`, which must increase from call to call.
+    ///
+    /// # Errors
+    /// Fails only if the store cannot be read or is corrupt; the replica must then stop. A rejected command is reported
+    /// in the outcome.
     pub fn apply(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let is_restore = matches!(command, ItemCommand::Digest | ItemCommand::Restore(_) | ItemCommand::RestoreDone(_));
         if !is_restore && restore::read_lineage(tx, Keyspace::Items)?.is_some_and(|lineage| !lineage.is_complete) {
             return Ok((ItemOutcome::Restoring, ApplyEffects::default()));
         }
-        let ItemCommand::Idempotent { idempotency_key: write, command } = command else {
+        let ItemCommand::Idempotent { idempotency_key, command } = command else {
             return self.execute(tx, command);
         };
-        if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Items, write)? {
+        if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Items, idempotency_key)? {
             return Ok((outcome, ApplyEffects::default()));
         }
         let (outcome, effects) = self.execute(tx, *command)?;
-        idempotency::store_outcome(tx, Keyspace::Items, index, write, &outcome)?;
+        idempotency::store_outcome(tx, Keyspace::Items, log_index, idempotency_key, &outcome)?;
         Ok((outcome, effects))
     }
 
@@ -86,13 +89,13 @@ impl ItemShard {
             ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
-            ItemCommand::IfRevision { tenant, item_id, expected_revision: revision, command } => {
-                self.apply_if_revision(tx, (tenant, item_id), revision, *command)
+            ItemCommand::IfRevision { tenant, item_id, expected_revision, command } => {
+                self.apply_if_revision(tx, tenant, item_id, expected_revision, *command)
             }
-            // One within another counts as the outer one.
+            // If idempotent commands are nested, only the outermost key counts.
             ItemCommand::Idempotent { command, .. } => self.execute(tx, *command),
-            ItemCommand::Restore(part) => {
-                let outcome = restore::apply_chunk(tx, Keyspace::Items, self.hasher, &part)?;
+            ItemCommand::Restore(chunk) => {
+                let outcome = restore::apply_chunk(tx, Keyspace::Items, self.hasher, &chunk)?;
                 Ok((ItemOutcome::Restore(outcome), ApplyEffects::default()))
             }
             ItemCommand::RestoreDone(end) => {
@@ -102,7 +105,7 @@ impl ItemShard {
         }
     }
 
-    /// An item as it is, without its count of events; `None` where there is none.
+    /// Returns an item, or `None` if it does not exist. Its `events` count is left at zero.
     pub fn item(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<Option<ItemState>> {
         let Some(record) = self.item_record(view, tenant, item_id)? else { return Ok(None) };
         Ok(Some(to_item_state(record)))
@@ -140,7 +143,7 @@ impl ItemShard {
         Ok((ItemOutcome::Done, ApplyEffects { items_deleted, ..ApplyEffects::for_tenant(tenant) }))
     }
 
-    /// Whether the item is there or was deleted: then no event makes a stub of it.
+    /// Returns true if the item exists or has a tombstone. Events create stubs only for other items.
     pub fn is_known(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<bool> {
         Ok(view.contains(&self.key(tenant, RecordKind::Item, item_id))?
             || view.contains(&self.key(tenant, RecordKind::Deleted, item_id))?)
@@ -152,7 +155,8 @@ impl ItemShard {
         effects.items_upserted.push(to_item_state(record));
     }
 
-    /// Puts items, each with whether to take it down; one that is down stays down. Deleted ones come back or are left out.
+    /// Stores items, each paired with a flag that takes it down. An existing take-down is never lifted. Deleted items
+    /// are skipped unless `restore_deleted` is set.
     fn put_items(
         &self,
         tx: &mut Transaction<'_>,
@@ -160,36 +164,37 @@ impl ItemShard {
         items: impl Iterator<Item = (Item, bool)>,
         restore_deleted: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
-        let (mut effects, mut left_out) = (ApplyEffects::for_tenant(tenant), Vec::new());
-        for (place, (item, take_down)) in (0..).zip(items) {
+        let mut effects = ApplyEffects::for_tenant(tenant);
+        let mut skipped = Vec::new();
+        for (index, (item, take_down)) in (0..).zip(items) {
             let tenant = &effects.tenant;
-            let before = self.item_record(tx, tenant, &item.item_id)?.map(|record| record.is_taken_down);
-            let deleted = if before.is_none() { self.tombstone(tx, tenant, &item.item_id)? } else { None };
-            if deleted.is_some_and(|deleted| !deleted.is_undone_import) && !restore_deleted {
-                left_out.push(place);
+            let stored_take_down = self.item_record(tx, tenant, &item.item_id)?.map(|record| record.is_taken_down);
+            let tombstone = if stored_take_down.is_none() { self.tombstone(tx, tenant, &item.item_id)? } else { None };
+            if tombstone.is_some_and(|tombstone| !tombstone.is_undone_import) && !restore_deleted {
+                skipped.push(index);
                 continue;
             }
-            if deleted.is_some() {
+            if tombstone.is_some() {
                 tx.delete(self.key(tenant, RecordKind::Deleted, &item.item_id));
             }
-            if take_down && before == Some(true) {
+            if take_down && stored_take_down == Some(true) {
                 self.keep_taken_down(tx, tenant, &item.item_id, None)?;
             }
-            let known = before.or(deleted.map(|deleted| deleted.is_taken_down));
-            let is_taken_down = take_down || known.unwrap_or(false);
+            let was_taken_down = stored_take_down.or(tombstone.map(|tombstone| tombstone.is_taken_down));
+            let is_taken_down = take_down || was_taken_down.unwrap_or(false);
             let record = ItemRecord { is_taken_down, item };
             tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
-        let outcome = if left_out.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(left_out) };
+        let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
         Ok((outcome, effects))
     }
 
     /// Applies all changes or none. Each item is read, validated and written once, however often it is named.
     ///
     /// A change of a few bytes rewrites a whole item. If the items have more than [`MAX_CHANGED_BYTES`] together, the
-    /// command is rejected as `Overloaded` at the place of the first change that does not fit, and the gateway sends it
-    /// again in parts, between which other writes get their turn.
+    /// command is rejected as `Overloaded` at the index of the first change that does not fit. The gateway then resends
+    /// it in smaller batches, between which other writes can run.
     fn apply_changes(
         &self,
         tx: &mut Transaction<'_>,
@@ -198,37 +203,37 @@ impl ItemShard {
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::for_tenant(tenant);
         let mut changed = BTreeMap::<ItemId, ChangedItem>::new();
-        let mut left_out = Vec::new();
+        let mut skipped = Vec::new();
         let mut bytes_read = 0;
-        for (place, (item_id, change)) in (0..).zip(changes) {
+        for (index, (item_id, change)) in (0..).zip(changes) {
             let mut record = match changed.remove(&item_id) {
                 Some(earlier) => earlier.record,
                 None => {
                     let Some(bytes) = tx.get(&self.key(&effects.tenant, RecordKind::Item, &item_id))? else {
-                        left_out.push(place);
+                        skipped.push(index);
                         continue;
                     };
                     if bytes_read > MAX_CHANGED_BYTES {
                         let error = Error::overloaded("the items are too large to be changed in one write", 0);
-                        return Ok((ItemOutcome::Rejected(place, error), effects));
+                        return Ok((ItemOutcome::Rejected(index, error), effects));
                     }
                     bytes_read += bytes.len();
                     decode("item", &bytes)?
                 }
             };
             change.apply_to(&mut record.item);
-            changed.insert(item_id, ChangedItem { record, last_change_index: place });
+            changed.insert(item_id, ChangedItem { record, last_change_index: index });
         }
         let invalid =
             changed.values().filter_map(|item| Some((item.last_change_index, item.record.item.validate().err()?)));
-        if let Some((place, error)) = invalid.min_by_key(|(place, _)| *place) {
-            return Ok((ItemOutcome::Rejected(place, error), effects));
+        if let Some((index, error)) = invalid.min_by_key(|(index, _)| *index) {
+            return Ok((ItemOutcome::Rejected(index, error), effects));
         }
         for (item_id, ChangedItem { record, .. }) in changed {
             tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
-        let outcome = if left_out.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(left_out) };
+        let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
         Ok((outcome, effects))
     }
 
@@ -247,9 +252,10 @@ impl ItemShard {
         if record.is_taken_down != is_taken_down {
             record.is_taken_down = is_taken_down;
             tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
-            match is_taken_down {
-                true => effects.items_taken_down.push(item_id),
-                false => effects.items_restored.push(item_id),
+            if is_taken_down {
+                effects.items_taken_down.push(item_id);
+            } else {
+                effects.items_restored.push(item_id);
             }
         }
         Ok((ItemOutcome::Done, effects))
@@ -302,13 +308,15 @@ impl ItemShard {
     }
 }
 
-/// The state of a record. How many events an item has is known to the user shards: [`crate::tally`].
+/// Converts a record to an item's state. The `events` count is left at zero, because only the user shards know it; see
+/// [`crate::popularity_counts`].
 pub(crate) fn to_item_state(record: ItemRecord) -> ItemState {
     ItemState { item: record.item, is_taken_down: record.is_taken_down, events: 0 }
 }
 
-/// Visits the items of `slots` by (slot, id bytes), without their counts of events. A node fills its popularity list and its index from this once, and
-/// follows the [`ApplyEffects`] from then on.
+/// Visits the items of `slots`, ordered by slot and then by id, with their `events` counts at zero.
+///
+/// A node scans once to build its popularity list and search index, and then keeps them current from [`ApplyEffects`].
 pub fn scan_items(
     view: &dyn StateView,
     tenant: &TenantId,
@@ -318,7 +326,7 @@ pub fn scan_items(
     scan_item_records(view, tenant, slots, &mut |_, record| visit(to_item_state(record)))
 }
 
-/// Visits the items of `slots` that were deleted, by (slot, id bytes).
+/// Visits the ids of the deleted items of `slots`, ordered by slot and then by id.
 pub fn scan_deleted_items(
     view: &dyn StateView,
     tenant: &TenantId,
@@ -327,26 +335,26 @@ pub fn scan_deleted_items(
 ) -> Result<()> {
     let (from, to) = key::slot_bounds(Keyspace::Items, slots);
     view.scan(&from, Some(&to), &mut |key, _| {
-        if let Some(ParsedKey { tenant: whose, kind: RecordKind::Deleted, suffix: rest, .. }) = key::parse(key)
-            && whose == tenant.as_str()
+        if let Some(ParsedKey { tenant: key_tenant, kind: RecordKind::Deleted, suffix, .. }) = key::parse(key)
+            && key_tenant == tenant.as_str()
         {
-            visit(check_stored_id(ItemId::new(key::split_id(rest)?.0))?);
+            visit(check_stored_id(ItemId::new(key::split_id(suffix)?.0))?);
         }
         Ok(ControlFlow::Continue(()))
     })
 }
 
-/// Visits the records of `slots` by (slot, id bytes).
+/// Visits the item records of `slots`, ordered by slot and then by id.
 pub fn scan_item_records(
     view: &dyn StateView,
     tenant: &TenantId,
     slots: SlotRange,
     visit: &mut dyn FnMut(Slot, ItemRecord) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    // One scan for all slots, because a scan's beginning costs as much as some hundred records.
+    // One scan covers all slots, because starting a scan costs as much as reading a few hundred records.
     let (from, to) = key::slot_bounds(Keyspace::Items, slots);
     view.scan(&from, Some(&to), &mut |key, value| match key::parse(key) {
-        Some(ParsedKey { slot, tenant: whose, kind: RecordKind::Item, .. }) if whose == tenant.as_str() => {
+        Some(ParsedKey { slot, tenant: key_tenant, kind: RecordKind::Item, .. }) if key_tenant == tenant.as_str() => {
             visit(slot, decode("item", value)?)
         }
         _ => Ok(ControlFlow::Continue(())),

@@ -1,6 +1,7 @@
 //! Partial updates of items by imports, and the undo log that reverts them (decision 0055).
 //!
-//! Beside an item lies an [`UndoRecord`]. For each recent import it holds the earlier value of every field that the
+//! An [`UndoRecord`] is stored with each item. For each recent import it holds the earlier value of every field that
+//! the
 //! import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that hash, so
 //! it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
 
@@ -105,7 +106,7 @@ impl FieldValue {
 }
 
 impl FieldName {
-    /// The built-in fields, and the attributes of either item.
+    /// Returns the built-in fields and the attributes of either item.
     fn fields_in_either(a: &Item, b: &Item) -> BTreeSet<FieldName> {
         use FieldName::{Attribute, AvailableFrom, Categories, Description, Expires, Published, Title};
         let attributes = a.attributes.keys().chain(b.attributes.keys()).cloned().map(Attribute);
@@ -135,8 +136,12 @@ impl FieldName {
             (FieldName::Published, value) => item.published_ms = value.into_time(),
             (FieldName::AvailableFrom, value) => item.available_from_ms = value.into_time(),
             (FieldName::Expires, value) => item.expires_ms = value.into_time(),
-            (FieldName::Attribute(name), FieldValue::Text(text)) => drop(item.attributes.insert(name.clone(), text)),
-            (FieldName::Attribute(name), _) => drop(item.attributes.remove(name)),
+            (FieldName::Attribute(name), FieldValue::Text(text)) => {
+                item.attributes.insert(name.clone(), text);
+            }
+            (FieldName::Attribute(name), _) => {
+                item.attributes.remove(name);
+            }
         }
     }
 }
@@ -154,11 +159,11 @@ enum UndoResult {
 
 impl UndoRecord {
     /// Records a change. An import that changes an item several times has one entry, with the values from before it.
-    fn record(&mut self, import: u32, prior_state: PriorState, before: &ItemRecord, after: &ItemRecord) {
-        let position = self.entries.iter().position(|entry| entry.import_id == import);
+    fn record(&mut self, import_id: u32, prior_state: PriorState, before: &ItemRecord, after: &ItemRecord) {
+        let position = self.entries.iter().position(|entry| entry.import_id == import_id);
         let mut entry = match position {
             Some(position) => self.entries.remove(position),
-            None => UndoEntry { import_id: import, prior_state, took_down: false, fields: BTreeMap::new() },
+            None => UndoEntry { import_id, prior_state, took_down: false, fields: BTreeMap::new() },
         };
         entry.took_down |= after.is_taken_down && !before.is_taken_down;
         for field in FieldName::fields_in_either(&before.item, &after.item) {
@@ -233,7 +238,7 @@ impl ItemShard {
         tenant: TenantId,
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
-        import: Option<u32>,
+        import_id: Option<u32>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
         // An item is listed once however many lines change it, because a copy for each line could be very large.
@@ -269,18 +274,18 @@ impl ItemShard {
             }
             let after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item };
             if take_down && before.is_taken_down {
-                self.keep_taken_down(tx, &tenant, &item_id, import)?;
+                self.keep_taken_down(tx, &tenant, &item_id, import_id)?;
             }
             if prior_state == PriorState::Present && after == before {
                 continue;
             }
 
             outcome.removals += u32::from(loses_value(&before.item, &after.item));
-            if let Some(import) = import {
-                let mut log = self.undo_record(tx, &tenant, &item_id)?;
-                bytes_read += encoded_len(&log);
-                log.record(import, prior_state, &before, &after);
-                self.put_undo_record(tx, &tenant, &item_id, &log);
+            if let Some(import_id) = import_id {
+                let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+                bytes_read += encoded_len(&undo_log);
+                undo_log.record(import_id, prior_state, &before, &after);
+                self.put_undo_record(tx, &tenant, &item_id, &undo_log);
             }
             if tombstone.is_some() {
                 tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
@@ -296,7 +301,7 @@ impl ItemShard {
         &self,
         tx: &mut Transaction<'_>,
         tenant: TenantId,
-        import: u32,
+        import_id: u32,
         slots: SlotRange,
         is_dry_run: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
@@ -308,13 +313,13 @@ impl ItemShard {
             let prefix = key::prefix(Slot(progress.next_slot), &tenant, RecordKind::ImportUndo);
             tx.scan_prefix(&prefix, &mut |key, value| {
                 bytes_read += key.len() + value.len();
-                let log: UndoRecord = decode("undo log", value)?;
-                if log.entries.iter().any(|entry| entry.import_id == import) {
+                let undo_log: UndoRecord = decode("undo log", value)?;
+                if undo_log.entries.iter().any(|entry| entry.import_id == import_id) {
                     let (item_id, _) = key::split_id(&key[prefix.len()..])?;
                     let item_id = check_stored_id(ItemId::new(item_id))?;
                     bytes_read += tx.get(&self.key(&tenant, RecordKind::Item, &item_id))?.map_or(0, |item| item.len());
                     item_ids.push(item_id);
-                } else if log.expired_imports.contains(&import) {
+                } else if undo_log.expired_imports.contains(&import_id) {
                     progress.expired += 1;
                 }
                 Ok(ControlFlow::Continue(()))
@@ -324,10 +329,12 @@ impl ItemShard {
 
         let mut effects = ApplyEffects::for_tenant(tenant.clone());
         for item_id in item_ids {
-            let mut log = self.undo_record(tx, &tenant, &item_id)?;
-            let Some(position) = log.entries.iter().position(|entry| entry.import_id == import) else { continue };
+            let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+            let Some(position) = undo_log.entries.iter().position(|entry| entry.import_id == import_id) else {
+                continue;
+            };
             let Some(mut record) = self.item_record(tx, &tenant, &item_id)? else { continue };
-            let result = log.undo(position, &mut record);
+            let result = undo_log.undo(position, &mut record);
             match result {
                 UndoResult::Reverted => progress.reverted += 1,
                 UndoResult::ChangedSince => progress.changed_since += 1,
@@ -343,7 +350,7 @@ impl ItemShard {
                 tx.delete(self.key(&tenant, RecordKind::ImportUndo, &item_id));
                 effects.items_deleted.push(item_id);
             } else {
-                self.put_undo_record(tx, &tenant, &item_id, &log);
+                self.put_undo_record(tx, &tenant, &item_id, &undo_log);
                 tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&record));
                 effects.items_upserted.push(to_item_state(record));
             }

@@ -1,38 +1,40 @@
-//! Keys: `[keyspace u8][slot u16 BE][tenant length u8][tenant][kind u8][id ...]`.
+//! The layout of a shard's keys: `[keyspace u8][slot u16 BE][tenant length u8][tenant][kind u8][id ...]`.
 //!
-//! The store puts its `store_id` before them, so that these bytes, snapshots and digests are the same on every replica.
-//! A user or item id is followed by an end mark and its zero bytes are escaped: no id's key is a prefix of another's, and keys
-//! sort as the ids do. Frozen: a change would lose every record of every cluster.
+//! The store adds its own `store_id` prefix, so these bytes, and hence snapshots and digests, are the same on every
+//! replica. A user id or item id has its zero bytes escaped and is followed by a terminator. As a result no id's key is
+//! a prefix of another's, and keys sort in the order of their ids.
+//!
+//! The layout must never change: existing clusters could no longer find their records.
 
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, TenantId, UserId};
 use std::borrow::Cow;
 
-/// After an id: below every escaped or plain byte, so that a shorter id sorts first.
+/// Follows an id. It sorts below any escaped or plain byte, so an id sorts before its extensions.
 const ID_TERMINATOR: [u8; 2] = [0x00, 0x01];
-/// For a zero byte inside an id.
+/// Replaces a zero byte inside an id.
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 
-/// Stands in the slot's place for records of the shard as a whole.
+/// The pseudo-slot of records that belong to the shard as a whole. It sorts after all real slots.
 pub const SHARD_WIDE: Slot = Slot(SLOTS);
 
 /// The type of a record. The numbers are part of the format and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// A user: attributes and consent. There for every known user.
+    /// A user's attributes and consent. Every known user has this record.
     User = 1,
-    /// A user's block list, where it is not empty.
+    /// A user's block list; absent if the list is empty.
     Blocks = 2,
-    /// One event; its key is the dedupe.
+    /// One event. The key contains the event id, which deduplicates events.
     Event = 3,
-    /// Shard-wide, of a user shard: the backup that it was restored from.
+    /// Shard-wide: the backup that a user shard was restored from.
     UserLineage = 7,
     /// The mark of an erased user.
     Erased = 9,
-    /// Shard-wide: what became of a write that may come twice.
+    /// Shard-wide: the outcome of an idempotent write, by idempotency key.
     WriteOutcome = 10,
-    /// Shard-wide: which of those are to be forgotten when.
+    /// Shard-wide: one position in the ring that evicts old write outcomes.
     WriteExpiry = 11,
     /// The aliases of an erased account that have yet to be erased.
     PendingErasures = 12,
@@ -42,21 +44,21 @@ pub enum RecordKind {
     ImportedErasure = 14,
     /// Shard-wide: the hash keys of the imported marks.
     ImportedErasureKeys = 15,
-    /// An item: metadata and take-down.
+    /// An item's metadata and take-down flag.
     Item = 16,
-    /// Shard-wide, of an item shard: the backup that it was restored from.
+    /// Shard-wide: the backup that an item shard was restored from.
     ItemLineage = 18,
-    /// An item that was deleted.
+    /// The tombstone of a deleted item.
     Deleted = 19,
-    /// As [`Kind::WriteOutcome`], of an item shard.
+    /// Like [`RecordKind::WriteOutcome`], for an item shard.
     ItemWriteOutcome = 20,
-    /// As [`Kind::WriteExpiry`], of an item shard.
+    /// Like [`RecordKind::WriteExpiry`], for an item shard.
     ItemWriteExpiry = 21,
     /// The values of an item that recent imports overwrote.
     ImportUndo = 22,
-    /// One stored answer of a user.
+    /// One recommendation that was served to a user.
     StoredRecommendation = 32,
-    /// The range of a user's stored answers.
+    /// The range of numbers that a user's stored recommendations occupy.
     RecommendationWindow = 33,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
@@ -99,7 +101,7 @@ impl RecordKind {
     }
 }
 
-/// The key of the one record that says which backup a shard was restored from. It is of no tenant.
+/// Returns the key of the record that names the backup from which a shard was restored.
 pub fn lineage(keyspace: Keyspace) -> Vec<u8> {
     let kind = match keyspace {
         Keyspace::Users => RecordKind::UserLineage,
@@ -108,17 +110,17 @@ pub fn lineage(keyspace: Keyspace) -> Vec<u8> {
     shard_wide(kind)
 }
 
-/// The key of the record that lists a user shard's unfinished merges and erasures.
+/// Returns the key of the record that lists a user shard's unfinished merges and erasures.
 pub(crate) fn merge_activity() -> Vec<u8> {
     shard_wide(RecordKind::MergeActivity)
 }
 
-/// The key of the record that lists the hash keys of imported erasure marks.
+/// Returns the key of the record that lists the hash keys of imported erasure marks.
 pub(crate) fn imported_erasure_keys() -> Vec<u8> {
     shard_wide(RecordKind::ImportedErasureKeys)
 }
 
-/// The key of an erasure mark that was imported from the cluster with this hash key.
+/// Returns the key of an erasure mark that was imported from the cluster with this hash key.
 pub(crate) fn imported_erasure(tenant: &TenantId, hash_key: &[u8; 16], user_hash: u64) -> Vec<u8> {
     let mut key = prefix(SHARD_WIDE, tenant, RecordKind::ImportedErasure);
     key.extend_from_slice(hash_key);
@@ -126,31 +128,31 @@ pub(crate) fn imported_erasure(tenant: &TenantId, hash_key: &[u8; 16], user_hash
     key
 }
 
-/// The key, or key prefix, of a record that belongs to no slot and no tenant.
+/// Returns the key, or key prefix, of a record that belongs to no slot and no tenant.
 fn shard_wide(kind: RecordKind) -> Vec<u8> {
     let [high, low] = SHARD_WIDE.0.to_be_bytes();
     vec![keyspace_byte(kind.keyspace()), high, low, 0, kind as u8]
 }
 
-/// The key of the write with this number. It is of no tenant.
-pub(crate) fn write_outcome(keyspace: Keyspace, write: u64) -> Vec<u8> {
+/// Returns the key under which the outcome of an idempotent write is stored.
+pub(crate) fn write_outcome(keyspace: Keyspace, idempotency_key: u64) -> Vec<u8> {
     let kind = match keyspace {
         Keyspace::Users => RecordKind::WriteOutcome,
         Keyspace::Items => RecordKind::ItemWriteOutcome,
     };
-    numbered_key(kind, write)
+    numbered_key(kind, idempotency_key)
 }
 
-/// The key of a place in the order in which writes are forgotten.
-pub(crate) fn write_expiry(keyspace: Keyspace, place: u64) -> Vec<u8> {
+/// Returns the key of one position in the ring that evicts old write outcomes.
+pub(crate) fn write_expiry(keyspace: Keyspace, ring_position: u64) -> Vec<u8> {
     let kind = match keyspace {
         Keyspace::Users => RecordKind::WriteExpiry,
         Keyspace::Items => RecordKind::ItemWriteExpiry,
     };
-    numbered_key(kind, place)
+    numbered_key(kind, ring_position)
 }
 
-/// The key of a user shard's count of accepted events. It is of no tenant.
+/// Returns the key of a user shard's count of accepted events.
 pub(crate) fn ingest_count() -> Vec<u8> {
     numbered_key(RecordKind::IngestCount, 0)
 }
@@ -159,53 +161,53 @@ fn numbered_key(kind: RecordKind, number: u64) -> Vec<u8> {
     [&shard_wide(kind)[..], &number.to_be_bytes()].concat()
 }
 
-/// A key taken apart, up to the id.
+/// The fields of a key that precede the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedKey<'a> {
     /// [`SHARD_WIDE`] for records of the shard as a whole.
     pub slot: Slot,
-    /// Empty for a lineage.
+    /// Empty for records that belong to no tenant.
     pub tenant: &'a str,
     pub kind: RecordKind,
     /// The id, and what follows it.
     pub suffix: &'a [u8],
 }
 
-/// Takes a key apart; `None` where it cannot be one, or is of a kind that this binary does not know.
+/// Parses a key. Returns `None` if it is malformed or of a kind that this binary does not know.
 pub fn parse(key: &[u8]) -> Option<ParsedKey<'_>> {
-    let (head, rest) = key.split_at_checked(4)?;
-    let (tenant, rest) = rest.split_at_checked(usize::from(head[3]))?;
-    let (&kind, rest) = rest.split_first()?;
+    let (header, rest) = key.split_at_checked(4)?;
+    let (tenant, rest) = rest.split_at_checked(usize::from(header[3]))?;
+    let (&kind, suffix) = rest.split_first()?;
     let kind = RecordKind::from_byte(kind)?;
-    let slot = Slot(u16::from_be_bytes([head[1], head[2]]));
-    (head[0] == keyspace_byte(kind.keyspace())).then_some(ParsedKey {
-        slot,
-        tenant: std::str::from_utf8(tenant).ok()?,
-        kind,
-        suffix: rest,
-    })
+    if header[0] != keyspace_byte(kind.keyspace()) {
+        return None;
+    }
+    let slot = Slot(u16::from_be_bytes([header[1], header[2]]));
+    let tenant = std::str::from_utf8(tenant).ok()?;
+    Some(ParsedKey { slot, tenant, kind, suffix })
 }
 
-/// The prefix of all records of one kind in one slot.
+/// Returns the prefix of all of a tenant's records of one kind in one slot.
 pub fn prefix(slot: Slot, tenant: &TenantId, kind: RecordKind) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();
-    // Room for a usual id behind it: growing is what a key costs most.
+    // Reserve space for a typical id, because reallocating is the most expensive part of building a key.
     let mut key = Vec::with_capacity(5 + tenant.len() + 64);
     key.push(keyspace_byte(kind.keyspace()));
     key.extend_from_slice(&slot.0.to_be_bytes());
-    key.push(tenant.len() as u8); // at most 63, by the type
+    key.push(tenant.len() as u8); // A `TenantId` has at most 63 bytes.
     key.extend_from_slice(tenant);
     key.push(kind as u8);
     key
 }
 
-/// The start and end keys of the records in `slots`, across all tenants and kinds.
+/// Returns the inclusive start key and exclusive end key of the records in `slots`, across all tenants and kinds.
 pub fn slot_bounds(keyspace: Keyspace, slots: SlotRange) -> (Vec<u8>, Vec<u8>) {
-    let start = |slot: u16| {
-        let [high, low] = slot.to_be_bytes();
-        vec![keyspace_byte(keyspace), high, low]
-    };
-    (start(slots.first), start(slots.end))
+    (slot_start(keyspace, slots.first), slot_start(keyspace, slots.end))
+}
+
+fn slot_start(keyspace: Keyspace, slot: u16) -> Vec<u8> {
+    let [high, low] = slot.to_be_bytes();
+    vec![keyspace_byte(keyspace), high, low]
 }
 
 fn keyspace_byte(keyspace: Keyspace) -> u8 {
@@ -215,70 +217,82 @@ fn keyspace_byte(keyspace: Keyspace) -> u8 {
     }
 }
 
-/// The key of a user's record, or for [`Kind::Event`] the prefix of all the user's events.
+/// Returns the key of a user's record. For [`RecordKind::Event`] this is the prefix of all of the user's events.
 pub fn user(slot: Slot, tenant: &TenantId, kind: RecordKind, user_id: &UserId) -> Vec<u8> {
     append_id(prefix(slot, tenant, kind), user_id.as_str())
 }
 
-/// The key of an erased user's mark, which contains a hash of the id and not the id.
-pub fn erasure_mark(slot: Slot, tenant: &TenantId, mark: u64) -> Vec<u8> {
+/// Returns the key of an erased user's mark, which contains only a hash of the id.
+pub fn erasure_mark(slot: Slot, tenant: &TenantId, user_hash: u64) -> Vec<u8> {
     let mut key = prefix(slot, tenant, RecordKind::Erased);
-    key.extend_from_slice(&mark.to_be_bytes());
+    key.extend_from_slice(&user_hash.to_be_bytes());
     key
 }
 
-/// The key of an item's record.
+/// Returns the key of an item's record.
 pub fn item(slot: Slot, tenant: &TenantId, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
     append_id(prefix(slot, tenant, kind), item_id.as_str())
 }
 
-/// The key of an event behind the prefix of its user's events. The event id is last and needs no end mark.
+/// Returns the key of an event, given the prefix of its user's events. The event id comes last and needs no terminator.
 pub fn event(user_prefix: &[u8], event_id: &EventId) -> Vec<u8> {
     [user_prefix, event_id.as_str().as_bytes()].concat()
 }
 
 fn append_id(mut key: Vec<u8>, id: &str) -> Vec<u8> {
-    match id.bytes().any(|byte| byte == 0) {
-        false => key.extend_from_slice(id.as_bytes()),
-        true => id.bytes().for_each(|byte| match byte {
-            0 => key.extend_from_slice(&ESCAPED_ZERO),
-            byte => key.push(byte),
-        }),
+    if id.as_bytes().contains(&0) {
+        for byte in id.bytes() {
+            if byte == 0 {
+                key.extend_from_slice(&ESCAPED_ZERO);
+            } else {
+                key.push(byte);
+            }
+        }
+    } else {
+        key.extend_from_slice(id.as_bytes());
     }
     key.extend_from_slice(&ID_TERMINATOR);
     key
 }
 
-/// Splits what follows a prefix into the id and what follows its end mark.
+/// Splits a key's suffix into the unescaped id and the bytes after its terminator.
+///
+/// # Errors
+/// Returns `Corrupt` if the id is unterminated, badly escaped or not UTF-8.
 pub fn split_id(bytes: &[u8]) -> Result<(Cow<'_, str>, &[u8])> {
-    let broken = || Error::new(ErrorKind::Corrupt, "a stored key has no well-formed id");
+    let malformed = || Error::new(ErrorKind::Corrupt, "a stored key has no well-formed id");
     let mut unescaped: Option<Vec<u8>> = None;
     let mut from = 0;
-    while let Some(zero) = bytes[from..].iter().position(|&byte| byte == 0) {
-        let zero = from + zero;
+    while let Some(offset) = bytes[from..].iter().position(|&byte| byte == 0) {
+        let zero = from + offset;
         match bytes.get(zero + 1) {
-            Some(&mark) if mark == ID_TERMINATOR[1] => {
+            Some(&next_byte) if next_byte == ID_TERMINATOR[1] => {
                 let id = match unescaped {
-                    None => Cow::Borrowed(std::str::from_utf8(&bytes[..zero]).map_err(|_| broken())?),
+                    None => Cow::Borrowed(std::str::from_utf8(&bytes[..zero]).map_err(|_| malformed())?),
                     Some(mut id) => {
                         id.extend_from_slice(&bytes[from..zero]);
-                        Cow::Owned(String::from_utf8(id).map_err(|_| broken())?)
+                        Cow::Owned(String::from_utf8(id).map_err(|_| malformed())?)
                     }
                 };
                 return Ok((id, &bytes[zero + 2..]));
             }
-            Some(&mark) if mark == ESCAPED_ZERO[1] => {
+            Some(&next_byte) if next_byte == ESCAPED_ZERO[1] => {
                 let id = unescaped.get_or_insert_with(Vec::new);
                 id.extend_from_slice(&bytes[from..=zero]);
                 from = zero + 2;
             }
-            _ => return Err(broken()),
+            _ => return Err(malformed()),
         }
     }
-    Err(broken())
+    Err(malformed())
 }
 
-/// The first key after all keys with `prefix`; `None` where there is no bound.
+/// Returns the smallest key that sorts after `key`, for resuming a scan.
+pub(crate) fn next_key(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// Returns the smallest key that sorts after all keys with `prefix`, or `None` if there is no such key.
 pub fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut next = prefix[..=last].to_vec();
@@ -315,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_taken_apart_and_a_foreign_one_is_not() {
+    fn valid_keys_parse_and_malformed_keys_do_not() {
         let tenant = TenantId::default();
         let event = event(&user(Slot(0x0abc), &tenant, RecordKind::Event, &user_id("u")), &EventId::new("e1").unwrap());
         let expected =
@@ -341,8 +355,8 @@ mod tests {
         assert_eq!(successor(b""), None);
     }
 
-    /// Ids that try to look like each other's keys.
-    fn nasty() -> impl Strategy<Value = String> {
+    /// Generates ids made of the bytes that terminators and escapes use.
+    fn adversarial_id() -> impl Strategy<Value = String> {
         proptest::collection::vec(
             prop_oneof![Just('\0'), Just('\u{1}'), Just('a'), Just('b'), Just('\u{ff}'), Just('\u{10ffff}')],
             1..6,
@@ -352,21 +366,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_scan_of_one_user_never_catches_another(a in nasty(), b in nasty(), event_id in nasty()) {
+        fn a_scan_of_one_user_never_catches_another(a in adversarial_id(), b in adversarial_id(), event_id in adversarial_id()) {
             let tenant = TenantId::default();
-            let of = |id: &str| user(Slot(7), &tenant, RecordKind::Event, &user_id(id));
-            let key = event(&of(&b), &EventId::new(&event_id).unwrap());
-            prop_assert_eq!(key.starts_with(&of(&a)), a == b);
+            let user_key = |id: &str| user(Slot(7), &tenant, RecordKind::Event, &user_id(id));
+            let key = event(&user_key(&b), &EventId::new(&event_id).unwrap());
+            prop_assert_eq!(key.starts_with(&user_key(&a)), a == b);
         }
 
         #[test]
-        fn keys_sort_as_ids(a in nasty(), b in nasty()) {
-            let of = |id: &str| user(Slot(7), &TenantId::default(), RecordKind::User, &user_id(id));
-            prop_assert_eq!(of(&a).cmp(&of(&b)), a.as_bytes().cmp(b.as_bytes()));
+        fn keys_sort_as_ids(a in adversarial_id(), b in adversarial_id()) {
+            let user_key = |id: &str| user(Slot(7), &TenantId::default(), RecordKind::User, &user_id(id));
+            prop_assert_eq!(user_key(&a).cmp(&user_key(&b)), a.as_bytes().cmp(b.as_bytes()));
         }
 
         #[test]
-        fn an_id_is_read_back(id in nasty(), rest in proptest::collection::vec(any::<u8>(), 0..5)) {
+        fn an_id_is_read_back(id in adversarial_id(), rest in proptest::collection::vec(any::<u8>(), 0..5)) {
             let mut bytes = append_id(Vec::new(), &id);
             bytes.extend_from_slice(&rest);
             let (read, left) = split_id(&bytes).unwrap();
@@ -375,12 +389,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_split_or_are_refused(bytes in proptest::collection::vec(0u8..3, 0..20)) {
+        fn splitting_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(0u8..3, 0..20)) {
             let _ = split_id(&bytes);
         }
 
         #[test]
-        fn slots_hold_what_is_theirs_and_nothing_shard_wide(first in 0u16..SLOTS, slot in 0u16..=SLOTS, id in nasty()) {
+        fn slot_bounds_contain_exactly_their_slots(first in 0u16..SLOTS, slot in 0u16..=SLOTS, id in adversarial_id()) {
             let (from, to) = slot_bounds(Keyspace::Users, SlotRange { first, end: SLOTS.min(first + 64) });
             let key = user(Slot(slot), &TenantId::default(), RecordKind::Event, &user_id(&id));
             let is_within = (first..SLOTS.min(first + 64)).contains(&slot);
@@ -389,8 +403,8 @@ mod tests {
 
         #[test]
         fn tenants_do_not_share_prefixes(a in "[a-z0-9-]{1,4}", b in "[a-z0-9-]{1,4}") {
-            let of = |tenant: &str| prefix(Slot(3), &TenantId::new(tenant).unwrap(), RecordKind::Event);
-            prop_assert_eq!(of(&a).starts_with(&of(&b)), a == b);
+            let tenant_prefix = |tenant: &str| prefix(Slot(3), &TenantId::new(tenant).unwrap(), RecordKind::Event);
+            prop_assert_eq!(tenant_prefix(&a).starts_with(&tenant_prefix(&b)), a == b);
         }
     }
 }

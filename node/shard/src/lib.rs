@@ -1,33 +1,35 @@
-//! The state machines of user shards and item shards, and the one codec of what they keep.
+//! The replicated state machines of user shards and item shards, and the format of their records.
 //!
-//! Pure: a command, a view of the state and a log index go in, writes, an outcome and [`ApplyEffects`] come out. No clock, no
-//! settings, no files; whoever applies the same log has the same bytes (`docent-store` keeps them, snapshots carry them).
+//! The crate is pure. Applying a command to a view of the state at a log index yields a batch of writes, an outcome and
+//! [`ApplyEffects`]. It reads no clock, settings or files, so replicas that apply the same log store the same bytes.
+//! `docent-store` persists those bytes.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`view`] | the seam to the store: [`StateView`], [`WriteBatch`], [`Transaction`], the in-memory fake |
-//! | [`conformance`] | what every [`StateView`] must do |
-//! | [`key`] | the layout of keys; frozen |
-//! | [`record`] | the layout of values; versioned |
-//! | [`user`] | [`UserShard`]: profiles, consent, blocks, events, dedupe |
-//! | [`history`] | reads of a user shard: users, histories, exports |
+//! | [`view`] | the interface to the store: [`StateView`], [`WriteBatch`], [`Transaction`], and an in-memory fake |
+//! | [`conformance`] | the tests that every [`StateView`] must pass |
+//! | [`key`] | the layout of keys, which never changes |
+//! | [`record`] | the layout of values, which is versioned |
+//! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
+//! | [`history`] | reads of users, histories and pages of events |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
-//! | [`possible_blocks`] | reads of a user shard: blocks, while it has no leader |
-//! | [`tally`] | reads of a user shard: how many users like each item, by day |
-//! | [`training`] | reads of a user shard: the training input of many users |
-//! | [`item`] | [`ItemShard`]: metadata, take-down, counters |
+//! | [`possible_blocks`] | an upper bound on a user's blocks, for when the shard has no leader |
+//! | [`popularity_counts`] | daily counts of the users who like each item |
+//! | [`training`] | reads of training input |
+//! | [`context_features`] | hashed features from contexts and user attributes |
+//! | `feedback` | aggregation of a user's events on an item into a like or dislike |
+//! | [`item`] | [`ItemShard`]: item metadata, take-downs and deletions |
 //! | [`item_import`] | partial updates of items by imports, and their undo log |
 //! | `user_import` | partial updates of users by imports |
-//! | `guard` | writes that count only while their object is as the client saw it |
+//! | `conditional_write` | writes that apply only at an expected revision |
+//! | `idempotency` | deduplication of retried writes |
 //! | [`merge`] | the state transitions of the protocol that merges a visitor into an account |
-//! | `forwarded` | writes under an alias, applied to its account |
+//! | `forwarded_writes` | writes under an alias, applied to its account |
 //! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
-//! | `once` | commands that come twice and count once |
-//! | [`digest`] | digests of a state, to compare replicas and backups |
-//! | [`restore`] | a state out of a backup |
-//! | [`served`] | the recommendation store: answers, their expiry, fatigue |
-//! | `outcomes` | clicks and purchases, counted from stored answers and events |
-//! | `features` | how much a user likes an item, from what the events of both say |
+//! | [`digest`] | digests for comparing replicas and verifying backups |
+//! | [`restore`] | reading a backup from a shard, and restoring a shard from one |
+//! | [`recommendation_store`] | stored recommendations, their expiry, and fatigue |
+//! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
 
 mod conditional_write;
 pub mod conformance;
@@ -71,14 +73,14 @@ pub struct ApplyEffects {
     pub tenant: TenantId,
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
-    /// Items that are new or have new metadata, as they are now.
+    /// The current state of items that were created or had their metadata changed.
     pub items_upserted: Vec<ItemState>,
-    /// Items taken down.
+    /// Items that were taken down.
     pub items_taken_down: Vec<ItemId>,
-    /// Items shown again.
+    /// Items whose take-down was lifted.
     pub items_restored: Vec<ItemId>,
     pub items_deleted: Vec<ItemId>,
-    /// The state came out of a backup and is whole now: whatever was derived from it starts anew.
+    /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
 }
 

@@ -24,7 +24,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 /// Reads the unfinished merges and erasures of a shard.
 ///
 /// # Errors
-/// The store's.
+/// Fails if the store cannot be read or a record is corrupt.
 pub fn read_merge_activity(view: &dyn StateView) -> Result<MergeActivity> {
     match view.get(&key::merge_activity())? {
         Some(bytes) => decode("list of pending merges", &bytes),
@@ -58,7 +58,7 @@ impl UserRecord {
 
     /// Returns true if this account has accepted exactly this attempt and has not been erased since.
     pub(crate) fn has_accepted(&self, link: &MergeLink) -> bool {
-        self.visitors.get(&link.visitor).is_some_and(|adopted| adopted.merge_id == link.merge_id)
+        self.visitors.get(&link.visitor).is_some_and(|merged_visitor| merged_visitor.merge_id == link.merge_id)
     }
 }
 
@@ -72,7 +72,7 @@ impl UserShard {
     /// Reads what is needed to continue the merge or the erasure of an id.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read or a record is corrupt.
     pub fn merge_state(&self, view: &dyn StateView, tenant: &TenantId, user_id: &UserId) -> Result<MergeState> {
         let target = self.user_record(view, tenant, user_id)?.and_then(|record| record.merge_target);
         let visitor = match target {
@@ -101,11 +101,11 @@ impl UserShard {
         Ok(record.is_some_and(|record| record.redirects_writes()))
     }
 
-    /// Applies one step. `index` is the stamp of the events that the step stores.
+    /// Applies one step of a merge. Events that the step stores are sequenced at `log_index`.
     pub(crate) fn apply_merge_step(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         tenant: TenantId,
         link: &MergeLink,
         step: MergeStep,
@@ -115,7 +115,7 @@ impl UserShard {
             MergeStep::Freeze => self.freeze_visitor(tx, &tenant, link)?,
             MergeStep::AcceptVisitor { profile } => self.accept_visitor(tx, &tenant, link, profile)?,
             MergeStep::CopyEvents { after, events, next } => {
-                self.copy_events(tx, index, &tenant, link, after, &events, next)?
+                self.copy_events(tx, log_index, &tenant, link, after, &events, next)?
             }
             MergeStep::Commit => self.commit_merge(tx, &tenant, link)?,
             MergeStep::Abort => self.abort_merge(tx, &tenant, link)?,
@@ -227,8 +227,8 @@ impl UserShard {
         // The visitor's own opt-out does not remove events that were collected before it, with or without a merge.
         let keeps_events = account.consent.collect;
         account.consent = account.consent.intersect(visitor.consent);
-        let adopted = MergedVisitor { merge_id: link.merge_id, keeps_events, progress };
-        account.visitors.insert(link.visitor.clone(), adopted);
+        let merged_visitor = MergedVisitor { merge_id: link.merge_id, keeps_events, progress };
+        account.visitors.insert(link.visitor.clone(), merged_visitor);
 
         tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
         self.put_blocks(tx, tenant, &link.account, blocks);
@@ -239,7 +239,7 @@ impl UserShard {
     fn copy_events(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         tenant: &TenantId,
         link: &MergeLink,
         after: Option<EventId>,
@@ -247,30 +247,31 @@ impl UserShard {
         next: Option<EventId>,
     ) -> Result<UserOutcome> {
         let mut account = self.record_or_initial(tx, tenant, &link.account)?;
-        let adopted = account.visitors.get_mut(&link.visitor).filter(|adopted| adopted.merge_id == link.merge_id);
-        let Some(adopted) = adopted else {
+        let merged_visitor =
+            account.visitors.get_mut(&link.visitor).filter(|merged_visitor| merged_visitor.merge_id == link.merge_id);
+        let Some(merged_visitor) = merged_visitor else {
             return Ok(UserOutcome::NotFound);
         };
-        // Each page is applied once. A second copy could bring back an event that was taken back in between.
-        if adopted.progress.is_complete || adopted.progress.after != after {
-            return Ok(UserOutcome::Copied(adopted.progress.clone()));
+        // Each page is applied once. A second copy could bring back an event that was deleted in between.
+        if merged_visitor.progress.is_complete || merged_visitor.progress.after != after {
+            return Ok(UserOutcome::Copied(merged_visitor.progress.clone()));
         }
 
         let erasures = self.erasures(tx, tenant, &link.account)?;
         let event_prefix = self.key(tenant, RecordKind::Event, &link.account);
         for (offset, event) in (0u32..).zip(events) {
-            if !adopted.keeps_events || erasures.covers(tenant, event) {
-                adopted.progress.counts.not_collected += 1;
+            if !merged_visitor.keeps_events || erasures.covers(tenant, event) {
+                merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
-            let record = || encode(&EventRecord::from_event(event, EventSequence { log_index: index, offset }));
+            let record = || encode(&EventRecord::from_event(event, EventSequence { log_index, offset }));
             tx.put_if_absent(key::event(&event_prefix, &event.event_id), true, record)?;
-            adopted.progress.counts.events += 1;
+            merged_visitor.progress.counts.events += 1;
         }
-        adopted.progress.is_complete = next.is_none();
-        adopted.progress.after = next;
+        merged_visitor.progress.is_complete = next.is_none();
+        merged_visitor.progress.after = next;
 
-        let progress = adopted.progress.clone();
+        let progress = merged_visitor.progress.clone();
         tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
         self.record_merge_activity(tx, tenant, &link.account)?;
         Ok(UserOutcome::Copied(progress))

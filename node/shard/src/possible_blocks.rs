@@ -1,7 +1,7 @@
 //! Finds every item that a user may have blocked, from a replica's state and the commands that it has not applied yet.
 //!
-//! Without a leader nobody knows which of those commands are committed. So an item counts as blocked if it is blocked
-//! before or after any of them: a pending block holds, and a pending unblock or erasure does not.
+//! Without a leader it is unknown which of those commands are committed. An item therefore counts as blocked if it is
+//! blocked before or after any of them: a pending block takes effect, and a pending unblock or erasure does not.
 
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
@@ -13,12 +13,13 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PossibleBlocks {
     pub items: BTreeSet<ItemId>,
-    /// The users into whom this one may have been merged. Their blocks hold as well.
+    /// The accounts into which this user may have been merged. Their blocks apply as well.
     pub merged_into: BTreeSet<UserId>,
 }
 
 impl UserShard {
-    /// Tries the `pending` commands, each with its log index, on top of `view`. Nothing is written.
+    /// Collects the user's blocks while applying the `pending` commands, each with its log index, to a temporary
+    /// transaction on top of `view`. Nothing is committed.
     pub fn possible_blocks(
         &self,
         view: &dyn StateView,
@@ -29,12 +30,12 @@ impl UserShard {
         let mut possible = PossibleBlocks::default();
         self.add_current_blocks(view, tenant, user_id, &mut possible)?;
         let mut tx = Transaction::new(view);
-        for (index, command) in pending {
+        for (log_index, command) in pending {
             // These are most of the log, and change neither blocks nor merges.
             if matches!(command, UserCommand::Append { .. } | UserCommand::StoreRecommendations { .. }) {
                 continue;
             }
-            self.apply(&mut tx, index, command)?;
+            self.apply(&mut tx, log_index, command)?;
             self.add_current_blocks(&tx, tenant, user_id, &mut possible)?;
         }
         Ok(possible)

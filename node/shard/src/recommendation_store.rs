@@ -1,4 +1,4 @@
-//! The recommendation store: each user's latest answers, numbered in order of arrival (decision 0049).
+//! Stores the latest recommendations served to each user, numbered in order of arrival (decision 0049).
 //!
 //! No write here reports its user as changed, so cached histories and queries stay valid.
 
@@ -17,21 +17,22 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// Events that a history lists for one item of one answer.
+/// The maximum number of events listed for one impression.
 const MAX_ATTRIBUTED_EVENTS: usize = 10;
 
-/// The numbers of a user's answers. With it a write scans nothing, and a read skips the tombstones of older answers.
+/// The range `first..end` of the numbers of a user's stored recommendations. It lets a write avoid a scan, and a read
+/// skip the storage engine's tombstones of older recommendations.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RecommendationWindow {
     first: u64,
     end: u64,
-    /// No answer is older.
+    /// A lower bound on the timestamps of the stored recommendations.
     oldest_ms: i64,
-    /// The newest schema revision under which an answer was stored.
+    /// The newest schema revision under which a recommendation was stored.
     schema_revision: u64,
 }
 
-/// The stored answers of one user.
+/// Reads and writes the stored recommendations of one user.
 #[derive(Clone, Copy, Debug)]
 pub struct UserRecommendationStore<'a> {
     shard: &'a UserShard,
@@ -40,7 +41,7 @@ pub struct UserRecommendationStore<'a> {
 }
 
 impl UserShard {
-    /// The stored answers of a user.
+    /// Returns a handle to the stored recommendations of a user.
     pub fn stored_recommendations<'a>(
         &'a self,
         tenant: &'a TenantId,
@@ -61,7 +62,7 @@ impl UserRecommendationStore<'_> {
 
     fn window(&self, view: &dyn StateView) -> Result<Option<RecommendationWindow>> {
         view.get(&self.key(RecordKind::RecommendationWindow))?
-            .map(|bytes| decode("window of answers", &bytes))
+            .map(|bytes| decode("recommendation window", &bytes))
             .transpose()
     }
 
@@ -71,38 +72,39 @@ impl UserRecommendationStore<'_> {
         window: RecommendationWindow,
         mut visit: impl FnMut(&[u8], StoredRecommendation),
     ) -> Result<()> {
-        view.scan(
-            &self.recommendation_key(window.first),
-            Some(&self.recommendation_key(window.end)),
-            &mut |key, value| {
-                visit(key, decode("answer", value)?);
-                Ok(ControlFlow::Continue(()))
-            },
-        )
+        let from = self.recommendation_key(window.first);
+        let to = self.recommendation_key(window.end);
+        view.scan(&from, Some(&to), &mut |key, value| {
+            visit(key, decode("recommendation", value)?);
+            Ok(ControlFlow::Continue(()))
+        })
     }
 
-    /// An erasure, an opt-out or a merge may have overtaken the answer on its way here.
-    fn can_store(&self, view: &dyn StateView, answer: &StoredRecommendation) -> Result<bool> {
+    /// Returns false if the user is unknown, or if an erasure, an opt-out or a merge was applied before the
+    /// recommendation arrived here.
+    fn can_store(&self, view: &dyn StateView, recommendation: &StoredRecommendation) -> Result<bool> {
         let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? else { return Ok(false) };
         let erased_ms = self.shard.last_erased_ms(view, self.tenant, self.user_id, &user)?;
-        let is_erased = erased_ms.is_some_and(|erased_ms| answer.timestamp_ms <= erased_ms);
+        let is_erased = erased_ms.is_some_and(|erased_ms| recommendation.timestamp_ms <= erased_ms);
         Ok(user.consent.collect && user.consent.recommend && user.merged_into().is_none() && !is_erased)
     }
 
-    pub(crate) fn store(&self, tx: &mut Transaction<'_>, answer: &StoredRecommendation, schema: u64) -> Result<()> {
-        if !self.can_store(tx, answer)? {
+    /// Stores a recommendation, evicting the user's oldest one if they have too many.
+    pub(crate) fn store(
+        &self,
+        tx: &mut Transaction<'_>,
+        recommendation: &StoredRecommendation,
+        schema_revision: u64,
+    ) -> Result<()> {
+        if !self.can_store(tx, recommendation)? {
             return Ok(());
         }
-        let mut window = self.window(tx)?.unwrap_or(RecommendationWindow {
-            first: 0,
-            end: 0,
-            oldest_ms: i64::MAX,
-            schema_revision: schema,
-        });
-        tx.put(self.recommendation_key(window.end), encode(answer));
+        let mut window =
+            self.window(tx)?.unwrap_or(RecommendationWindow { first: 0, end: 0, oldest_ms: i64::MAX, schema_revision });
+        tx.put(self.recommendation_key(window.end), encode(recommendation));
         window.end += 1;
-        window.oldest_ms = window.oldest_ms.min(answer.timestamp_ms);
-        window.schema_revision = window.schema_revision.max(schema);
+        window.oldest_ms = window.oldest_ms.min(recommendation.timestamp_ms);
+        window.schema_revision = window.schema_revision.max(schema_revision);
         if window.end - window.first > u64::from(MAX_STORED_RECOMMENDATIONS) {
             tx.delete(self.recommendation_key(window.first));
             window.first += 1;
@@ -111,148 +113,178 @@ impl UserRecommendationStore<'_> {
         Ok(())
     }
 
-    /// Removes the answers from before a time, and returns their number.
+    /// Removes the recommendations served before `before_ms`, and returns how many there were.
     pub(crate) fn expire(&self, tx: &mut Transaction<'_>, before_ms: i64) -> Result<u64> {
         let Some(window) = self.window(tx)? else { return Ok(0) };
-        let (mut expired, mut times) = (Vec::new(), Vec::new());
-        self.scan(tx, window, |key, answer| match answer.timestamp_ms < before_ms {
-            true => expired.push(key.to_vec()),
-            false => times.push(answer.timestamp_ms),
+        let mut expired_keys = Vec::new();
+        let mut retained_timestamps = Vec::new();
+        self.scan(tx, window, |key, recommendation| {
+            if recommendation.timestamp_ms < before_ms {
+                expired_keys.push(key.to_vec());
+            } else {
+                retained_timestamps.push(recommendation.timestamp_ms);
+            }
         })?;
-        match times.into_iter().min() {
-            Some(oldest_ms) => tx
-                .put(self.key(RecordKind::RecommendationWindow), encode(&RecommendationWindow { oldest_ms, ..window })),
-            None => tx.delete(self.key(RecordKind::RecommendationWindow)),
+
+        let window_key = self.key(RecordKind::RecommendationWindow);
+        match retained_timestamps.into_iter().min() {
+            Some(oldest_ms) => tx.put(window_key, encode(&RecommendationWindow { oldest_ms, ..window })),
+            None => tx.delete(window_key),
         }
-        let count = expired.len() as u64;
-        expired.into_iter().for_each(|key| tx.delete(key));
-        Ok(count)
+        let expired_count = expired_keys.len() as u64;
+        for key in expired_keys {
+            tx.delete(key);
+        }
+        Ok(expired_count)
     }
 
-    /// The answers from `since_ms` on, newest first. One that a retry stored twice is returned once.
+    /// Returns the recommendations served at or after `since_ms`, newest first, without duplicates from retried writes.
     pub fn read_since(&self, view: &dyn StateView, since_ms: i64) -> Result<Vec<StoredRecommendation>> {
-        let mut answers: Vec<StoredRecommendation> = Vec::new();
+        let mut recommendations: Vec<StoredRecommendation> = Vec::new();
         if let Some(window) = self.window(view)? {
-            self.scan(view, window, |_, answer| answers.extend((answer.timestamp_ms >= since_ms).then_some(answer)))?;
+            self.scan(view, window, |_, recommendation| {
+                if recommendation.timestamp_ms >= since_ms {
+                    recommendations.push(recommendation);
+                }
+            })?;
         }
-        answers.sort_by(|a, b| (b.timestamp_ms, &b.recommendation_id).cmp(&(a.timestamp_ms, &a.recommendation_id)));
-        answers.dedup_by(|a, b| a.recommendation_id == b.recommendation_id);
-        Ok(answers)
+        recommendations
+            .sort_by(|a, b| (b.timestamp_ms, &b.recommendation_id).cmp(&(a.timestamp_ms, &a.recommendation_id)));
+        recommendations.dedup_by(|a, b| a.recommendation_id == b.recommendation_id);
+        Ok(recommendations)
     }
 
-    /// Visits each event that names one of `answers` and one of its items, with the indexes of both and its id.
+    /// Visits each of the user's events that refers to an item of one of `recommendations`. The visitor receives
+    /// `(recommendation index, item index)`, the event id and the event.
     pub(crate) fn join_events(
         &self,
         view: &dyn StateView,
-        answers: &[StoredRecommendation],
+        recommendations: &[StoredRecommendation],
         mut visit: impl FnMut((usize, usize), &str, &EventRecord<'_>) -> Result<()>,
     ) -> Result<()> {
-        if answers.is_empty() {
+        if recommendations.is_empty() {
             return Ok(());
         }
-        let by_id: BTreeMap<&str, usize> = answers.iter().map(|answer| &*answer.recommendation_id).zip(0..).collect();
+        let index_by_id: BTreeMap<&str, usize> =
+            recommendations.iter().map(|recommendation| &*recommendation.recommendation_id).zip(0..).collect();
         let prefix = self.key(RecordKind::Event);
         view.scan_prefix(&prefix, &mut |key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
-            if let Some(&answer) = event.recommendation_id.and_then(|id| by_id.get(id))
-                && let Some(item) = answers[answer].items.iter().position(|item| item.item_id.as_str() == event.item_id)
+            if let Some(&index) = event.recommendation_id.and_then(|id| index_by_id.get(id))
+                && let Some(item_index) =
+                    recommendations[index].items.iter().position(|item| item.item_id.as_str() == event.item_id)
             {
-                visit((answer, item), record::decode_event_id(&key[prefix.len()..])?, &event)?;
+                let event_id = record::decode_event_id(&key[prefix.len()..])?;
+                visit((index, item_index), event_id, &event)?;
             }
             Ok(ControlFlow::Continue(()))
         })
     }
 
-    /// The answers that led to a positive event, newest first. Scans all events of a user who has answers.
+    /// Returns the recommendations that led to a positive event, newest first. Scans all of the user's events, unless
+    /// no recommendation is stored.
     pub fn read_clicked(&self, view: &dyn StateView, schema: &Schema) -> Result<Vec<ClickedRecommendation>> {
-        let answers = self.read_since(view, i64::MIN)?;
-        let mut clicks = vec![BTreeSet::new(); answers.len()];
-        self.join_events(view, &answers, |(answer, item), _, event| {
-            clicks[answer].extend((schema.signal(event.event_type, event.value) > 0.0).then_some(item));
+        let recommendations = self.read_since(view, i64::MIN)?;
+        let mut clicks = vec![BTreeSet::new(); recommendations.len()];
+        self.join_events(view, &recommendations, |(index, item_index), _, event| {
+            if schema.signal(event.event_type, event.value) > 0.0 {
+                clicks[index].insert(item_index);
+            }
             Ok(())
         })?;
-        let all = answers
+        Ok(recommendations
             .into_iter()
             .zip(clicks)
-            .map(|(answer, items)| ClickedRecommendation { recommendation: answer, items });
-        Ok(all.filter(|clicked| !clicked.items.is_empty()).collect())
+            .filter(|(_, items)| !items.is_empty())
+            .map(|(recommendation, items)| ClickedRecommendation { recommendation, items })
+            .collect())
     }
 
-    /// The newest `n` answers from `since_ms` on, with the first events of each item. Scans all of the user's events.
+    /// Returns the newest `limit` recommendations served at or after `since_ms`, with the earliest events on each item.
+    /// Scans all of the user's events.
     pub fn read_with_events(
         &self,
         view: &dyn StateView,
         since_ms: i64,
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<RecommendationWithEvents>> {
-        let mut answers = self.read_since(view, since_ms)?;
-        answers.truncate(n);
-        let mut reactions: Vec<Vec<Vec<AttributedEvent>>> =
-            answers.iter().map(|answer| vec![Vec::new(); answer.items.len()]).collect();
-        self.join_events(view, &answers, |(answer, item), event_id, event| {
-            let (event_id, event_type) = (check_stored_id(EventId::new(event_id))?, event.event_type.to_owned());
-            let list = &mut reactions[answer][item];
-            list.push(AttributedEvent { event_id, event_type, value: event.value, timestamp_ms: event.timestamp_ms });
-            list.sort_by_key(|reaction| reaction.timestamp_ms);
-            list.truncate(MAX_ATTRIBUTED_EVENTS);
+        let mut recommendations = self.read_since(view, since_ms)?;
+        recommendations.truncate(limit);
+
+        // Indexed by recommendation and then by item.
+        let mut attributed: Vec<Vec<Vec<AttributedEvent>>> =
+            recommendations.iter().map(|recommendation| vec![Vec::new(); recommendation.items.len()]).collect();
+        self.join_events(view, &recommendations, |(index, item_index), event_id, event| {
+            let item_events = &mut attributed[index][item_index];
+            item_events.push(AttributedEvent {
+                event_id: check_stored_id(EventId::new(event_id))?,
+                event_type: event.event_type.to_owned(),
+                value: event.value,
+                timestamp_ms: event.timestamp_ms,
+            });
+            item_events.sort_by_key(|event| event.timestamp_ms);
+            item_events.truncate(MAX_ATTRIBUTED_EVENTS);
             Ok(())
         })?;
-        Ok(answers
+        Ok(recommendations
             .into_iter()
-            .zip(reactions)
-            .map(|(answer, reactions)| RecommendationWithEvents {
-                recommendation: answer,
-                attributed_events: reactions,
-            })
+            .zip(attributed)
+            .map(|(recommendation, attributed_events)| RecommendationWithEvents { recommendation, attributed_events })
             .collect())
     }
 }
 
-/// Visits the users of `slots` who have stored answers.
+/// Visits the users of `slots` who have stored recommendations.
 pub(crate) fn scan_windows(
     view: &dyn StateView,
     tenant: &TenantId,
     slots: SlotRange,
     mut visit: impl FnMut(UserId, RecommendationWindow) -> Result<()>,
 ) -> Result<()> {
-    (slots.first..slots.end).try_for_each(|slot| {
+    for slot in slots.first..slots.end {
         let prefix = key::prefix(Slot(slot), tenant, RecordKind::RecommendationWindow);
         view.scan_prefix(&prefix, &mut |key, value| {
             let (user_id, _) = key::split_id(&key[prefix.len()..])?;
-            visit(check_stored_id(UserId::new(user_id))?, decode("window of answers", value)?)?;
+            visit(check_stored_id(UserId::new(user_id))?, decode("recommendation window", value)?)?;
             Ok(ControlFlow::Continue(()))
-        })
-    })
+        })?;
+    }
+    Ok(())
 }
 
-/// The users who may have answers from before a time. Those with an answer stored under a revision newer than
-/// `schema` are left out: a node whose catalog lags must not apply an outdated retention.
+/// Returns the users who may have recommendations from before `before_ms`.
+///
+/// Users with a recommendation stored under a revision newer than `schema_revision` are skipped, so that a node with
+/// stale cluster metadata does not apply an outdated retention period.
 pub fn users_due_for_expiry(
     view: &dyn StateView,
     tenant: &TenantId,
     slots: SlotRange,
     before_ms: i64,
-    schema: u64,
+    schema_revision: u64,
 ) -> Result<Vec<UserId>> {
     let mut user_ids = Vec::new();
     scan_windows(view, tenant, slots, |user_id, window| {
-        user_ids.extend((window.oldest_ms < before_ms && window.schema_revision <= schema).then_some(user_id));
+        if window.oldest_ms < before_ms && window.schema_revision <= schema_revision {
+            user_ids.push(user_id);
+        }
         Ok(())
     })?;
     Ok(user_ids)
 }
 
-/// The items shown at least `threshold` times since their last positive event, with that count. `liked` is sorted by item.
+/// Returns the items that were shown at least `threshold` times since their last positive event, with that count.
+/// `likes` must be sorted by item id.
 pub fn fatigued_items(
-    answers: &[StoredRecommendation],
-    liked: &[Interaction],
+    recommendations: &[StoredRecommendation],
+    likes: &[Interaction],
     threshold: u32,
 ) -> BTreeMap<ItemId, u32> {
     let mut counts: BTreeMap<&ItemId, u32> = BTreeMap::new();
-    for answer in answers {
-        for item in &answer.items {
-            let like = liked.binary_search_by(|like| like.item_id.cmp(&item.item_id)).ok();
-            if like.is_none_or(|at| liked[at].last_ms < answer.timestamp_ms) {
+    for recommendation in recommendations {
+        for item in &recommendation.items {
+            let like = likes.binary_search_by(|like| like.item_id.cmp(&item.item_id)).ok();
+            if like.is_none_or(|index| likes[index].last_ms < recommendation.timestamp_ms) {
                 *counts.entry(&item.item_id).or_default() += 1;
             }
         }

@@ -1,6 +1,7 @@
-//! Values: a version byte, then postcard. The one codec of stored records.
+//! The layout of a shard's values: a format version byte followed by the record in postcard encoding.
 //!
-//! Records borrow from the stored bytes, because a scan decodes hundreds of thousands of events and keeps little of each.
+//! Event records borrow from the stored bytes, because a scan decodes hundreds of thousands of them and retains little
+//! of each.
 
 use bytes::Bytes;
 use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
@@ -28,9 +29,9 @@ pub struct UserRecord {
     pub consent: Consent,
     /// Free-form key-value pairs.
     pub attributes: BTreeMap<String, String>,
-    /// Whether the user was erased and came back: there is an [`ErasedRecord`] then.
+    /// Whether the user was erased and came back. If so, an [`ErasedRecord`] exists too.
     pub was_erased: bool,
-    /// Whether an import was told to bring the user back after the latest erasure. Until then imports leave the user out.
+    /// Whether an import has explicitly restored the user since the latest erasure. Until then imports skip the user.
     pub was_restored: bool,
     /// The account that this id is being merged into, or is an alias of.
     pub merge_target: Option<MergeTarget>,
@@ -64,15 +65,16 @@ pub struct MergedVisitor {
 /// The tombstone of an erased user, stored under a key that does not contain the id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasedRecord {
-    /// Events up to this time are refused.
+    /// Events up to this time, in milliseconds since the Unix epoch, are rejected.
     pub erased_ms: i64,
     /// Retained so that an erasure does not lift an opt-out.
     pub consent: Consent,
-    /// Hashes of the newest erased events' ids, newest first: clients that send no times are refused by them.
+    /// Hashes of the ids of the most recent erased events, newest first. They catch events that a client resends
+    /// without a timestamp.
     pub event_id_hashes: Vec<[u8; 4]>,
 }
 
-/// An event without what its key says.
+/// A stored event. Its user id and event id are in the key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord<'a> {
     /// The event's position in the log.
@@ -81,28 +83,28 @@ pub struct EventRecord<'a> {
     pub timestamp_ms: i64,
     pub item_id: &'a str,
     pub event_type: &'a str,
-    /// Stars, price, seconds.
+    /// A rating, a price, a duration or a similar quantity.
     pub value: Option<f32>,
     /// The client's session.
     #[serde(borrow)]
     pub session_id: Option<&'a str>,
-    /// The answer that showed the item.
+    /// The recommendation that showed the item.
     #[serde(borrow)]
     pub recommendation_id: Option<&'a str>,
-    /// The item's position in that answer.
+    /// The item's position in that recommendation, counted from 0.
     pub position: Option<u32>,
-    /// Free context, sorted by key.
+    /// Free-form context, sorted by key.
     #[serde(borrow)]
     pub context: Vec<(&'a str, &'a str)>,
-    /// The import that brought it.
+    /// The id of the import that created the event.
     pub import: Option<u32>,
 }
 
 impl<'a> EventRecord<'a> {
-    /// The record of `event`, kept at `at`.
-    pub fn from_event(event: &'a Event, at: EventSequence) -> EventRecord<'a> {
+    /// Creates the record of `event` at the given position in the log.
+    pub fn from_event(event: &'a Event, sequence: EventSequence) -> EventRecord<'a> {
         EventRecord {
-            sequence: at,
+            sequence,
             timestamp_ms: event.timestamp_ms,
             item_id: event.item_id.as_str(),
             event_type: &event.event_type,
@@ -115,7 +117,7 @@ impl<'a> EventRecord<'a> {
         }
     }
 
-    /// The event under the ids of its key.
+    /// Rebuilds the event, given the ids from its key.
     pub fn into_event(self, user_id: UserId, event_id: EventId) -> Result<Event> {
         Ok(Event {
             event_id,
@@ -133,15 +135,15 @@ impl<'a> EventRecord<'a> {
     }
 }
 
-/// An item's metadata and take-down.
+/// An item's metadata and take-down flag.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemRecord {
-    /// Never shown while set.
+    /// The item is never recommended while this is set.
     pub is_taken_down: bool,
     pub item: Item,
 }
 
-/// The tombstone of a deleted item; its counts remain too.
+/// The tombstone of a deleted item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRecord {
     /// Whether it was taken down, which a deletion does not lift.
@@ -150,7 +152,7 @@ pub struct DeletedRecord {
     pub is_undone_import: bool,
 }
 
-/// The bytes of a record.
+/// Encodes a record in the current format.
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(64);
     bytes.push(FORMAT_VERSION);
@@ -158,39 +160,42 @@ pub fn encode<T: Serialize>(record: &T) -> Bytes {
     Bytes::from(bytes.expect("postcard writes any record to a growing buffer"))
 }
 
-/// The record of `bytes`; `what` names it in the error.
-pub fn decode<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<T> {
+/// Decodes a record. `description` names it in error messages.
+///
+/// # Errors
+/// Returns `Unsupported` for another format version, and `Corrupt` for malformed bytes.
+pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<T> {
     match bytes.split_first() {
-        None => Err(corruption_error(format!("a stored {what} is empty"))),
-        Some((&found, _)) if found != FORMAT_VERSION => {
-            Err(unsupported_format_error(&format!("a stored {what}"), found.into()))
+        None => Err(corruption_error(format!("a stored {description} is empty"))),
+        Some((&version, _)) if version != FORMAT_VERSION => {
+            Err(unsupported_format_error(&format!("a stored {description}"), version.into()))
         }
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
             Ok((record, [])) => Ok(record),
-            Ok((_, rest)) => Err(corruption_error(format!("a stored {what} has {} bytes too many", rest.len()))),
-            Err(error) => Err(corruption_error(format!("a stored {what} cannot be decoded: {error}"))),
+            Ok((_, rest)) => Err(corruption_error(format!("a stored {description} has {} trailing bytes", rest.len()))),
+            Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
         },
     }
 }
 
 /// Skips a record's first field, of type `T`, and returns the remaining bytes.
-pub(crate) fn skip_first_field<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
+pub(crate) fn skip_first_field<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
     let split = bytes.split_first().filter(|(version, _)| **version == FORMAT_VERSION);
-    let (_, body) = split.ok_or_else(|| corruption_error(format!("a stored {what} has an unknown format")))?;
+    let (_, body) = split.ok_or_else(|| corruption_error(format!("a stored {description} has an unknown format")))?;
     match postcard::take_from_bytes::<T>(body) {
         Ok((_, rest)) => Ok(rest),
-        Err(error) => Err(corruption_error(format!("a stored {what} cannot be decoded: {error}"))),
+        Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
     }
 }
 
-/// The event id at the end of a key.
+/// Decodes the event id at the end of a key.
 pub(crate) fn decode_event_id(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| corruption_error("a stored event id is not UTF-8"))
 }
 
-/// A stored id that breaks its limits is corrupt, not the client's fault.
+/// Reports a stored id that fails validation as corruption, so that it is not blamed on the client's request.
 pub(crate) fn check_stored_id<T>(id: Result<T>) -> Result<T> {
-    id.map_err(|error| corruption_error(format!("a stored id is broken: {error}")))
+    id.map_err(|error| corruption_error(format!("a stored id is invalid: {error}")))
 }
 
 pub(crate) fn corruption_error(message: impl Into<String>) -> Error {
@@ -203,7 +208,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_record_of_another_format_is_refused_by_number() {
+    fn a_record_of_another_format_is_rejected_with_its_version() {
         let error = decode::<UserRecord>("user", &[FORMAT_VERSION + 1, 0]).unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unsupported);
         assert!(error.message.contains(&format!("user has format {}", FORMAT_VERSION + 1)), "{error}");
@@ -211,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let versioned = [&[FORMAT_VERSION][..], &bytes].concat();
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
@@ -227,14 +232,22 @@ mod tests {
             session in proptest::option::of(".{1,9}"), context in proptest::collection::btree_map(".{1,5}", ".{0,5}", 0..4),
         ) {
             let event = Event {
-                event_id: EventId::new("e").unwrap(), user_id: UserId::new("u").unwrap(), item_id: ItemId::new(item).unwrap(),
-                event_type: kind.as_str().into(), value: value.map(f32::from), timestamp_ms,
-                session_id: session.as_deref().map(Into::into), recommendation_id: None, position: None, context, import: value.map(|value| value.unsigned_abs().into()),
+                event_id: EventId::new("e").unwrap(),
+                user_id: UserId::new("u").unwrap(),
+                item_id: ItemId::new(item).unwrap(),
+                event_type: kind.as_str().into(),
+                value: value.map(f32::from),
+                timestamp_ms,
+                session_id: session.as_deref().map(Into::into),
+                recommendation_id: None,
+                position: None,
+                context,
+                import: value.map(|value| value.unsigned_abs().into()),
             };
-            let at = EventSequence { log_index: u64::MAX, offset: u32::MAX };
-            let bytes = encode(&EventRecord::from_event(&event, at));
+            let sequence = EventSequence { log_index: u64::MAX, offset: u32::MAX };
+            let bytes = encode(&EventRecord::from_event(&event, sequence));
             let record: EventRecord<'_> = decode("event", &bytes).unwrap();
-            prop_assert_eq!(record.sequence, at);
+            prop_assert_eq!(record.sequence, sequence);
             prop_assert_eq!(record.into_event(event.user_id.clone(), event.event_id.clone()).unwrap(), event);
         }
     }

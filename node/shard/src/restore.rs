@@ -1,8 +1,8 @@
-//! A shard out of a backup: pages of raw records on the way out, and the rules by which an empty shard takes them in again.
+//! Reads a shard's records for a backup, and restores an empty shard from them in chunks.
 //!
-//! A restored record keeps its *stamp* (where in the old cluster's log it was kept). The new log begins low, so everything written
-//! after the restore is stamped `base + log index`, where `base` is the newest stamp that the backup can hold: later stays newer.
-//! An item shard's counts are left out: they carry the old cluster's positions, and the user shards publish theirs anew.
+//! A restored event keeps its sequence number from the old cluster's log, but the new log starts again at a low index.
+//! Later writes are therefore sequenced at `sequence_base + log index`, where `sequence_base` is the highest sequence
+//! number that the backup can contain. This keeps new events ordered after restored ones.
 
 use crate::digest::ContentHashChain;
 use crate::item_import::UndoRecord;
@@ -17,24 +17,23 @@ use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
-/// `[key length u16 LE][value length u32 LE]` before each record of a page.
+/// The size of the header before each record of a page: `[key length u16 LE][value length u32 LE]`.
 const RECORD_HEADER_BYTES: usize = 6;
 
 /// The backup that a shard was restored from, and the progress of the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreLineage {
-    /// Of which backup.
     pub backup: BackupId,
-    /// The next part.
+    /// The number of the chunk that is expected next.
     pub next_chunk: u64,
-    /// Whether all parts are in and the shard is alive.
+    /// Whether all chunks have been applied and verified, so that the shard accepts other commands.
     pub is_complete: bool,
-    /// The offset from log indexes to stamps.
+    /// The offset from log indexes to sequence numbers.
     pub sequence_base: u64,
-    /// Records of content so far, and their digest.
+    /// The number of records that `content_digest` covers so far.
     record_count: u64,
     content_digest: [u8; 32],
-    /// The last key; empty while nothing was put.
+    /// The last key restored so far; empty before the first record and once the restore is complete.
     last_key: Vec<u8>,
 }
 
@@ -43,15 +42,15 @@ pub struct RestoreLineage {
 pub enum StoredRestoreStatus {
     /// Nothing was ever written.
     Empty,
-    /// A restore is under way.
+    /// A restore is in progress. The number is that of the chunk expected next.
     Restoring(BackupId, u64),
     /// A restore is complete.
     Restored(BackupId),
-    /// It has records of its own.
+    /// The shard has records and was never restored.
     Live,
 }
 
-/// The lineage of a shard; `None` where it was never restored.
+/// Reads a shard's lineage. Returns `None` if no restore has been started on it.
 pub fn read_lineage(view: &dyn StateView, keyspace: Keyspace) -> Result<Option<RestoreLineage>> {
     view.get(&key::lineage(keyspace))?.map(|bytes| decode("lineage", &bytes)).transpose()
 }
@@ -78,54 +77,52 @@ fn is_empty(view: &dyn StateView) -> Result<bool> {
 /// Called for each record of a page.
 pub type BackupRecordVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 
-/// Records on their way into a backup.
+/// One page of a shard's records, for a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupPage {
-    /// Framed records.
+    /// The records, each preceded by the lengths of its key and value.
     pub records: Vec<u8>,
     /// The key to resume after; `None` on the last page.
     pub last_key: Option<Vec<u8>>,
 }
 
-/// The records after `after`, up to `bytes_max` bytes but at least one; `see` sees each. The lineage stays here, and which counts are published: the
-/// item shards of another cluster know none.
+/// Reads the page of records that follows the key `after`, and calls `visit` for each. A page has at most `max_bytes`
+/// bytes, but always at least one record if any remain. Records that only have meaning in this cluster are skipped.
 pub fn read_backup_page(
     view: &dyn StateView,
     after: Option<&[u8]>,
-    bytes_max: usize,
-    see: BackupRecordVisitor<'_>,
+    max_bytes: usize,
+    visit: BackupRecordVisitor<'_>,
 ) -> Result<BackupPage> {
-    // The least key above another is that key and a zero byte.
-    let from = after.map_or_else(Vec::new, |after| [after, &[0]].concat());
+    let from = after.map_or_else(Vec::new, key::next_key);
     let mut page = BackupPage::default();
-    let mut last = Vec::new();
+    let mut last_key = Vec::new();
     view.scan(&from, None, &mut |key, value| {
-        if key::parse(key).is_some_and(|parts| is_excluded_from_backup(parts.kind)) {
+        if key::parse(key).is_some_and(|parsed| is_excluded_from_backup(parsed.kind)) {
             return Ok(ControlFlow::Continue(()));
         }
-        if !page.records.is_empty() && page.records.len() + RECORD_HEADER_BYTES + key.len() + value.len() > bytes_max {
-            page.last_key = Some(std::mem::take(&mut last));
+        if !page.records.is_empty() && page.records.len() + RECORD_HEADER_BYTES + key.len() + value.len() > max_bytes {
+            page.last_key = Some(std::mem::take(&mut last_key));
             return Ok(ControlFlow::Break(()));
         }
-        see(key, value)?;
+        visit(key, value)?;
         write_frame(&mut page.records, key, value);
-        key.clone_into(&mut last);
+        key.clone_into(&mut last_key);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(page)
 }
 
-/// Whether a backup is without it.
 fn is_excluded_from_backup(kind: RecordKind) -> bool {
     use RecordKind::*;
-    // Stored answers must not outlive their retention, and name model versions that a backup lacks.
+    // Stored recommendations must not outlive their retention, and refer to model versions that a backup lacks.
     matches!(kind, StoredRecommendation | RecommendationWindow)
         // A backup is taken when no merge or erasure is half done.
         || matches!(kind, MergeActivity | PendingErasures)
         || matches!(kind, IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry)
 }
 
-/// Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
+/// Appends a record to a page. The lengths fit their fields because of the limits in `docent_types::limits`.
 fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.extend_from_slice(&(key.len() as u16).to_le_bytes());
     records.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -133,59 +130,67 @@ fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.extend_from_slice(value);
 }
 
+/// Splits off the first record. Returns its key, its value and the remaining bytes, or `None` if it is truncated.
 fn read_frame(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
-    let (head, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
-    let key_bytes = usize::from(u16::from_le_bytes(head[..2].try_into().ok()?));
-    let value_bytes = u32::from_le_bytes(head[2..].try_into().ok()?) as usize;
+    let (header, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
+    let key_bytes = usize::from(u16::from_le_bytes(header[..2].try_into().ok()?));
+    let value_bytes = u32::from_le_bytes(header[2..].try_into().ok()?) as usize;
     let (key, rest) = rest.split_at_checked(key_bytes)?;
     let (value, rest) = rest.split_at_checked(value_bytes)?;
     Some((key, value, rest))
 }
 
-/// Takes a part in: all of it or nothing.
+/// Validates and applies one chunk of a backup. Either all of its records are written or none.
 pub(crate) fn apply_chunk(
     tx: &mut Transaction<'_>,
     keyspace: Keyspace,
     hasher: SlotHasher,
-    part: &RestoreChunk,
+    chunk: &RestoreChunk,
 ) -> Result<RestoreOutcome> {
-    let known = read_lineage(tx, keyspace)?;
-    let mut now = match lineage_for_chunk(tx, known, part.backup, part.chunk_number)? {
-        Ok(now) => now,
+    let stored_lineage = read_lineage(tx, keyspace)?;
+    let mut lineage = match lineage_for_chunk(tx, stored_lineage, chunk.backup, chunk.chunk_number)? {
+        Ok(lineage) => lineage,
         Err(outcome) => return Ok(outcome),
     };
-    let mut chain = ContentHashChain { record_count: now.record_count, digest: now.content_digest };
-    let (mut rest, mut place) = (part.records.as_slice(), 0u32);
-    let mut puts: Vec<(&[u8], &[u8])> = Vec::new();
-    while !rest.is_empty() {
-        let Some((key, value, after)) = read_frame(rest) else { return Ok(RestoreOutcome::CorruptRecord(place)) };
-        let last = puts.last().map_or(now.last_key.as_slice(), |(key, _)| key);
-        if key <= last || !is_valid_record(keyspace, hasher, key, value) {
-            return Ok(RestoreOutcome::CorruptRecord(place));
+
+    let mut chain = ContentHashChain { record_count: lineage.record_count, digest: lineage.content_digest };
+    let mut remaining = chunk.records.as_slice();
+    let mut records: Vec<(&[u8], &[u8])> = Vec::new();
+    while !remaining.is_empty() {
+        let record_index = records.len() as u32;
+        let Some((key, value, rest)) = read_frame(remaining) else {
+            return Ok(RestoreOutcome::CorruptRecord(record_index));
+        };
+        let previous_key = records.last().map_or(lineage.last_key.as_slice(), |(key, _)| key);
+        if key <= previous_key || !is_valid_record(keyspace, hasher, key, value) {
+            return Ok(RestoreOutcome::CorruptRecord(record_index));
         }
         chain.add(key, value)?;
-        puts.push((key, value));
-        (rest, place) = (after, place + 1);
+        records.push((key, value));
+        remaining = rest;
     }
-    if let Some((last, _)) = puts.last() {
-        last.to_vec().clone_into(&mut now.last_key);
+
+    if let Some((last_key, _)) = records.last() {
+        lineage.last_key = last_key.to_vec();
     }
-    for (key, value) in puts {
+    for (key, value) in records {
         tx.put(key.to_vec(), Bytes::copy_from_slice(value));
     }
-    (now.record_count, now.content_digest, now.next_chunk) = (chain.record_count, chain.digest, now.next_chunk + 1);
-    tx.put(key::lineage(keyspace), encode(&now));
-    Ok(RestoreOutcome::NextChunk(now.next_chunk))
+    lineage.record_count = chain.record_count;
+    lineage.content_digest = chain.digest;
+    lineage.next_chunk += 1;
+    tx.put(key::lineage(keyspace), encode(&lineage));
+    Ok(RestoreOutcome::NextChunk(lineage.next_chunk))
 }
 
-/// The lineage of the restore if it can accept part `seq` now, otherwise the outcome to report.
+/// Returns the lineage to continue if the shard can accept this chunk now, and otherwise the outcome to report.
 fn lineage_for_chunk(
     view: &dyn StateView,
-    known: Option<RestoreLineage>,
+    stored: Option<RestoreLineage>,
     backup: BackupId,
-    seq: u64,
+    chunk_number: u64,
 ) -> Result<std::result::Result<RestoreLineage, RestoreOutcome>> {
-    let new = || RestoreLineage {
+    let initial = RestoreLineage {
         backup,
         next_chunk: 0,
         is_complete: false,
@@ -194,100 +199,111 @@ fn lineage_for_chunk(
         content_digest: ContentHashChain::default().digest,
         last_key: Vec::new(),
     };
-    Ok(match known {
+    Ok(match stored {
         None if !is_empty(view)? => Err(RestoreOutcome::NotEmpty),
-        None if seq == 0 => Ok(new()),
+        None if chunk_number == 0 => Ok(initial),
         None => Err(RestoreOutcome::OutOfOrder(0)),
-        Some(known) if known.backup != backup => match (known.is_complete, known.last_key.is_empty(), seq) {
-            (true, ..) => Err(RestoreOutcome::NotEmpty),
-            // The other restore put nothing in yet: it gives way.
-            (false, true, 0) => Ok(new()),
-            _ => Err(RestoreOutcome::OtherBackup),
-        },
-        Some(known) if known.is_complete => Err(RestoreOutcome::Complete),
-        Some(known) if seq < known.next_chunk => Err(RestoreOutcome::NextChunk(known.next_chunk)),
-        Some(known) if seq > known.next_chunk => Err(RestoreOutcome::OutOfOrder(known.next_chunk)),
-        Some(known) => Ok(known),
+        Some(stored) if stored.backup != backup => {
+            if stored.is_complete {
+                Err(RestoreOutcome::NotEmpty)
+            } else if stored.last_key.is_empty() && chunk_number == 0 {
+                // The other restore has written no record yet, so this one can replace it.
+                Ok(initial)
+            } else {
+                Err(RestoreOutcome::OtherBackup)
+            }
+        }
+        Some(stored) if stored.is_complete => Err(RestoreOutcome::Complete),
+        Some(stored) if chunk_number < stored.next_chunk => Err(RestoreOutcome::NextChunk(stored.next_chunk)),
+        Some(stored) if chunk_number > stored.next_chunk => Err(RestoreOutcome::OutOfOrder(stored.next_chunk)),
+        Some(stored) => Ok(stored),
     })
 }
 
-/// Ends the restore where everything is in.
+/// Completes the restore if the numbers of chunks and records and the content digest match the backup's.
 pub(crate) fn finish_restore(tx: &mut Transaction<'_>, keyspace: Keyspace, end: &RestoreEnd) -> Result<RestoreOutcome> {
-    let known = read_lineage(tx, keyspace)?;
-    let Some(known) = known else { return Ok(RestoreOutcome::OutOfOrder(0)) };
-    let now = match lineage_for_chunk(tx, Some(known), end.backup, end.chunk_count)? {
-        Ok(now) if now.backup == end.backup && now.next_chunk == end.chunk_count => now,
-        // A step that is behind: parts came after it.
+    let stored = read_lineage(tx, keyspace)?;
+    let Some(stored) = stored else { return Ok(RestoreOutcome::OutOfOrder(0)) };
+    let lineage = match lineage_for_chunk(tx, Some(stored), end.backup, end.chunk_count)? {
+        Ok(lineage) if lineage.backup == end.backup && lineage.next_chunk == end.chunk_count => lineage,
+        // The shard has applied more chunks than the backup has.
         Ok(_) | Err(RestoreOutcome::NextChunk(_)) => return Ok(RestoreOutcome::WrongDigest),
         Err(outcome) => return Ok(outcome),
     };
-    if (now.record_count, now.content_digest) != (end.record_count, end.content_digest) {
+    if (lineage.record_count, lineage.content_digest) != (end.record_count, end.content_digest) {
         return Ok(RestoreOutcome::WrongDigest);
     }
-    let whole = RestoreLineage { is_complete: true, sequence_base: end.max_sequence, last_key: Vec::new(), ..now };
-    tx.put(key::lineage(keyspace), encode(&whole));
+    let completed =
+        RestoreLineage { is_complete: true, sequence_base: end.max_sequence, last_key: Vec::new(), ..lineage };
+    tx.put(key::lineage(keyspace), encode(&completed));
     Ok(RestoreOutcome::Complete)
 }
 
-/// Whether these bytes are a record of such a shard, under the slot that its id hashes to here.
+/// Returns true if a record may be restored: it is well formed, belongs in a backup of this keyspace, and is in the
+/// slot that its id hashes to in this cluster.
 fn is_valid_record(keyspace: Keyspace, hasher: SlotHasher, key: &[u8], value: &[u8]) -> bool {
-    let Some(parts) = key::parse(key) else { return false };
-    if parts.kind == RecordKind::ImportedErasureKeys {
-        return keyspace == Keyspace::Users
-            && key == key::imported_erasure_keys()
-            && decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok();
+    let Some(parsed) = key::parse(key) else { return false };
+    if parsed.kind.keyspace() != keyspace {
+        return false;
     }
-    let Ok(tenant) = TenantId::new(parts.tenant) else { return false };
-    let at_home = |id: &str| hasher.slot(&tenant, id) == parts.slot;
-    let named =
-        |check: &dyn Fn(&str, &[u8]) -> bool| key::split_id(parts.suffix).is_ok_and(|(id, rest)| check(&id, rest));
-    let is_user = |id: &str| UserId::new(id).is_ok() && at_home(id);
-    let is_item = |id: &str| ItemId::new(id).is_ok() && at_home(id);
-    let is_event_id = |rest: &[u8]| std::str::from_utf8(rest).is_ok_and(|id| EventId::new(id).is_ok());
-    let is_item_list = |ids: Vec<&str>| ids.into_iter().all(|id| ItemId::new(id).is_ok());
-    parts.kind.keyspace() == keyspace
-        && match parts.kind {
-            RecordKind::User => {
-                named(&|id, rest| is_user(id) && rest.is_empty()) && decode::<UserRecord>("user", value).is_ok()
-            }
-            RecordKind::Blocks => {
-                named(&|id, rest| is_user(id) && rest.is_empty())
-                    && decode::<Vec<&str>>("block list", value).is_ok_and(is_item_list)
-            }
-            RecordKind::Event => {
-                named(&|id, rest| is_user(id) && is_event_id(rest))
-                    && decode::<EventRecord<'_>>("event", value).is_ok_and(|event| ItemId::new(event.item_id).is_ok())
-            }
-            RecordKind::Item => {
-                named(&|id, rest| is_item(id) && rest.is_empty()) && decode::<ItemRecord>("item", value).is_ok()
-            }
-            RecordKind::Deleted => {
-                named(&|id, rest| is_item(id) && rest.is_empty())
-                    && decode::<DeletedRecord>("deleted item", value).is_ok()
-            }
-            RecordKind::ImportUndo => {
-                named(&|id, rest| is_item(id) && rest.is_empty()) && decode::<UndoRecord>("undo log", value).is_ok()
-            }
-            // Which slot it belongs to nobody can tell without the id.
-            RecordKind::Erased => {
-                parts.slot.0 < key::SHARD_WIDE.0
-                    && parts.suffix.len() == size_of::<u64>()
-                    && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
-            }
-            RecordKind::ImportedErasure => {
-                parts.slot == key::SHARD_WIDE
-                    && parts.suffix.len() == size_of::<[u8; 16]>() + size_of::<u64>()
-                    && decode::<ErasedRecord>("mark of an erased user", value).is_ok()
-            }
-            RecordKind::ImportedErasureKeys | RecordKind::MergeActivity | RecordKind::PendingErasures => false,
-            RecordKind::UserLineage
-            | RecordKind::ItemLineage
-            | RecordKind::StoredRecommendation
-            | RecordKind::RecommendationWindow => false,
-            RecordKind::IngestCount => false,
-            RecordKind::WriteOutcome
-            | RecordKind::WriteExpiry
-            | RecordKind::ItemWriteOutcome
-            | RecordKind::ItemWriteExpiry => false,
+    if parsed.kind == RecordKind::ImportedErasureKeys {
+        return key == key::imported_erasure_keys() && is_valid_value(parsed.kind, value);
+    }
+    let Ok(tenant) = TenantId::new(parsed.tenant) else { return false };
+    is_valid_tenant_key(hasher, &tenant, &parsed) && is_valid_value(parsed.kind, value)
+}
+
+/// Validates the slot and the suffix of a key that belongs to a tenant.
+fn is_valid_tenant_key(hasher: SlotHasher, tenant: &TenantId, parsed: &key::ParsedKey<'_>) -> bool {
+    match parsed.kind {
+        // The key contains only a hash of the id, so its slot cannot be recomputed.
+        RecordKind::Erased => parsed.slot.0 < key::SHARD_WIDE.0 && parsed.suffix.len() == size_of::<u64>(),
+        RecordKind::ImportedErasure => {
+            parsed.slot == key::SHARD_WIDE && parsed.suffix.len() == size_of::<[u8; 16]>() + size_of::<u64>()
         }
+        kind => {
+            let Ok((id, rest)) = key::split_id(parsed.suffix) else { return false };
+            let is_valid_id = match kind.keyspace() {
+                Keyspace::Users => UserId::new(&*id).is_ok(),
+                Keyspace::Items => ItemId::new(&*id).is_ok(),
+            };
+            let is_valid_rest = if kind == RecordKind::Event {
+                std::str::from_utf8(rest).is_ok_and(|event_id| EventId::new(event_id).is_ok())
+            } else {
+                rest.is_empty()
+            };
+            is_valid_id && is_valid_rest && hasher.slot(tenant, &id) == parsed.slot
+        }
+    }
+}
+
+/// Returns true if backups contain records of this kind and `value` decodes as one.
+fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
+    match kind {
+        RecordKind::User => decode::<UserRecord>("user", value).is_ok(),
+        RecordKind::Blocks => {
+            decode::<Vec<&str>>("block list", value).is_ok_and(|ids| ids.into_iter().all(|id| ItemId::new(id).is_ok()))
+        }
+        RecordKind::Event => {
+            decode::<EventRecord<'_>>("event", value).is_ok_and(|event| ItemId::new(event.item_id).is_ok())
+        }
+        RecordKind::Item => decode::<ItemRecord>("item", value).is_ok(),
+        RecordKind::Deleted => decode::<DeletedRecord>("deleted item", value).is_ok(),
+        RecordKind::ImportUndo => decode::<UndoRecord>("undo log", value).is_ok(),
+        RecordKind::Erased | RecordKind::ImportedErasure => {
+            decode::<ErasedRecord>("mark of an erased user", value).is_ok()
+        }
+        RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
+        RecordKind::MergeActivity
+        | RecordKind::PendingErasures
+        | RecordKind::UserLineage
+        | RecordKind::ItemLineage
+        | RecordKind::StoredRecommendation
+        | RecordKind::RecommendationWindow
+        | RecordKind::IngestCount
+        | RecordKind::WriteOutcome
+        | RecordKind::WriteExpiry
+        | RecordKind::ItemWriteOutcome
+        | RecordKind::ItemWriteExpiry => false,
+    }
 }

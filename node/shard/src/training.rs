@@ -1,7 +1,8 @@
-//! Training input of a user shard: who allows it, and with what positives. Pure functions of a [`StateView`].
+//! Reads training input from a user shard: the users who consent to training, with their positive interactions.
 //!
-//! But for [`PositivePair::since`], it does not depend on the order of the log: the same distinct events give the same input on any cluster. One scan reads a range of slots,
-//! because a scan's beginning costs as much as some hundred records.
+//! Apart from [`PositivePair::first_log_index`], the result does not depend on the order of the log, so the same set of
+//! events gives the same input on any cluster. One scan covers a whole range of slots, because starting a scan costs as
+//! much as reading a few hundred records.
 
 use crate::UserShard;
 use crate::context_features;
@@ -17,16 +18,17 @@ use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-/// A user's positive events with one item.
+/// The aggregate of a user's positive events on one item.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PositivePair {
-    /// The number that the reader gave to the item.
+    /// The number that the caller assigned to the item.
     pub item: u32,
-    /// The weight of the heaviest, above 0.
+    /// The weight of the strongest event; always positive.
     pub confidence: f32,
     /// The time of the newest event, in milliseconds since the Unix epoch.
     pub last_ms: i64,
-    /// The log index at which the first of them was kept. It says what an earlier cut had; no model depends on it.
+    /// The log index of the earliest of the events. It shows whether an earlier training snapshot contained the pair;
+    /// no model depends on it.
     pub first_log_index: u64,
 }
 
@@ -36,112 +38,122 @@ pub struct TrainingUser {
     /// The user's slot.
     pub slot: Slot,
     pub user_id: UserId,
-    /// One for each item, sorted by number; not empty.
+    /// One pair for each liked item, sorted by item number. Never empty.
     pub positives: Vec<PositivePair>,
     pub side_features: UserSideFeatures,
 }
 
-/// Gives an item's number, the same one each time; asked for items of positives alone.
+/// Maps an item id to a number, always the same one. It is called only for items that some user likes.
 pub type AssignItemNumber<'n> = &'n mut dyn FnMut(&str) -> Result<u32>;
 
-/// Visits the training input of `slots`: users who allow training and have positives, by (slot, id bytes).
+/// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
 pub fn scan_training_users(
     view: &dyn StateView,
     tenant: &TenantId,
     slots: SlotRange,
     schema: &Schema,
-    number: AssignItemNumber<'_>,
+    item_number: AssignItemNumber<'_>,
     visit: &mut dyn FnMut(TrainingUser) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let mut current = TrainingUserBuilder::new(Slot(slots.first));
-    let (mut profiles, mut profiles_of) = (SlotProfiles::new(), Slot(slots.first));
-    let mut is_over = false;
+    let mut builder = TrainingUserBuilder::new(Slot(slots.first));
+    let mut profiles = SlotProfiles::new();
+    let mut profiles_slot = Slot(slots.first);
+    let mut is_stopped = false;
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parts) = key::parse(key).filter(|parts| parts.tenant == tenant.as_str()) else {
+        let Some(parsed) = key::parse(key).filter(|parsed| parsed.tenant == tenant.as_str()) else {
             return Ok(ControlFlow::Continue(()));
         };
-        match parts.kind {
-            // In each slot all users come before the first event.
+        match parsed.kind {
+            // Within a slot, all user records sort before the first event.
             RecordKind::User => {
-                if profiles_of != parts.slot {
+                if profiles_slot != parsed.slot {
                     profiles.clear();
-                    profiles_of = parts.slot;
+                    profiles_slot = parsed.slot;
                 }
                 let UserRecord { consent, attributes, .. } = decode("user", value)?;
                 if !consent.train || !attributes.is_empty() {
-                    profiles.insert(
-                        parts.suffix.to_vec(),
-                        (!consent.train, context_features::attribute_features(&attributes, schema)),
-                    );
+                    let profile = TrainingProfile {
+                        has_opted_out: !consent.train,
+                        attributes: context_features::attribute_features(&attributes, schema),
+                    };
+                    profiles.insert(parsed.suffix.to_vec(), profile);
                 }
             }
             RecordKind::Event => {
-                if !current.is_same_user(&parts) {
-                    if let Some(user) = current.finish(number)? {
-                        is_over = visit(user)?.is_break();
+                if !builder.is_same_user(&parsed) {
+                    if let Some(user) = builder.finish(item_number)? {
+                        is_stopped = visit(user)?.is_break();
                     }
-                    current.start_user(&parts, &mut profiles)?;
+                    builder.start_user(&parsed, &mut profiles)?;
                 }
-                if !current.has_opted_out {
-                    current.add(&decode("event", value)?, schema);
+                if !builder.has_opted_out {
+                    builder.add(&decode("event", value)?, schema);
                 }
             }
             _ => {}
         }
-        Ok(if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    if !is_over && let Some(user) = current.finish(number)? {
+    if !is_stopped && let Some(user) = builder.finish(item_number)? {
         let _ = visit(user)?;
     }
     Ok(())
 }
 
 impl UserShard {
-    /// The entry that [`training_users`] yields for one user; `None` if it skips that user.
+    /// Returns what [`scan_training_users`] yields for one user, or `None` if it skips that user.
     pub fn training_user(
         &self,
         view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
-        number: AssignItemNumber<'_>,
+        item_number: AssignItemNumber<'_>,
     ) -> Result<Option<TrainingUser>> {
         let record = view.get(&self.key(tenant, RecordKind::User, user_id))?;
         let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
         let Some(record) = record.filter(|user| user.consent.train) else { return Ok(None) };
         let attributes = context_features::attribute_features(&record.attributes, schema);
-        let mut current = TrainingUserBuilder { attributes, ..TrainingUserBuilder::new(self.slot(tenant, user_id)) };
-        let events = self.key(tenant, RecordKind::Event, user_id);
-        current.user_key.extend_from_slice(&events[key::prefix(current.slot, tenant, RecordKind::Event).len()..]);
-        view.scan_prefix(&events, &mut |_, value| {
-            current.add(&decode("event", value)?, schema);
+        let mut builder = TrainingUserBuilder { attributes, ..TrainingUserBuilder::new(self.slot(tenant, user_id)) };
+        let event_prefix = self.key(tenant, RecordKind::Event, user_id);
+        let slot_prefix = key::prefix(builder.slot, tenant, RecordKind::Event);
+        builder.user_key.extend_from_slice(&event_prefix[slot_prefix.len()..]);
+        view.scan_prefix(&event_prefix, &mut |_, value| {
+            builder.add(&decode("event", value)?, schema);
             Ok(ControlFlow::Continue(()))
         })?;
-        current.finish(number)
+        builder.finish(item_number)
     }
 }
 
-/// Whether each user of a slot refuses training, and the attributes, by key. Users with neither are left out.
-type SlotProfiles = BTreeMap<Vec<u8>, (bool, Vec<ContextFeature>)>;
+/// The profiles of one slot's users, by key suffix. Users with the default profile are omitted.
+type SlotProfiles = BTreeMap<Vec<u8>, TrainingProfile>;
 
-/// The user whose events are read, and those so far that say something.
+/// What training needs from a user's record.
+#[derive(Default)]
+struct TrainingProfile {
+    has_opted_out: bool,
+    attributes: Vec<ContextFeature>,
+}
+
+/// Collects the likes and dislikes of one user at a time. Its buffers are reused from user to user.
 struct TrainingUserBuilder {
     slot: Slot,
-    /// The id as keys have it, with its end mark: no other's begins with it. Empty before the first user.
+    /// The user id as encoded in keys, with its terminator. Empty before the first user.
     user_key: Vec<u8>,
     has_opted_out: bool,
     attributes: Vec<ContextFeature>,
-    /// Ids of their items, side by side.
+    /// The concatenated item ids of `events`.
     item_id_buffer: String,
     events: Vec<TrainingEvent>,
     has_dislikes: bool,
 }
 
 struct TrainingEvent {
-    /// The id's byte range in the text.
+    /// The byte range of the item's id in `item_id_buffer`.
     item_id_range: Range<usize>,
-    /// Its number, once it has one.
+    /// The item's number; zero until `finish` assigns it.
     item: u32,
     signal: f32,
     timestamp_ms: i64,
@@ -163,90 +175,101 @@ impl TrainingUserBuilder {
         }
     }
 
-    fn is_same_user(&self, parts: &key::ParsedKey<'_>) -> bool {
-        !self.user_key.is_empty() && self.slot == parts.slot && parts.suffix.starts_with(&self.user_key)
+    fn is_same_user(&self, parsed: &key::ParsedKey<'_>) -> bool {
+        !self.user_key.is_empty() && self.slot == parsed.slot && parsed.suffix.starts_with(&self.user_key)
     }
 
-    fn start_user(&mut self, parts: &key::ParsedKey<'_>, profiles: &mut SlotProfiles) -> Result<()> {
-        let (_, event_id) = key::split_id(parts.suffix)?;
-        self.slot = parts.slot;
+    fn start_user(&mut self, parsed: &key::ParsedKey<'_>, profiles: &mut SlotProfiles) -> Result<()> {
+        let (_, event_id) = key::split_id(parsed.suffix)?;
+        self.slot = parsed.slot;
         self.user_key.clear();
-        self.user_key.extend_from_slice(&parts.suffix[..parts.suffix.len() - event_id.len()]);
-        (self.has_opted_out, self.attributes) = profiles.remove(&self.user_key).unwrap_or_default();
+        self.user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
+        let profile = profiles.remove(&self.user_key).unwrap_or_default();
+        self.has_opted_out = profile.has_opted_out;
+        self.attributes = profile.attributes;
         Ok(())
     }
 
     fn add(&mut self, event: &EventRecord<'_>, schema: &Schema) {
-        let word = schema.signal(event.event_type, event.value);
-        if word != 0.0 {
-            let start = self.item_id_buffer.len();
-            self.item_id_buffer.push_str(event.item_id);
-            let (id, timestamp_ms, index) =
-                (start..self.item_id_buffer.len(), event.timestamp_ms, event.sequence.log_index);
-            let situation = EncodedContext {
-                position: event.position,
-                ..context_features::encode_context(event.context.iter().copied())
-            };
-            let context =
-                (situation != EncodedContext::default()).then(|| Box::new((fingerprint(event.item_id), situation)));
-            self.events.push(TrainingEvent {
-                item_id_range: id,
-                item: 0,
-                signal: word,
-                timestamp_ms,
-                log_index: index,
-                context,
-            });
-            self.has_dislikes |= word < 0.0;
+        let signal = schema.signal(event.event_type, event.value);
+        if signal == 0.0 {
+            return;
         }
+
+        let start = self.item_id_buffer.len();
+        self.item_id_buffer.push_str(event.item_id);
+        let encoded_context = EncodedContext {
+            position: event.position,
+            ..context_features::encode_context(event.context.iter().copied())
+        };
+        let has_context = encoded_context != EncodedContext::default();
+        self.events.push(TrainingEvent {
+            item_id_range: start..self.item_id_buffer.len(),
+            item: 0,
+            signal,
+            timestamp_ms: event.timestamp_ms,
+            log_index: event.sequence.log_index,
+            context: has_context.then(|| Box::new((fingerprint(event.item_id), encoded_context))),
+        });
+        self.has_dislikes |= signal < 0.0;
     }
 
-    /// Drops what was taken back, before its items get numbers: one that nobody likes is in no model.
+    /// Removes dislikes and the likes that they override. This happens before items are numbered, so that an item that
+    /// no user likes stays out of the model.
     fn drop_retracted_likes(&mut self) {
         if !std::mem::take(&mut self.has_dislikes) {
             return;
         }
-        let mut refused: BTreeMap<&str, i64> = BTreeMap::new();
-        for row in self.events.iter().filter(|row| row.signal < 0.0) {
-            let newest = refused.entry(&self.item_id_buffer[row.item_id_range.clone()]).or_insert(row.timestamp_ms);
-            *newest = row.timestamp_ms.max(*newest);
+        let mut newest_dislikes_ms: BTreeMap<&str, i64> = BTreeMap::new();
+        for event in self.events.iter().filter(|event| event.signal < 0.0) {
+            let newest = newest_dislikes_ms
+                .entry(&self.item_id_buffer[event.item_id_range.clone()])
+                .or_insert(event.timestamp_ms);
+            *newest = event.timestamp_ms.max(*newest);
         }
-        let text = &self.item_id_buffer;
-        self.events
-            .retain(|row| row.signal > 0.0 && Some(&row.timestamp_ms) > refused.get(&text[row.item_id_range.clone()]));
+        let item_ids = &self.item_id_buffer;
+        self.events.retain(|event| {
+            event.signal > 0.0
+                && Some(&event.timestamp_ms) > newest_dislikes_ms.get(&item_ids[event.item_id_range.clone()])
+        });
     }
 
-    /// The user, if there are positives.
-    fn finish(&mut self, number: AssignItemNumber<'_>) -> Result<Option<TrainingUser>> {
+    /// Returns the current user, or `None` if they have no positives, and clears the buffers for the next one.
+    fn finish(&mut self, item_number: AssignItemNumber<'_>) -> Result<Option<TrainingUser>> {
         self.drop_retracted_likes();
-        for row in &mut self.events {
-            row.item = number(&self.item_id_buffer[row.item_id_range.clone()])?;
+        for event in &mut self.events {
+            event.item = item_number(&self.item_id_buffer[event.item_id_range.clone()])?;
         }
         self.item_id_buffer.clear();
         if self.events.is_empty() {
             return Ok(None);
         }
-        self.events.sort_by_key(|row| row.item);
+        self.events.sort_by_key(|event| event.item);
         let mut positives = Vec::with_capacity(self.events.len());
-        let mut situations = BTreeMap::new();
-        for rows in self.events.chunk_by_mut(|a, b| a.item == b.item) {
-            if let Some((confidence, last_ms)) = aggregate_likes(rows.iter().map(|row| (row.signal, row.timestamp_ms)))
+        let mut contexts = BTreeMap::new();
+        for item_events in self.events.chunk_by_mut(|a, b| a.item == b.item) {
+            if let Some((confidence, last_ms)) =
+                aggregate_likes(item_events.iter().map(|event| (event.signal, event.timestamp_ms)))
             {
-                let since = rows.iter().map(|row| row.log_index).min().unwrap_or(0);
-                positives.push(PositivePair { item: rows[0].item, confidence, last_ms, first_log_index: since });
-                let mut newest = rows.iter_mut().filter(|row| row.timestamp_ms == last_ms);
-                situations.extend(newest.find_map(|row| row.context.take()).map(|context| *context));
+                let first_log_index = item_events.iter().map(|event| event.log_index).min().unwrap_or(0);
+                positives.push(PositivePair { item: item_events[0].item, confidence, last_ms, first_log_index });
+
+                // The pair takes its context from its newest event.
+                let mut newest_events = item_events.iter_mut().filter(|event| event.timestamp_ms == last_ms);
+                if let Some(context) = newest_events.find_map(|event| event.context.take()) {
+                    let (item_fingerprint, encoded_context) = *context;
+                    contexts.insert(item_fingerprint, encoded_context);
+                }
             }
         }
         self.events.clear();
-        let (user, _) = key::split_id(&self.user_key)?;
-        let circumstances =
-            UserSideFeatures { attribute_features: std::mem::take(&mut self.attributes), contexts: situations };
+        let (user_id, _) = key::split_id(&self.user_key)?;
+        let side_features = UserSideFeatures { attribute_features: std::mem::take(&mut self.attributes), contexts };
         Ok(Some(TrainingUser {
             slot: self.slot,
-            user_id: check_stored_id(UserId::new(user))?,
+            user_id: check_stored_id(UserId::new(user_id))?,
             positives,
-            side_features: circumstances,
+            side_features,
         }))
     }
 }

@@ -1,4 +1,4 @@
-//! The user shard's state machine: profiles, consent, blocks, events, each at most once.
+//! The state machine of a user shard: profiles, consent, blocks, and events deduplicated by id.
 
 use crate::erasure::{self, ErasureHasher, UserErasures};
 use crate::key::{self, RecordKind};
@@ -16,10 +16,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// A user shard. Holds no state: that is in the [`StateView`].
+/// Applies commands to a user shard and reads from it. The state itself is in a [`StateView`].
 ///
-/// **Invariant:** a user with any record has a [`RecordKind::User`] record. It is what "known" means, and it lets an event of a new
-/// user skip the dedupe's read. The mark of an erased user, [`RecordKind::Erased`], is the exception, and is read where there is no such record alone.
+/// **Invariant:** a user with any record also has a [`RecordKind::User`] record, and is then called *known*. Events of
+/// an unknown user can therefore skip the duplicate check in the store. The only exception is the mark of an erased
+/// user, [`RecordKind::Erased`].
 #[derive(Clone, Copy, Debug)]
 pub struct UserShard {
     hasher: SlotHasher,
@@ -32,7 +33,7 @@ struct UserAppendState {
     event_prefix: Vec<u8>,
     user: UserRecord,
     erasures: UserErasures,
-    /// The key of the user's record, while there is none.
+    /// The key of the user's record if that record has yet to be created.
     missing_record_key: Option<Vec<u8>>,
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
@@ -44,26 +45,29 @@ struct UserAppendState {
 /// The policy for duplicate events and for events that the user no longer consents to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AppendPolicy {
-    /// Neither is kept.
+    /// Ignores duplicates, and drops the events of users who opted out of collection.
     KeepExisting,
-    /// One with another value is replaced.
+    /// Like `KeepExisting`, but a duplicate with a different value replaces the stored event.
     ReplaceChanged,
-    /// Keeps events that were allowed when first collected.
+    /// Stores events despite an opt-out, because the user consented when they were first collected.
     FromExport,
 }
 
 impl UserShard {
-    /// A shard that finds slots with `hasher`, which is fixed at the cluster's birth.
+    /// Creates a shard that maps ids to slots with `hasher`, which is fixed when the cluster is bootstrapped.
     pub fn new(hasher: SlotHasher) -> UserShard {
         UserShard { hasher, erasure_hasher: ErasureHasher::for_cluster(&hasher) }
     }
 
-    /// Applies the command at log index `index`, which must rise from call to call. Errors are the store's and stop the replica;
-    /// what is refused is an outcome.
+    /// Applies the command at `log_index`, which must increase from call to call.
+    ///
+    /// # Errors
+    /// Fails only if the store cannot be read or is corrupt; the replica must then stop. A rejected command is reported
+    /// in the outcome.
     pub fn apply(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
@@ -71,23 +75,23 @@ impl UserShard {
         if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
         }
-        // The stamp of what this command writes: above everything that came with a backup.
-        let index = lineage.map_or(0, |lineage| lineage.sequence_base).saturating_add(index);
-        let UserCommand::Idempotent { idempotency_key: write, command } = command else {
-            return self.execute(tx, index, command);
+        // Offset the index so that new events are ordered after all events restored from a backup.
+        let log_index = lineage.map_or(0, |lineage| lineage.sequence_base).saturating_add(log_index);
+        let UserCommand::Idempotent { idempotency_key, command } = command else {
+            return self.execute(tx, log_index, command);
         };
-        if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Users, write)? {
+        if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Users, idempotency_key)? {
             return Ok((outcome, ApplyEffects::default()));
         }
-        let (outcome, effects) = self.execute(tx, index, *command)?;
-        idempotency::store_outcome(tx, Keyspace::Users, index, write, &outcome)?;
+        let (outcome, effects) = self.execute(tx, log_index, *command)?;
+        idempotency::store_outcome(tx, Keyspace::Users, log_index, idempotency_key, &outcome)?;
         Ok((outcome, effects))
     }
 
     pub(crate) fn execute(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         if self.must_redirect(tx, &command)? {
@@ -95,61 +99,61 @@ impl UserShard {
         }
         match command {
             UserCommand::Append { tenant, events, received_ms: _ } => {
-                self.append(tx, index, tenant, &events, AppendPolicy::KeepExisting)
+                self.append(tx, log_index, tenant, &events, AppendPolicy::KeepExisting)
             }
             UserCommand::ReplaceEvents { tenant, events } => {
-                self.append(tx, index, tenant, &events, AppendPolicy::ReplaceChanged)
+                self.append(tx, log_index, tenant, &events, AppendPolicy::ReplaceChanged)
             }
             UserCommand::ImportEvents { tenant, events } => {
-                self.append(tx, index, tenant, &events, AppendPolicy::FromExport)
+                self.append(tx, log_index, tenant, &events, AppendPolicy::FromExport)
             }
             UserCommand::ImportUsers { tenant, users, restore_deleted } => {
                 self.import_users(tx, tenant, users, restore_deleted)
             }
             UserCommand::ImportUpdates { tenant, updates, options } => {
-                self.import_updates(tx, index, tenant, updates, options)
+                self.import_updates(tx, log_index, tenant, updates, options)
             }
             UserCommand::PutProfiles { tenant, profiles } => self.put_profiles(tx, tenant, profiles),
             UserCommand::SetConsent { tenant, user_id, consent } => {
                 self.update_record(tx, &tenant, &user_id, |user| user.consent = consent)?;
-                Ok((
-                    UserOutcome::Done,
-                    ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) },
-                ))
+                let effects = ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) };
+                Ok((UserOutcome::Done, effects))
             }
             UserCommand::SetBlocks { tenant, user_id, blocks } => self.set_blocks(tx, tenant, user_id, blocks),
             UserCommand::Change { tenant, user_id, change } => self.apply_change(tx, tenant, user_id, change),
             UserCommand::DeleteEvents { tenant, user_id, events } => self.delete_events(tx, tenant, user_id, events),
             UserCommand::DeleteUser { tenant, user_id, erased_ms } => self.erase_person(tx, tenant, user_id, erased_ms),
-            UserCommand::Merge { tenant, link, step } => self.apply_merge_step(tx, index, tenant, &link, step),
+            UserCommand::Merge { tenant, link, step } => self.apply_merge_step(tx, log_index, tenant, &link, step),
             UserCommand::Forwarded { tenant, links, command } => {
-                self.apply_forwarded(tx, index, tenant, &links, *command)
+                self.apply_forwarded(tx, log_index, tenant, &links, *command)
             }
             UserCommand::ImportErasures { tenant, marks } => {
                 let outcome = erasure::import_marks(tx, &tenant, marks)?;
                 Ok((outcome, ApplyEffects::for_tenant(tenant)))
             }
-            UserCommand::StoreRecommendations { tenant, recommendations: answers, schema_revision: schema } => {
-                answers.iter().try_for_each(|(user_id, answer)| {
-                    self.stored_recommendations(&tenant, user_id).store(tx, answer, schema)
-                })?;
+            UserCommand::StoreRecommendations { tenant, recommendations, schema_revision } => {
+                for (user_id, recommendation) in &recommendations {
+                    self.stored_recommendations(&tenant, user_id).store(tx, recommendation, schema_revision)?;
+                }
                 Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::ExpireRecommendations { tenant, user_ids, before_ms } => {
-                let removed =
-                    user_ids.iter().map(|user_id| self.stored_recommendations(&tenant, user_id).expire(tx, before_ms));
-                Ok((UserOutcome::Deleted(removed.sum::<Result<u64>>()?), ApplyEffects::for_tenant(tenant)))
+                let mut expired_count = 0;
+                for user_id in &user_ids {
+                    expired_count += self.stored_recommendations(&tenant, user_id).expire(tx, before_ms)?;
+                }
+                Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
-            UserCommand::Restore(part) => {
-                let outcome = restore::apply_chunk(tx, Keyspace::Users, self.hasher, &part)?;
+            UserCommand::Restore(chunk) => {
+                let outcome = restore::apply_chunk(tx, Keyspace::Users, self.hasher, &chunk)?;
                 Ok((UserOutcome::Restore(outcome), ApplyEffects::default()))
             }
-            UserCommand::IfRevision { tenant, user_id, expected_revision: revision, command } => {
-                self.apply_if_revision(tx, index, (tenant, user_id), revision, *command)
+            UserCommand::IfRevision { tenant, user_id, expected_revision, command } => {
+                self.apply_if_revision(tx, log_index, tenant, user_id, expected_revision, *command)
             }
-            // One within another counts as the outer one.
-            UserCommand::Idempotent { command, .. } => self.execute(tx, index, *command),
+            // If idempotent commands are nested, only the outermost key counts.
+            UserCommand::Idempotent { command, .. } => self.execute(tx, log_index, *command),
             UserCommand::RestoreDone(end) => {
                 let outcome = restore::finish_restore(tx, Keyspace::Users, &end)?;
                 Ok((UserOutcome::Restore(outcome), ApplyEffects::for_restore(outcome)))
@@ -165,72 +169,83 @@ impl UserShard {
         key::user(self.slot(tenant, user_id), tenant, kind, user_id)
     }
 
+    /// Stores a batch of events and reports an outcome for each.
     fn append(
         &self,
         tx: &mut Transaction<'_>,
-        index: u64,
+        log_index: u64,
         tenant: TenantId,
         events: &[Event],
-        intake: AppendPolicy,
+        policy: AppendPolicy,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let mut writers: BTreeMap<UserId, UserAppendState> = BTreeMap::new();
+        let mut user_states: BTreeMap<UserId, UserAppendState> = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(events.len());
         for (offset, event) in (0u32..).zip(events) {
-            let writer = match writers.entry(event.user_id.clone()) {
+            let state = match user_states.entry(event.user_id.clone()) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    let writer = self.load_append_state(tx, &tenant, entry.key())?;
-                    entry.insert(writer)
+                    let state = self.load_append_state(tx, &tenant, entry.key())?;
+                    entry.insert(state)
                 }
             };
-            if writer.erasures.covers(&tenant, event) {
+            if state.erasures.covers(&tenant, event) {
                 outcomes.push(EventOutcome::Erased);
                 continue;
             }
-            if writer.user.redirects_writes()
-                && let Some(target) = &writer.user.merge_target
+            if state.user.redirects_writes()
+                && let Some(target) = &state.user.merge_target
             {
                 if target.is_committed {
                     outcomes.push(EventOutcome::Alias(target.link(&event.user_id)));
-                    self.record_moved_event(&tenant, &mut writer.user, event.event_id.as_str());
-                    writer.has_forwarded = true;
+                    self.record_moved_event(&tenant, &mut state.user, event.event_id.as_str());
+                    state.has_forwarded = true;
                 } else {
                     outcomes.push(EventOutcome::MergePending);
                 }
                 continue;
             }
-            // What an export has was collected with consent. A user whom it does not know was erased there.
-            let collects = if intake == AppendPolicy::FromExport {
-                writer.missing_record_key.is_none()
+
+            // An export contains only events that were collected with consent. An unknown
+            // user was erased in the source cluster.
+            let may_collect = if policy == AppendPolicy::FromExport {
+                state.missing_record_key.is_none()
             } else {
-                writer.user.consent.collect
+                state.user.consent.collect
             };
-            let key = key::event(&writer.event_prefix, &event.event_id);
-            if !collects {
-                // A repeat of what was kept before the opt-out: it is still there.
-                let is_there = tx.contains(&key)?;
-                let outcome = is_there.then(|| handle_duplicate(tx, key, event, (intake, false))).transpose()?;
-                outcomes.push(outcome.unwrap_or(EventOutcome::NotCollected));
+            let event_key = key::event(&state.event_prefix, &event.event_id);
+            if !may_collect {
+                // An event that was stored before the opt-out is still there, so a retry of it is a duplicate.
+                let outcome = if tx.contains(&event_key)? {
+                    handle_duplicate(tx, event_key, event, policy, may_collect)?
+                } else {
+                    EventOutcome::NotCollected
+                };
+                outcomes.push(outcome);
                 continue;
             }
-            let at = EventSequence { log_index: index, offset };
-            let is_new = tx.put_if_absent(key, writer.is_in_base, || encode(&EventRecord::from_event(event, at)))?;
-            let key = || key::event(&writer.event_prefix, &event.event_id);
-            match if is_new { EventOutcome::Accepted } else { handle_duplicate(tx, key(), event, (intake, true))? } {
-                EventOutcome::Accepted => {
-                    outcomes.push(EventOutcome::Accepted);
-                    writer.is_changed = true;
-                    if let Some(key) = writer.missing_record_key.take() {
-                        tx.put(key, encode(&writer.user));
-                    }
+
+            let sequence = EventSequence { log_index, offset };
+            let is_new =
+                tx.put_if_absent(event_key, state.is_in_base, || encode(&EventRecord::from_event(event, sequence)))?;
+            let outcome = if is_new {
+                EventOutcome::Accepted
+            } else {
+                let event_key = key::event(&state.event_prefix, &event.event_id);
+                handle_duplicate(tx, event_key, event, policy, may_collect)?
+            };
+            if outcome == EventOutcome::Accepted {
+                state.is_changed = true;
+                if let Some(user_key) = state.missing_record_key.take() {
+                    tx.put(user_key, encode(&state.user));
                 }
-                outcome => outcomes.push(outcome),
             }
+            outcomes.push(outcome);
         }
-        for (user_id, writer) in writers.iter().filter(|(_, writer)| writer.has_forwarded) {
-            tx.put(self.key(&tenant, RecordKind::User, user_id), encode(&writer.user));
+
+        for (user_id, state) in user_states.iter().filter(|(_, state)| state.has_forwarded) {
+            tx.put(self.key(&tenant, RecordKind::User, user_id), encode(&state.user));
         }
-        let users_changed = writers.into_iter().filter(|(_, writer)| writer.is_changed).map(|(id, _)| id).collect();
+        let users_changed = user_states.into_iter().filter(|(_, state)| state.is_changed).map(|(id, _)| id).collect();
         Ok((UserOutcome::Events(outcomes), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
@@ -241,23 +256,23 @@ impl UserShard {
         user_id: &UserId,
     ) -> Result<UserAppendState> {
         let slot = self.slot(tenant, user_id);
-        let key = key::user(slot, tenant, RecordKind::User, user_id);
-        let events = key::user(slot, tenant, RecordKind::Event, user_id);
-        // Without a record in the base there are no events in it: the dedupe need not look there.
-        let (record, is_in_base) = tx.get_with_base_presence(&key)?;
+        let user_key = key::user(slot, tenant, RecordKind::User, user_id);
+        let event_prefix = key::user(slot, tenant, RecordKind::Event, user_id);
+        // If the committed state has no user record, it has no events either, and the duplicate check can skip it.
+        let (record, is_in_base) = tx.get_with_base_presence(&user_key)?;
         let user = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
         let erasures = match &user {
             Some(user) if !user.was_erased => UserErasures::default(),
             _ => self.erasures(tx, tenant, user_id)?,
         };
-        // Made with the first event that is kept: one that is refused makes nobody known.
-        let missing = user.is_none().then_some(key);
+        // The record is created with the first accepted event, so that a rejected event does not create a user.
+        let missing_record_key = user.is_none().then_some(user_key);
         let user = user.unwrap_or_else(|| erasures.initial_record());
         Ok(UserAppendState {
-            event_prefix: events,
+            event_prefix,
             user,
             erasures,
-            missing_record_key: missing,
+            missing_record_key,
             is_in_base,
             is_changed: false,
             has_forwarded: false,
@@ -272,10 +287,10 @@ impl UserShard {
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut users_changed = Vec::with_capacity(profiles.len());
         let mut redirected = Vec::new();
-        for (place, UserProfile { user_id, attributes }) in (0..).zip(profiles) {
+        for (index, UserProfile { user_id, attributes }) in (0..).zip(profiles) {
             let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
             if user.redirects_writes() {
-                redirected.push(place);
+                redirected.push(index);
                 continue;
             }
             user.attributes = attributes;
@@ -301,7 +316,7 @@ impl UserShard {
         let mut users_changed = Vec::with_capacity(users.len());
         let mut erased = Vec::new();
         let mut redirected = Vec::new();
-        for (place, imported) in (0..).zip(users) {
+        for (index, imported) in (0..).zip(users) {
             let user_id = imported.user_id;
             let user_key = self.key(&tenant, RecordKind::User, &user_id);
             let is_known = tx.contains(&user_key)?;
@@ -312,8 +327,8 @@ impl UserShard {
             let last_erased_ms = self.last_erased_ms(tx, &tenant, &user_id, &user)?;
             let predates_erasure = imported.last_erased_ms < last_erased_ms && !user.was_restored;
             if predates_erasure && !restore_deleted {
-                erased.push(place);
-                // The line's opt-outs hold even though its data is left out.
+                erased.push(index);
+                // The line's opt-outs apply even though its data is skipped.
                 let consent = user.consent.intersect(imported.consent);
                 if is_known && consent != user.consent && !user.redirects_writes() {
                     tx.put(user_key, encode(&UserRecord { consent, ..user }));
@@ -322,7 +337,7 @@ impl UserShard {
                 continue;
             }
             if user.redirects_writes() {
-                redirected.push(place);
+                redirected.push(index);
                 continue;
             }
 
@@ -346,7 +361,8 @@ impl UserShard {
         Ok((batch_outcome(erased, redirected), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
-    /// Returns an error, with the field `users[place].blocks`, if an import would take a user beyond the limit of blocks.
+    /// Returns an error, with the field `users[index].blocks`, if an import would take a user beyond the limit of
+    /// blocks.
     /// Such a list could be neither backed up nor imported again.
     fn too_many_imported_blocks(
         &self,
@@ -355,7 +371,7 @@ impl UserShard {
         users: &[User],
     ) -> Result<Option<Error>> {
         let mut unions: BTreeMap<&UserId, BTreeSet<ItemId>> = BTreeMap::new();
-        for (place, user) in users.iter().enumerate().filter(|(_, user)| !user.blocks.is_empty()) {
+        for (index, user) in users.iter().enumerate().filter(|(_, user)| !user.blocks.is_empty()) {
             let union = match unions.entry(&user.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.blocks(view, tenant, &user.user_id)?.into_iter().collect()),
@@ -364,7 +380,7 @@ impl UserShard {
             if union.len() > MAX_BLOCKS {
                 let message =
                     format!("{} blocked items with those that the user has; at most {MAX_BLOCKS}", union.len());
-                return Ok(Some(Error::invalid(format!("users[{place}].blocks"), message)));
+                return Ok(Some(Error::invalid(format!("users[{index}].blocks"), message)));
             }
         }
         Ok(None)
@@ -389,22 +405,22 @@ impl UserShard {
         user_id: UserId,
         change: UserChange,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let (mut user, mut blocks) =
-            (self.record_or_initial(tx, &tenant, &user_id)?, self.blocks(tx, &tenant, &user_id)?);
+        let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
+        let mut blocks = self.blocks(tx, &tenant, &user_id)?;
         change.apply_to(&mut user.attributes, &mut user.consent);
-        let before = blocks.len();
+        let old_block_count = blocks.len();
         let unblocked: BTreeSet<&ItemId> = change.unblock.iter().collect();
         blocks.retain(|item| !unblocked.contains(item));
-        let is_other = blocks.len() < before || !change.block.is_empty();
+        let have_blocks_changed = blocks.len() < old_block_count || !change.block.is_empty();
         blocks.extend(change.block);
         blocks.sort();
         blocks.dedup();
-        let is_well = validate_attributes("attributes", &user.attributes).and_then(|()| validate_blocks(&blocks));
-        if let Err(error) = is_well {
+        let validation = validate_attributes("attributes", &user.attributes).and_then(|()| validate_blocks(&blocks));
+        if let Err(error) = validation {
             return Ok((UserOutcome::Rejected(error), ApplyEffects::for_tenant(tenant)));
         }
         tx.put(self.key(&tenant, RecordKind::User, &user_id), encode(&user));
-        if is_other {
+        if have_blocks_changed {
             self.put_blocks(tx, &tenant, &user_id, blocks);
         }
         Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
@@ -420,9 +436,11 @@ impl UserShard {
         blocks.sort();
         blocks.dedup();
         let key = self.key(tenant, RecordKind::Blocks, user_id);
-        match blocks.is_empty() {
-            true => tx.delete(key),
-            false => tx.put(key, encode(&blocks.iter().map(ItemId::as_str).collect::<Vec<_>>())),
+        if blocks.is_empty() {
+            tx.delete(key);
+        } else {
+            let item_ids: Vec<&str> = blocks.iter().map(ItemId::as_str).collect();
+            tx.put(key, encode(&item_ids));
         }
     }
 
@@ -431,43 +449,45 @@ impl UserShard {
         tx: &mut Transaction<'_>,
         tenant: TenantId,
         user_id: UserId,
-        events: EventSelector,
+        selector: EventSelector,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let prefix = self.key(&tenant, RecordKind::Event, &user_id);
-        let mut found: Vec<Vec<u8>> = Vec::new();
-        match events {
+        let mut keys: Vec<Vec<u8>> = Vec::new();
+        match selector {
             EventSelector::Ids(ids) => {
                 for key in ids.iter().map(|id| key::event(&prefix, id)).collect::<BTreeSet<_>>() {
                     if tx.contains(&key)? {
-                        found.push(key);
+                        keys.push(key);
                     }
                 }
             }
             EventSelector::Item(item_id) => tx.scan_prefix(&prefix, &mut |key, value| {
                 if decode::<EventRecord<'_>>("event", value)?.item_id == item_id.as_str() {
-                    found.push(key.to_vec());
+                    keys.push(key.to_vec());
                 }
                 Ok(ControlFlow::Continue(()))
             })?,
         }
-        let taken = found.len() as u64;
-        found.into_iter().for_each(|key| tx.delete(key));
-        let users_changed = if taken > 0 { vec![user_id] } else { Vec::new() };
-        Ok((UserOutcome::Deleted(taken), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        let deleted_count = keys.len() as u64;
+        for key in keys {
+            tx.delete(key);
+        }
+        let users_changed = if deleted_count > 0 { vec![user_id] } else { Vec::new() };
+        Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
-    /// Remembers an event that went to the user into whom this one was merged, the newest last.
+    /// Records the id of an event that is forwarded to the account, so that a later erasure of the alias covers it.
     fn record_moved_event(&self, tenant: &TenantId, user: &mut UserRecord, event_id: &str) {
-        let mark = self.erasure_hasher.event_hash(tenant, event_id);
-        if !user.moved_event_hashes.contains(&mark) {
+        let event_hash = self.erasure_hasher.event_hash(tenant, event_id);
+        if !user.moved_event_hashes.contains(&event_hash) {
             if user.moved_event_hashes.len() == MAX_ERASED_EVENT_IDS {
                 user.moved_event_hashes.remove(0);
             }
-            user.moved_event_hashes.push(mark);
+            user.moved_event_hashes.push(event_hash);
         }
     }
 
-    /// Changes the user's record, which is made where there is none.
+    /// Updates the user's record, creating it if necessary.
     fn update_record(
         &self,
         tx: &mut Transaction<'_>,
@@ -481,7 +501,7 @@ impl UserShard {
         Ok(())
     }
 
-    /// The user's record, or the one that somebody unknown begins with.
+    /// Returns the user's record, or the initial record for an unknown user.
     pub(crate) fn record_or_initial(
         &self,
         tx: &mut Transaction<'_>,
@@ -495,7 +515,7 @@ impl UserShard {
     }
 }
 
-/// Whether an event that is there was said again with another value.
+/// Returns true if `event` repeats the stored event with a different value.
 fn has_different_value(old: &EventRecord<'_>, event: &Event) -> bool {
     old.value != event.value && old.item_id == event.item_id.as_str() && *old.event_type == *event.event_type
 }
@@ -505,23 +525,28 @@ fn handle_duplicate(
     tx: &mut Transaction<'_>,
     key: Vec<u8>,
     event: &Event,
-    (intake, collects): (AppendPolicy, bool),
+    policy: AppendPolicy,
+    may_collect: bool,
 ) -> Result<EventOutcome> {
-    let Some(old) = tx.get(&key)?.filter(|_| intake != AppendPolicy::FromExport) else {
+    let Some(stored_bytes) = tx.get(&key)? else { return Ok(EventOutcome::Duplicate) };
+    if policy == AppendPolicy::FromExport {
         return Ok(EventOutcome::Duplicate);
-    };
-    let old: EventRecord<'_> = decode("event", &old)?;
-    Ok(match (has_different_value(&old, event), intake) {
-        (false, _) => EventOutcome::Duplicate,
-        (true, AppendPolicy::ReplaceChanged) if !collects => EventOutcome::NotCollected,
-        (true, AppendPolicy::ReplaceChanged) => {
-            // It stays the event of whoever brought it: an import that corrects is not to take it away when it is undone.
-            let corrected = encode(&EventRecord { import: old.import, ..EventRecord::from_event(event, old.sequence) });
-            tx.put(key, corrected);
-            EventOutcome::Accepted
-        }
-        (true, _) => EventOutcome::ValueDiffers,
-    })
+    }
+    let stored: EventRecord<'_> = decode("event", &stored_bytes)?;
+    if !has_different_value(&stored, event) {
+        return Ok(EventOutcome::Duplicate);
+    }
+    if policy != AppendPolicy::ReplaceChanged {
+        return Ok(EventOutcome::ValueDiffers);
+    }
+    if !may_collect {
+        return Ok(EventOutcome::NotCollected);
+    }
+
+    // The event keeps its original import id, so that undoing the correcting import does not delete it.
+    let corrected = EventRecord { import: stored.import, ..EventRecord::from_event(event, stored.sequence) };
+    tx.put(key, encode(&corrected));
+    Ok(EventOutcome::Accepted)
 }
 
 fn batch_outcome(erased: Vec<u32>, redirected: Vec<u32>) -> UserOutcome {

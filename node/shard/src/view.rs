@@ -1,38 +1,58 @@
-//! The seam to the store: a state machine reads a [`StateView`] and writes a [`WriteBatch`]; a [`Transaction`] is both at once.
+//! The interface between the state machines and the store. A state machine reads a [`StateView`] and produces a
+//! [`WriteBatch`]; a [`Transaction`] combines the two.
 
 use crate::key;
 use bytes::Bytes;
 use docent_types::error::Result;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
-/// Called for each key and value of a scan; `Break` ends it early, an error ends it and comes out.
+/// Called with each key and value of a scan. `Break` stops the scan; an error stops it and is returned by it.
 pub type ScanVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>;
 
-/// A consistent state of one shard: what it says does not change while it lives. Ordered bytewise.
+/// An immutable snapshot of one shard's records, ordered bytewise by key.
 ///
-/// Errors are the store's: a failed read or a failed checksum; they stop whoever applies.
+/// An error means that a read or a checksum failed. A replica that gets one while applying a command must stop.
+/// Implementations must pass [`crate::conformance::check`].
+///
+/// # Examples
+///
+/// ```
+/// use docent_shard::{InMemoryView, StateView, Transaction};
+///
+/// # fn main() -> docent_types::Result<()> {
+/// let mut view = InMemoryView::default();
+/// let mut tx = Transaction::new(&view);
+/// tx.put(b"key".to_vec(), "value".into());
+/// assert!(tx.contains(b"key")?);
+/// assert!(!view.contains(b"key")?);
+///
+/// let batch = tx.into_batch();
+/// view.commit(batch);
+/// assert!(view.contains(b"key")?);
+/// # Ok(())
+/// # }
+/// ```
 pub trait StateView: Send + Sync {
-    /// The value of `key`.
+    /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Whether `key` has a value.
+    /// Returns true if `key` has a value.
     fn contains(&self, key: &[u8]) -> Result<bool> {
         Ok(self.get(key)?.is_some())
     }
 
-    /// Visits all keys from `from` to before `to` (`None`: to the last), ascending.
+    /// Visits the records from `from` (inclusive) to `to` (exclusive) in ascending order. `None` scans to the end.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()>;
 
-    /// Visits all keys that begin with `prefix`, ascending.
+    /// Visits the records whose keys start with `prefix`, in ascending order.
     fn scan_prefix(&self, prefix: &[u8], visit: ScanVisitor<'_>) -> Result<()> {
         self.scan(prefix, key::successor(prefix).as_deref(), visit)
     }
 }
 
-/// Writes to be committed together. Of several writes to a key the last counts.
+/// Writes to be committed atomically. The last write to a key wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
@@ -43,28 +63,28 @@ impl WriteBatch {
         self.writes.insert(key, Some(value));
     }
 
-    /// Removes `key`, if it is there.
+    /// Removes `key` if it exists.
     pub fn delete(&mut self, key: Vec<u8>) {
         self.writes.insert(key, None);
     }
 
-    /// Number of keys written.
+    /// Returns the number of keys that are written or deleted.
     pub fn len(&self) -> usize {
         self.writes.len()
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of the keys and values.
     pub fn size_bytes(&self) -> usize {
         self.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
 
-    /// Whether nothing is written.
+    /// Returns true if the batch has no writes.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 }
 
-/// Writes in key order; `None` removes.
+/// Yields the writes in key order. A value of `None` is a deletion.
 impl IntoIterator for WriteBatch {
     type Item = (Vec<u8>, Option<Bytes>);
     type IntoIter = std::collections::btree_map::IntoIter<Vec<u8>, Option<Bytes>>;
@@ -81,17 +101,17 @@ pub struct Transaction<'v> {
 }
 
 impl<'v> Transaction<'v> {
-    /// A transaction over `base`.
+    /// Starts an empty transaction on top of `base`.
     pub fn new(base: &'v dyn StateView) -> Transaction<'v> {
         Transaction { base, batch: WriteBatch::default() }
     }
 
-    /// The writes so far.
+    /// Returns the writes made so far.
     pub fn batch(&self) -> &WriteBatch {
         &self.batch
     }
 
-    /// The value of `key`, and whether the state before this transaction has one.
+    /// Returns the value of `key`, and whether the key exists in the base view.
     pub fn get_with_base_presence(&self, key: &[u8]) -> Result<(Option<Bytes>, bool)> {
         match self.batch.writes.get(key) {
             Some(write) => Ok((write.clone(), self.base.contains(key)?)),
@@ -107,30 +127,30 @@ impl<'v> Transaction<'v> {
         self.batch.put(key, value);
     }
 
-    /// Removes `key`, if it is there.
+    /// Removes `key` if it exists.
     pub fn delete(&mut self, key: Vec<u8>) {
         self.batch.delete(key);
     }
 
-    /// Sets `key` if it has no value. `is_in_base` may be false only where the caller knows that the base has none: it saves a read.
-    /// Returns whether it was set.
-    pub fn put_if_absent(&mut self, key: Vec<u8>, is_in_base: bool, value: impl FnOnce() -> Bytes) -> Result<bool> {
+    /// Sets `key` if it has no value, and returns whether it did.
+    ///
+    /// A caller that knows that the base view lacks the key can pass `may_be_in_base = false` to save a read.
+    pub fn put_if_absent(&mut self, key: Vec<u8>, may_be_in_base: bool, value: impl FnOnce() -> Bytes) -> Result<bool> {
         match self.batch.writes.entry(key) {
-            Entry::Occupied(mut entry) => match entry.get() {
-                Some(_) => Ok(false),
-                None => {
-                    entry.insert(Some(value()));
-                    Ok(true)
+            Entry::Occupied(mut entry) => {
+                if entry.get().is_some() {
+                    return Ok(false);
                 }
-            },
-            Entry::Vacant(entry) => match is_in_base && self.base.contains(entry.key())? {
-                true => Ok(false),
-                false => {
-                    entry.insert(Some(value()));
-                    Ok(true)
+                entry.insert(Some(value()));
+            }
+            Entry::Vacant(entry) => {
+                if may_be_in_base && self.base.contains(entry.key())? {
+                    return Ok(false);
                 }
-            },
+                entry.insert(Some(value()));
+            }
         }
+        Ok(true)
     }
 
     /// Removes all keys that begin with `prefix`.
@@ -140,7 +160,9 @@ impl<'v> Transaction<'v> {
             keys.push(key.to_vec());
             Ok(ControlFlow::Continue(()))
         })?;
-        keys.into_iter().for_each(|key| self.delete(key));
+        for key in keys {
+            self.delete(key);
+        }
         Ok(())
     }
 
@@ -194,38 +216,45 @@ impl StateView for OverlayView<'_> {
         if to.is_some_and(|to| from >= to) {
             return Ok(());
         }
-        let upper = to.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-        let mut own = self.batch.writes.range::<[u8], _>((std::ops::Bound::Included(from), upper)).peekable();
-        let is_over = Cell::new(false);
-        let mut emit = |key: &[u8], value: &[u8]| {
-            let flow = visit(key, value)?;
-            is_over.set(flow.is_break());
-            Ok(flow)
-        };
-        self.base.scan(from, to, &mut |key, value| {
-            while let Some((own_key, write)) = own.next_if(|(own_key, _)| own_key.as_slice() < key) {
+        let upper = to.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut writes = self.batch.writes.range::<[u8], _>((Bound::Included(from), upper)).peekable();
+
+        // Merge the two sorted sequences. Where both have a key, the write wins.
+        let mut is_stopped = false;
+        self.base.scan(from, to, &mut |key, base_value| {
+            while let Some((written_key, write)) = writes.next_if(|(written_key, _)| written_key.as_slice() < key) {
                 if let Some(value) = write
-                    && emit(own_key, value)?.is_break()
+                    && visit(written_key, value)?.is_break()
                 {
+                    is_stopped = true;
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            match own.next_if(|(own_key, _)| own_key.as_slice() == key) {
-                Some((_, None)) => Ok(ControlFlow::Continue(())),
-                Some((_, Some(value))) => emit(key, value),
-                None => emit(key, value),
-            }
+            let flow = match writes.next_if(|(written_key, _)| written_key.as_slice() == key) {
+                Some((_, None)) => ControlFlow::Continue(()),
+                Some((_, Some(value))) => visit(key, value)?,
+                None => visit(key, base_value)?,
+            };
+            is_stopped = flow.is_break();
+            Ok(flow)
         })?;
-        while let (false, Some((key, write))) = (is_over.get(), own.next()) {
-            if let Some(value) = write {
-                let _ = emit(key, value)?;
+        if is_stopped {
+            return Ok(());
+        }
+
+        // The remaining writes sort after the last key of the base.
+        for (key, write) in writes {
+            if let Some(value) = write
+                && visit(key, value)?.is_break()
+            {
+                break;
             }
         }
         Ok(())
     }
 }
 
-/// The in-memory fake: for tests, and the model that stores are held against.
+/// An in-memory [`StateView`] for tests. It is also the reference that real stores are compared with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct InMemoryView {
     records: BTreeMap<Vec<u8>, Bytes>,
@@ -242,12 +271,12 @@ impl InMemoryView {
         }
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether there is no key.
+    /// Returns true if there are no keys.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
@@ -259,9 +288,9 @@ impl StateView for InMemoryView {
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: ScanVisitor<'_>) -> Result<()> {
-        let within = |key: &[u8]| to.is_none_or(|to| key < to);
-        let from = (std::ops::Bound::Included(from), std::ops::Bound::Unbounded);
-        for (key, value) in self.records.range::<[u8], _>(from).take_while(|(key, _)| within(key)) {
+        let is_before_end = |key: &[u8]| to.is_none_or(|to| key < to);
+        let from = (Bound::Included(from), Bound::Unbounded);
+        for (key, value) in self.records.range::<[u8], _>(from).take_while(|(key, _)| is_before_end(key)) {
             if visit(key, value)?.is_break() {
                 break;
             }
@@ -287,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fake_is_a_view() {
+    fn the_in_memory_view_passes_the_conformance_suite() {
         conformance::check(&mut Fake(InMemoryView::default()));
     }
 }

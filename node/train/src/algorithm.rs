@@ -1,7 +1,9 @@
-//! The seam between the trainer and a family of models.
+//! The traits through which an algorithm plugs into the trainer.
 //!
-//! The trainer reads, splits and links the input, keeps checkpoints, measures and stores parts. A family leads its own steps on the driver ([`DriverTrainer`]) and
-//! carries them out on every host ([`WorkerTrainer`]); the two speak [`Message`](crate::message::Message)s that the trainer passes on unread.
+//! The trainer loads, splits and shuffles the input, saves checkpoints, evaluates the model and stores its parts. An
+//! algorithm supplies the training steps: a [`DriverTrainer`] schedules them and a [`WorkerTrainer`] on every worker
+//! executes them. The two exchange [`AlgorithmMessage`](crate::message::AlgorithmMessage)s, which the trainer forwards
+//! without decoding.
 use crate::{
     JobResult, TrainError, TrainResponse,
     blob::BlobContent,
@@ -18,141 +20,207 @@ use bytes::Bytes;
 use docent_types::training::AlgorithmSpec;
 use std::sync::Arc;
 
-/// A family as the trainer knows it.
+/// An algorithm that the trainer can run. It creates the driver's and the workers' state for each run.
 #[async_trait]
 pub trait TrainableAlgorithm: AlgorithmSpec {
-    /// The driver's side of a run.
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError>;
+    /// Creates the driver's side of a run.
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError>;
 
-    /// A host's side of a run.
+    /// Creates one worker's side of a run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError>;
 
-    /// Ranks by a published version, for the users of `measure`. The returned measure numbers items as that version does.
+    /// Loads a published version so that it can be evaluated on the users of `evaluation`.
+    ///
+    /// Returns a copy of `evaluation` that uses the version's item numbering, and a ranker for it.
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError>;
 
-    /// The sides whose state a checkpoint of this run has.
-    fn checkpointed_sides(&self, _open: &OpenSessionRequest) -> &'static [MatrixSide] {
+    /// Returns the sides of the matrix whose state this run saves in checkpoints.
+    fn checkpointed_sides(&self, _request: &OpenSessionRequest) -> &'static [MatrixSide] {
         &[MatrixSide::Items]
     }
 
-    /// Whether it reads histories in the order of time ([`UserSide::sequence`](crate::load::UserSide::sequence)).
+    /// Returns true if the algorithm reads histories in chronological order, through
+    /// [`UserSide::sequence`](crate::user_side::UserSide::sequence).
     fn needs_event_order(&self) -> bool {
         false
     }
 
-    /// Whether measured runs leave out a few users entirely, so that an ordered family can learn how newcomers behave.
-    fn holds_out_cold_start_users(&self, _open: &OpenSessionRequest) -> bool {
+    /// Returns true if evaluation runs should hold out a few users entirely, so that the algorithm can learn to rank
+    /// for cold-start users. This has an effect only together with [`Self::needs_event_order`].
+    fn holds_out_cold_start_users(&self, _request: &OpenSessionRequest) -> bool {
         false
     }
 
-    /// Models in a version. Each has a run to be measured, and after all of those a run on everything.
+    /// Returns the number of models in one version. With `n` models, runs `0..n` are the evaluation runs and runs
+    /// `n..2n` are the final runs on all data.
     fn model_count(&self) -> u8 {
         1
     }
 
-    /// Leads the whole job; a family of several models does that itself.
+    /// Drives the whole job. The default trains, evaluates and publishes one model; an algorithm that combines several
+    /// models overrides it.
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
         job.run_single_model().await
     }
 }
 
-/// The training of one model, on the driver.
+/// The driver's side of training one model: it tells the workers which step to run and aggregates their results.
+///
+/// # Examples
+///
+/// A trainer that asks every owner to run one step per epoch, and can resume from a checkpoint:
+///
+/// ```
+/// use docent_train::{
+///     TrainError,
+///     algorithm::DriverTrainer,
+///     driver::{JobContext, ResumePoint, ShuffledInput},
+///     message::AlgorithmMessage,
+/// };
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct RunEpoch(u32);
+///
+/// impl AlgorithmMessage for RunEpoch {
+///     const KIND: &'static str = "example phase";
+/// }
+///
+/// struct ExampleDriver;
+///
+/// #[async_trait::async_trait]
+/// impl DriverTrainer for ExampleDriver {
+///     fn epochs(&self) -> u16 {
+///         10
+///     }
+///
+///     async fn train(
+///         &mut self,
+///         job: &mut JobContext<'_>,
+///         input: &ShuffledInput,
+///         start: ResumePoint,
+///     ) -> Result<Vec<f64>, TrainError> {
+///         let owners = job.plan.assignment.item_nodes();
+///         for epoch in start.step..u32::from(self.epochs()) {
+///             job.exchange(&owners, &RunEpoch(epoch).to_request(input.key)).await?;
+///             job.save_checkpoint_if_due(input, epoch + 1, &()).await;
+///         }
+///         Ok(Vec::new())
+///     }
+///
+///     async fn build_global_part(
+///         &self,
+///         _job: &JobContext<'_>,
+///         _input: &ShuffledInput,
+///         _loss: f64,
+///     ) -> Result<Vec<u8>, TrainError> {
+///         Ok(Vec::new())
+///     }
+/// }
+/// ```
 #[async_trait]
 pub trait DriverTrainer: Send + Sync {
-    /// Passes or rounds, for progress.
+    /// Returns the number of epochs (or rounds) in the run, for progress reports.
     fn epochs(&self) -> u16;
 
-    /// Takes all steps from `start` on; returns the objective after each pass, if there is one.
+    /// Runs all steps from `start` on. Returns the loss after each epoch, or nothing if the algorithm has no loss.
     async fn train(
         &mut self,
         job: &mut JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError>;
 
-    /// Prepares hosts for [`WorkerTrainer::ranking`].
-    async fn prepare_ranking(&self, _job: &mut JobContext<'_>, _linked: &ShuffledInput) -> Result<(), TrainError> {
+    /// Prepares the workers for [`WorkerTrainer::build_ranker`].
+    async fn prepare_ranking(&self, _job: &mut JobContext<'_>, _input: &ShuffledInput) -> Result<(), TrainError> {
         Ok(())
     }
 
-    /// The bytes of the global part, once owners have published theirs; `loss` is the last pass's.
+    /// Builds and encodes the model's global part, after the owners have published their parts. `loss` is the loss
+    /// after the last epoch.
     async fn build_global_part(
         &self,
         job: &JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         loss: f64,
     ) -> Result<Vec<u8>, TrainError>;
 }
 
-/// The training of one model, on a host. Anything asked too early fails with [`TrainError::OutOfOrder`].
+/// One worker's side of training one model.
+///
+/// A method that is called before the phase that it depends on fails with [`TrainError::OutOfOrder`].
 #[async_trait]
 pub trait WorkerTrainer: Send + Sync {
-    /// Makes the first state of this owner's items; the sums go to [`ResumePoint::sums`].
+    /// Initializes the state of the items that this worker owns. The returned sums reach the driver as
+    /// [`ResumePoint::sums`].
     async fn initialize_items(&self, _items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
         Ok(PartialSums::new())
     }
 
-    /// Carries out a request of its [`DriverTrainer`], once however often it is sent.
+    /// Executes a request from the [`DriverTrainer`]. If the driver retries a request, the session replays the response
+    /// instead of calling this again.
     async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError>;
 
-    /// A blob that another host reads.
+    /// Returns the content of an algorithm-specific blob that another worker requested.
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError>;
 
-    /// The state of a virtual worker after `step`, for a checkpoint.
-    fn checkpoint(&self, side: MatrixSide, vworker: u16, step: u32) -> Result<Bytes, TrainError>;
+    /// Serializes the state of a virtual worker after `step`, for a checkpoint.
+    fn checkpoint(&self, side: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError>;
 
-    /// The step from which the state of a virtual worker no longer changes; none if every step changes it.
-    fn final_step(&self, _vworker: u16) -> Option<u32> {
+    /// Returns the step after which the state of a virtual worker no longer changes, so that later checkpoints can
+    /// reuse it. Returns `None` if every step changes the state.
+    fn final_step(&self, _virtual_worker: u16) -> Option<u32> {
         None
     }
 
-    /// Takes up the states after `step`; the sums go to [`ResumePoint::sums`].
+    /// Restores the states that were saved after `step`. The returned sums reach the driver as [`ResumePoint::sums`].
     async fn restore(
         &self,
         step: u32,
         users: VirtualWorkerStates,
         items: VirtualWorkerStates,
-        order: ItemNumbering,
+        numbering: ItemNumbering,
     ) -> Result<PartialSums, TrainError>;
 
-    /// Ranks by the trained model.
-    async fn build_ranker(&self, order: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError>;
+    /// Returns a ranker for evaluating the trained model.
+    async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError>;
 
-    /// Writes this owner's parts.
+    /// Writes the model parts of the items that this worker owns.
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError>;
 }
 
-/// Ranks all items for a host's users.
+/// Ranks the full catalog for a worker's users during evaluation.
 pub trait EvaluationRanker: Send + Sync {
-    /// The `n` best items of each of `users`, best first, without those that each has `seen` (ascending).
+    /// Returns the top `limit` item numbers for each of `users`, best first.
+    ///
+    /// `seen` lists, per user and in ascending order, the items to exclude.
     fn top_items(
         &self,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         users: &[usize],
         seen: &[&[u32]],
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
 
-    /// A scorer for one thread, for versions that combine this model with others.
-    fn scorer<'a>(&'a self, _measure: &'a EvaluationInput) -> CandidateScorer<'a> {
+    /// Returns a scorer for use on one thread, so that a blend can combine this model's scores with those of others.
+    fn scorer<'a>(&'a self, _evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
         Box::new(|_, _, _| Err(TrainError::Invalid("this model cannot be combined with others".into())))
     }
 }
 
-/// Given a user, the items that the user has seen, and candidates: the score of each candidate.
+/// A function `(user, seen items, candidates)` that returns one score per candidate.
 pub type CandidateScorer<'a> = Box<dyn FnMut(usize, &[u32], &[u32]) -> Result<Vec<f32>, TrainError> + 'a>;
 
-/// The families that a program trains.
+/// The algorithms that this binary can train.
 pub type TrainableAlgorithms = Arc<[&'static dyn TrainableAlgorithm]>;
 
 pub(crate) fn find_algorithm(
-    families: &TrainableAlgorithms,
+    algorithms: &TrainableAlgorithms,
     name: &str,
 ) -> Result<&'static dyn TrainableAlgorithm, TrainError> {
-    let found = families.iter().copied().find(|family| family.name() == name);
-    found.ok_or_else(|| TrainError::Invalid(format!("this node does not know the family {name:?}; upgrade it")))
+    let found = algorithms.iter().copied().find(|algorithm| algorithm.name() == name);
+    found.ok_or_else(|| TrainError::Invalid(format!("this node does not know the algorithm {name:?}; upgrade it")))
 }

@@ -1,4 +1,7 @@
-//! Blobs on their way between hosts: what they are read from, and how they are read.
+//! Streams large byte strings (blobs) between workers.
+//!
+//! The sender describes a blob as [`BlobContent`] and produces it one page at a time. The receiver reads it with
+//! retries, and resumes a broken stream at the offset that it had reached.
 use crate::{
     TrainError,
     message::{BlobStream, MAX_PAGE_BYTES},
@@ -8,24 +11,26 @@ use futures::{StreamExt, stream};
 use std::{ops::Range, sync::Arc, time::Duration};
 use zerocopy::IntoBytes;
 
-/// Largest blob that a host accepts from another: 16 GiB, far beyond what fits a training host.
+/// The largest blob that a worker accepts: 16 GiB, far more than fits in a training worker's memory.
 const MAX_BLOB_BYTES: u64 = 16 << 30;
-/// Maximum allocation for an announced length before the bytes arrive: 64 MiB.
+/// The most memory that is reserved on the strength of an announced length, before the bytes arrive: 64 MiB.
 pub const MAX_PREALLOCATED_BYTES: usize = 64 << 20;
 const MAX_ATTEMPTS: u32 = 4;
 
-/// Appends some of a blob's rows.
+/// Appends the encoding of a range of a blob's rows to a buffer.
 type RowPacker = Box<dyn Fn(Range<usize>, &mut Vec<u8>) -> Result<(), TrainError> + Send + Sync>;
 
-/// The source of a blob: bytes in one or more parts, rows packed a page at a time as they are sent, or selected rows of
-/// a table sent in place.
+/// The data behind a blob, in a form that can be sent without building the whole blob in memory.
 pub enum BlobContent {
+    /// Existing buffers, sent one after another.
     Chunks(Vec<Bytes>),
+    /// Fixed-size rows that are encoded one page at a time as they are sent.
     Rows { count: usize, row_bytes: usize, pack: RowPacker },
+    /// The rows of `table` whose indexes are in `list`, in that order.
     Table { table: Bytes, row_bytes: usize, list: Arc<Vec<u32>> },
 }
 
-/// Rows that others read while they stay where they are.
+/// Lets [`Bytes`] share ownership of a table of floats.
 struct SharedRows(Arc<Vec<f32>>);
 
 impl AsRef<[u8]> for SharedRows {
@@ -34,19 +39,19 @@ impl AsRef<[u8]> for SharedRows {
     }
 }
 
-/// Rows as bytes, where they lie.
+/// Returns a view of `rows` as bytes, without copying them.
 pub fn rows_as_bytes(rows: Arc<Vec<f32>>) -> Bytes {
     Bytes::from_owner(SharedRows(rows))
 }
 
 impl From<Bytes> for BlobContent {
-    fn from(whole: Bytes) -> Self {
-        Self::Chunks(vec![whole])
+    fn from(bytes: Bytes) -> Self {
+        Self::Chunks(vec![bytes])
     }
 }
 
 impl BlobContent {
-    /// `count` rows of `row_bytes`, where `push` appends row `n`.
+    /// Creates a blob of `count` rows of `row_bytes` each. `push(index, buffer)` must append the row at `index`.
     pub fn from_rows(
         count: usize,
         row_bytes: usize,
@@ -59,23 +64,24 @@ impl BlobContent {
         Self::Rows { count, row_bytes, pack: Box::new(pack) }
     }
 
-    /// The rows of `list`, of `dim` values each; zeros for those that are beyond the table.
+    /// Creates a blob of the rows whose indexes are in `list`, each of `dim` values. An index beyond the table gives a
+    /// row of zeros.
     pub fn from_table(rows: Arc<Vec<f32>>, dim: usize, list: Arc<Vec<u32>>) -> Self {
         Self::Table { table: rows_as_bytes(rows), row_bytes: dim * size_of::<f32>(), list }
     }
 
     fn len(&self) -> usize {
         match self {
-            Self::Chunks(parts) => parts.iter().map(Bytes::len).sum(),
+            Self::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
             Self::Rows { count, row_bytes, .. } => count * row_bytes,
             Self::Table { list, row_bytes, .. } => list.len() * row_bytes,
         }
     }
 
-    /// The page that starts at `offset`.
+    /// Returns the page that starts at byte `offset`.
     fn page(&self, offset: usize) -> Result<Bytes, TrainError> {
         match self {
-            Self::Chunks(parts) => Ok(page_from_chunks(parts, offset, MAX_PAGE_BYTES.min(self.len() - offset))),
+            Self::Chunks(chunks) => Ok(page_from_chunks(chunks, offset, MAX_PAGE_BYTES.min(self.len() - offset))),
             Self::Rows { count, row_bytes, pack } => {
                 let first = offset / row_bytes;
                 let end = (*count).min(first + (MAX_PAGE_BYTES / row_bytes).max(1));
@@ -89,18 +95,18 @@ impl BlobContent {
         }
     }
 
-    /// All of it, for a reader on this host; parts that are there are not copied.
+    /// Returns the whole blob for a local reader, without copying buffers that already exist.
     pub fn into_chunks(self) -> Result<Vec<Bytes>, TrainError> {
         match self {
-            Self::Chunks(parts) => Ok(parts),
-            others => Ok(vec![others.into_bytes()?]),
+            Self::Chunks(chunks) => Ok(chunks),
+            content => Ok(vec![content.into_bytes()?]),
         }
     }
 
-    /// All of it at once, for a reader on this host.
+    /// Returns the whole blob as one buffer, for a local reader.
     pub fn into_bytes(self) -> Result<Bytes, TrainError> {
         match self {
-            Self::Chunks(parts) => Ok(page_from_chunks(&parts, 0, parts.iter().map(Bytes::len).sum())),
+            Self::Chunks(chunks) => Ok(page_from_chunks(&chunks, 0, chunks.iter().map(Bytes::len).sum())),
             Self::Rows { count, row_bytes, pack } => {
                 let mut bytes = Vec::with_capacity(count * row_bytes);
                 pack(0..count, &mut bytes)?;
@@ -119,36 +125,39 @@ impl BlobContent {
     pub(crate) fn into_stream(self, offset: u64) -> Result<BlobStream, TrainError> {
         let len = self.len();
         let start = usize::try_from(offset).ok().filter(|start| *start <= len);
-        let start = start.ok_or_else(|| TrainError::Invalid(format!("offset {offset} lies beyond {len} bytes")))?;
-        // What is wrong with the request is said before the stream.
-        let first = self.page(start)?;
-        let next = start + first.len();
-        let rest = stream::unfold((next < len).then_some((self, next)), |from| async move {
-            let (content, offset) = from?;
+        let start =
+            start.ok_or_else(|| TrainError::Invalid(format!("offset {offset} is beyond the blob's {len} bytes")))?;
+
+        // The first page is built eagerly, so that a bad request fails the call instead of the stream.
+        let first_page = self.page(start)?;
+        let next_offset = start + first_page.len();
+        let remaining = (next_offset < len).then_some((self, next_offset));
+        let later_pages = stream::unfold(remaining, |remaining| async move {
+            let (content, offset) = remaining?;
             let page = content.page(offset);
-            let next = offset + page.as_ref().map_or(0, Bytes::len);
-            let goes_on = offset < next && next < content.len();
-            Some((page, goes_on.then_some((content, next))))
+            let next_offset = offset + page.as_ref().map_or(0, Bytes::len);
+            let has_more = offset < next_offset && next_offset < content.len();
+            Some((page, has_more.then_some((content, next_offset))))
         });
-        let first = stream::iter((!first.is_empty()).then_some(Ok(first)));
-        Ok(BlobStream { size_bytes: (len - start) as u64, pages: first.chain(rest).boxed() })
+        let first_page = stream::iter((!first_page.is_empty()).then_some(Ok(first_page)));
+        Ok(BlobStream { size_bytes: (len - start) as u64, pages: first_page.chain(later_pages).boxed() })
     }
 }
 
-/// The next `len` bytes of `parts` from `offset` on: from where they lie if one part has them all, or else copied.
-fn page_from_chunks(parts: &[Bytes], mut offset: usize, len: usize) -> Bytes {
+/// Returns `len` bytes of the concatenated `chunks`, starting at `offset`. Copies only if they span several chunks.
+fn page_from_chunks(chunks: &[Bytes], mut offset: usize, len: usize) -> Bytes {
     let mut page = Vec::new();
-    for part in parts {
-        if offset >= part.len() {
-            offset -= part.len();
+    for chunk in chunks {
+        if offset >= chunk.len() {
+            offset -= chunk.len();
             continue;
         }
-        let piece = offset..part.len().min(offset + len - page.len());
-        if piece.len() == len {
-            return part.slice(piece);
+        let range = offset..chunk.len().min(offset + len - page.len());
+        if range.len() == len {
+            return chunk.slice(range);
         }
         page.reserve_exact(len - page.len());
-        page.extend_from_slice(&part[piece]);
+        page.extend_from_slice(&chunk[range]);
         offset = 0;
         if page.len() == len {
             break;
@@ -157,7 +166,7 @@ fn page_from_chunks(parts: &[Bytes], mut offset: usize, len: usize) -> Bytes {
     page.into()
 }
 
-/// Appends a row of a table.
+/// Appends one row of `table` to `bytes`, or zeros if the row is beyond the table.
 fn push_row(table: &[u8], row_bytes: usize, row: u32, bytes: &mut Vec<u8>) {
     match table.get((row as usize).saturating_mul(row_bytes)..).and_then(|rest| rest.get(..row_bytes)) {
         Some(row) => bytes.extend_from_slice(row),
@@ -165,14 +174,15 @@ fn push_row(table: &[u8], row_bytes: usize, row: u32, bytes: &mut Vec<u8>) {
     }
 }
 
-/// The rows that `list` begins with, a page of them: neighbours from where they lie, others copied. Always a whole page, as each costs its sender and its
-/// reader more than the copy does (decision 0028).
+/// Returns one page of the first rows in `list`. Consecutive rows are sliced from the table; others are copied.
+///
+/// The page is always filled, because the overhead of an extra page exceeds the cost of the copy (decision 0028).
 fn table_page(table: &Bytes, row_bytes: usize, list: &[u32]) -> Bytes {
     let list = &list[..list.len().min((MAX_PAGE_BYTES / row_bytes).max(1))];
-    let are_neighbours = list.windows(2).all(|two| two[0].checked_add(1) == Some(two[1]));
+    let are_consecutive = list.windows(2).all(|pair| pair[0].checked_add(1) == Some(pair[1]));
     let start = list.first().map_or(0, |row| *row as usize * row_bytes);
     let end = start + list.len() * row_bytes;
-    if are_neighbours && end <= table.len() {
+    if are_consecutive && end <= table.len() {
         return table.slice(start..end);
     }
     let mut bytes = Vec::with_capacity(list.len() * row_bytes);
@@ -180,110 +190,116 @@ fn table_page(table: &Bytes, row_bytes: usize, list: &[u32]) -> Bytes {
     bytes.into()
 }
 
-/// A blob that comes piece by piece. One piece is not copied.
+/// Concatenates the chunks of a blob as they arrive. A blob that arrives as a single chunk is not copied.
 #[derive(Default)]
 struct BlobAssembler {
-    first: Bytes,
-    all: Vec<u8>,
+    first_chunk: Bytes,
+    /// Empty until a second chunk arrives.
+    buffer: Vec<u8>,
 }
 
 impl BlobAssembler {
-    /// Takes the next piece of a blob of `total` bytes.
-    fn push(&mut self, total: u64, piece: Bytes) {
-        if self.all.is_empty() && self.first.is_empty() {
-            self.first = piece;
+    /// Appends the next chunk of a blob of `total_bytes`.
+    fn push(&mut self, total_bytes: u64, chunk: Bytes) {
+        if self.buffer.is_empty() && self.first_chunk.is_empty() {
+            self.first_chunk = chunk;
             return;
         }
-        if self.all.is_empty() {
-            self.all.reserve_exact(MAX_PREALLOCATED_BYTES.min(total as usize));
-            self.all.extend_from_slice(&std::mem::take(&mut self.first));
+        if self.buffer.is_empty() {
+            self.buffer.reserve_exact(MAX_PREALLOCATED_BYTES.min(total_bytes as usize));
+            self.buffer.extend_from_slice(&std::mem::take(&mut self.first_chunk));
         }
-        self.all.extend_from_slice(&piece);
+        self.buffer.extend_from_slice(&chunk);
     }
 
     fn into_blob(self) -> Bytes {
-        if self.all.is_empty() { self.first } else { self.all.into() }
+        if self.buffer.is_empty() { self.first_chunk } else { self.buffer.into() }
     }
 }
 
-/// Reads a whole blob from `node` through `open` (given the offset).
+/// Reads a whole blob from `node`. `open(offset)` opens a stream that starts at that byte.
 pub(crate) async fn fetch<F>(node: u64, open: impl FnMut(u64) -> F) -> Result<Bytes, TrainError>
 where
     F: Future<Output = Result<BlobStream, TrainError>>,
 {
-    let mut pieces = BlobAssembler::default();
-    fetch_chunks(node, 1, open, |_, total, piece| {
-        pieces.push(total, piece);
+    let mut assembler = BlobAssembler::default();
+    fetch_chunks(node, 1, open, |_, total_bytes, chunk| {
+        assembler.push(total_bytes, chunk);
         Ok(())
     })
     .await?;
-    Ok(pieces.into_blob())
+    Ok(assembler.into_blob())
 }
 
-/// Reads a blob of units of `unit` bytes as it comes: `take` has whole units with their offset and the blob's length, in order. Where a stream breaks, the
-/// rest is asked for, a few times if nothing comes. Gives the blob's length.
+/// Streams a blob of fixed-size records from `node` and returns its length in bytes.
+///
+/// `consume(offset, total_bytes, chunk)` is called in order, and each chunk contains only whole records. A broken
+/// stream is reopened at the first incomplete record. The read fails after a few attempts in a row that make no
+/// progress.
 pub(crate) async fn fetch_chunks<F>(
     node: u64,
-    unit: usize,
+    record_bytes: usize,
     mut open: impl FnMut(u64) -> F,
-    mut take: impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
+    mut consume: impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
 ) -> Result<u64, TrainError>
 where
     F: Future<Output = Result<BlobStream, TrainError>>,
 {
-    let (mut offset, mut attempt) = (0, 1);
+    let mut offset = 0;
+    let mut attempt = 1;
     loop {
-        let before = offset;
-        let error = match consume_stream(node, unit, open(offset), &mut offset, &mut take).await {
+        let previous_offset = offset;
+        let error = match consume_stream(node, record_bytes, open(offset), &mut offset, &mut consume).await {
             Err(error) if error.is_retryable() => error,
             outcome => return outcome,
         };
-        attempt = if offset > before { 1 } else { attempt + 1 };
+        attempt = if offset > previous_offset { 1 } else { attempt + 1 };
         back_off(error, attempt).await?;
     }
 }
 
-/// Takes what comes of one stream, which starts at `offset`; moves that on.
+/// Consumes one stream that starts at `offset`, and advances `offset` past every record that it delivers.
 async fn consume_stream(
     node: u64,
-    unit: usize,
+    record_bytes: usize,
     open: impl Future<Output = Result<BlobStream, TrainError>>,
     offset: &mut u64,
-    take: &mut impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
+    consume: &mut impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
 ) -> Result<u64, TrainError> {
     let malformed = |reason: &str| TrainError::Malformed { node, reason: reason.to_owned() };
-    let BlobStream { size_bytes: bytes, mut pages } = open.await?;
-    let total = offset.checked_add(bytes).filter(|total| *total <= MAX_BLOB_BYTES);
-    let total = total.ok_or_else(|| malformed("a blob is too large"))?;
-    let mut rest = BytesMut::new();
+    let BlobStream { size_bytes, mut pages } = open.await?;
+    let total_bytes = offset.checked_add(size_bytes).filter(|total| *total <= MAX_BLOB_BYTES);
+    let total_bytes = total_bytes.ok_or_else(|| malformed("a blob is too large"))?;
+    let mut partial_record = BytesMut::new();
     while let Some(page) = pages.next().await {
         let mut page = match page {
-            // All is there: however the stream ends.
-            Err(_) if *offset == total => break,
+            // An error after the last byte does not matter.
+            Err(_) if *offset == total_bytes => break,
             page => page?,
         };
-        if page.len() as u64 + rest.len() as u64 > total - *offset {
+        if page.len() as u64 + partial_record.len() as u64 > total_bytes - *offset {
             return Err(malformed("more bytes than were announced"));
         }
-        // A unit that comes in two pieces is put together; all others are taken as they lie.
-        if !rest.is_empty() {
-            rest.extend_from_slice(&page.split_to(page.len().min(unit - rest.len())));
+        // Only a record that spans two pages is copied. All others are passed on as slices of their page.
+        if !partial_record.is_empty() {
+            partial_record.extend_from_slice(&page.split_to(page.len().min(record_bytes - partial_record.len())));
         }
-        if rest.len() == unit {
-            take(*offset, total, rest.split().freeze())?;
-            *offset += unit as u64;
+        if partial_record.len() == record_bytes {
+            consume(*offset, total_bytes, partial_record.split().freeze())?;
+            *offset += record_bytes as u64;
         }
-        let whole = page.split_to(page.len() - page.len() % unit);
-        if whole.has_remaining() {
-            let at = std::mem::replace(offset, *offset + whole.len() as u64);
-            take(at, total, whole)?;
+        let whole_records = page.split_to(page.len() - page.len() % record_bytes);
+        if whole_records.has_remaining() {
+            let chunk_offset = *offset;
+            *offset += whole_records.len() as u64;
+            consume(chunk_offset, total_bytes, whole_records)?;
         }
-        rest.extend_from_slice(&page);
+        partial_record.extend_from_slice(&page);
     }
-    if *offset == total { Ok(total) } else { Err(malformed("fewer bytes than were announced")) }
+    if *offset == total_bytes { Ok(total_bytes) } else { Err(malformed("fewer bytes than were announced")) }
 }
 
-/// Repeats a call that failed on the way, a few times.
+/// Retries a call a few times, with backoff, as long as it fails with a retryable error.
 pub(crate) async fn retry<T, F>(mut call: impl FnMut() -> F) -> Result<T, TrainError>
 where
     F: Future<Output = Result<T, TrainError>>,
@@ -299,14 +315,14 @@ where
     }
 }
 
-/// Waits before the given attempt; fails with what ended the one before, when that was the last.
+/// Sleeps before attempt number `attempt`, or returns `error` if no attempts are left.
 async fn back_off(error: TrainError, attempt: u32) -> Result<(), TrainError> {
     if attempt > MAX_ATTEMPTS {
         return Err(error);
     }
-    tracing::debug!(%error, attempt, "training call is repeated");
+    tracing::debug!(%error, attempt, "retrying a training call");
     let wait = Duration::from_millis(20) * 5u32.pow(attempt.saturating_sub(2));
-    tokio::time::sleep(wait).await; // nothing tells when a peer can be reached again
+    tokio::time::sleep(wait).await; // No event signals that a peer is reachable again.
     Ok(())
 }
 
@@ -321,88 +337,92 @@ mod tests {
         TrainError::Peer { node: 7, reason: "broken".into() }
     }
 
-    /// A stream that announces so many bytes and brings these pieces.
-    fn reading(bytes: usize, pieces: Vec<Result<&'static [u8], TrainError>>) -> BlobStream {
-        let pages = pieces.into_iter().map(|piece| piece.map(Bytes::from_static)).collect::<Vec<_>>();
+    /// Returns a stream that announces `bytes` bytes and delivers `chunks`.
+    fn blob_stream(bytes: usize, chunks: Vec<Result<&'static [u8], TrainError>>) -> BlobStream {
+        let pages = chunks.into_iter().map(|chunk| chunk.map(Bytes::from_static)).collect::<Vec<_>>();
         BlobStream { size_bytes: bytes as u64, pages: stream::iter(pages).boxed() }
     }
 
     /// Reads a blob in two-byte units. Returns the bytes and the offsets at which streams were opened.
-    async fn taken(open: impl Fn(usize) -> Result<BlobStream, TrainError>) -> (Result<Vec<u8>, TrainError>, Vec<u64>) {
-        let (asked, mut got) = (RefCell::new(Vec::new()), Vec::new());
+    async fn read_records(
+        open: impl Fn(usize) -> Result<BlobStream, TrainError>,
+    ) -> (Result<Vec<u8>, TrainError>, Vec<u64>) {
+        let (opened_offsets, mut received) = (RefCell::new(Vec::new()), Vec::new());
         let call = |offset: u64| {
-            asked.borrow_mut().push(offset);
+            opened_offsets.borrow_mut().push(offset);
             let opened = open(offset as usize);
             async move { opened }
         };
         let take = |offset: u64, total: u64, bytes: Bytes| {
-            assert_eq!((offset, total, bytes.len() % 2), (got.len() as u64, 10, 0));
-            got.extend_from_slice(&bytes);
+            assert_eq!((offset, total, bytes.len() % 2), (received.len() as u64, 10, 0));
+            received.extend_from_slice(&bytes);
             Ok(())
         };
         let outcome = fetch_chunks(7, 2, call, take).await;
-        (outcome.map(|total| assert_eq!(total, 10)).map(|()| got), asked.into_inner())
+        (outcome.map(|total| assert_eq!(total, 10)).map(|()| received), opened_offsets.into_inner())
     }
 
     #[tokio::test]
-    async fn rows_are_whole_however_a_stream_is_cut() {
-        for piece in 1..=10 {
-            let (got, _) = taken(|_| Ok(reading(10, BLOB.chunks(piece).map(Ok).collect()))).await;
-            assert_eq!(got.unwrap(), BLOB, "pieces of {piece}");
-            let whole = fetch(7, |_| async move { Ok(reading(10, BLOB.chunks(piece).map(Ok).collect())) }).await;
-            assert_eq!(whole.unwrap(), BLOB, "pieces of {piece}");
+    async fn records_arrive_whole_wherever_pages_are_split() {
+        for chunk in 1..=10 {
+            let (received, _) = read_records(|_| Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect()))).await;
+            assert_eq!(received.unwrap(), BLOB, "pieces of {chunk}");
+            let whole = fetch(7, |_| async move { Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect())) }).await;
+            assert_eq!(whole.unwrap(), BLOB, "pieces of {chunk}");
         }
-        assert_eq!(fetch(7, |_| async { Ok(reading(0, vec![])) }).await.unwrap(), Bytes::new());
+        assert_eq!(fetch(7, |_| async { Ok(blob_stream(0, vec![])) }).await.unwrap(), Bytes::new());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_goes_on_with_the_row_in_which_a_stream_broke() {
-        // Of the last row one byte comes at most.
+    async fn a_broken_stream_resumes_at_the_incomplete_record() {
+        // Only one byte of the last record ever arrives.
         let until = |offset: usize| if offset == 8 { 9 } else { offset + 3 };
-        let breaking = |offset: usize| Ok(reading(10 - offset, vec![Ok(&BLOB[offset..until(offset)]), Err(broken())]));
-        let (got, asked) = taken(breaking).await;
-        assert_eq!((got, asked), (Err(broken()), vec![0, 2, 4, 6, 8, 8, 8, 8]));
-        let (got, asked) = taken(|offset| match offset {
-            6 => Ok(reading(4, vec![Ok(&BLOB[6..]), Err(broken())])),
+        let breaking =
+            |offset: usize| Ok(blob_stream(10 - offset, vec![Ok(&BLOB[offset..until(offset)]), Err(broken())]));
+        let (received, opened_offsets) = read_records(breaking).await;
+        assert_eq!((received, opened_offsets), (Err(broken()), vec![0, 2, 4, 6, 8, 8, 8, 8]));
+        let (received, opened_offsets) = read_records(|offset| match offset {
+            6 => Ok(blob_stream(4, vec![Ok(&BLOB[6..]), Err(broken())])),
             offset => breaking(offset),
         })
         .await;
-        assert_eq!((got.unwrap(), asked), (BLOB.to_vec(), vec![0, 2, 4, 6]));
+        assert_eq!((received.unwrap(), opened_offsets), (BLOB.to_vec(), vec![0, 2, 4, 6]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_host_that_never_answers_is_asked_a_few_times() {
-        let (got, asked) = taken(|_| Err(broken())).await;
-        assert_eq!((got, asked.len()), (Err(broken()), MAX_ATTEMPTS as usize));
-        let (got, asked) = taken(|_| Err(TrainError::NotOpen { job: 3 })).await;
-        assert_eq!((got, asked.len()), (Err(TrainError::NotOpen { job: 3 }), 1));
+    async fn an_unreachable_worker_is_retried_a_limited_number_of_times() {
+        let (received, opened_offsets) = read_records(|_| Err(broken())).await;
+        assert_eq!((received, opened_offsets.len()), (Err(broken()), MAX_ATTEMPTS as usize));
+        let (received, opened_offsets) = read_records(|_| Err(TrainError::NotOpen { job: 3 })).await;
+        assert_eq!((received, opened_offsets.len()), (Err(TrainError::NotOpen { job: 3 }), 1));
     }
 
     #[tokio::test]
-    async fn streams_that_do_not_fit_are_refused() {
+    async fn streams_of_the_wrong_length_are_rejected() {
         let wrong: [(&str, usize, &'static [u8]); 4] = [
             ("shorter than announced", 10, b"12345678"),
             ("longer than announced", 6, b"12345678"),
             ("half a row", 10, b"1234567"),
             ("beyond all memory", usize::MAX, b"12"),
         ];
-        for (what, bytes, piece) in wrong {
-            let got = fetch_chunks(7, 2, |_| async { Ok(reading(bytes, vec![Ok(piece)])) }, |_, _, _| Ok(())).await;
-            assert!(matches!(got, Err(TrainError::Malformed { node: 7, .. })), "{what}: {got:?}");
+        for (case, bytes, chunk) in wrong {
+            let received =
+                fetch_chunks(7, 2, |_| async { Ok(blob_stream(bytes, vec![Ok(chunk)])) }, |_, _, _| Ok(())).await;
+            assert!(matches!(received, Err(TrainError::Malformed { node: 7, .. })), "{case}: {received:?}");
         }
     }
 
-    /// All pages from `offset` on.
+    /// Concatenates all pages from `offset` on.
     async fn pages(content: BlobContent, offset: u64) -> Vec<u8> {
-        let mut reading = content.into_stream(offset).unwrap();
-        let mut got = Vec::new();
-        while let Some(page) = reading.pages.next().await {
+        let mut blob_stream = content.into_stream(offset).unwrap();
+        let mut received = Vec::new();
+        while let Some(page) = blob_stream.pages.next().await {
             let page = page.unwrap();
             assert!(!page.is_empty() && page.len() <= MAX_PAGE_BYTES);
-            got.extend_from_slice(&page);
+            received.extend_from_slice(&page);
         }
-        assert_eq!(reading.size_bytes as usize, got.len());
-        got
+        assert_eq!(blob_stream.size_bytes as usize, received.len());
+        received
     }
 
     #[tokio::test]
@@ -413,9 +433,13 @@ mod tests {
         assert_eq!(whole.len(), count * 16);
         for offset in [0, 1, 15, 16, 17, MAX_PAGE_BYTES, whole.len() - 17, whole.len() - 1, whole.len()] {
             assert_eq!(pages(content(), offset as u64).await, whole[offset..], "{offset}");
-            for at in [0, 1, MAX_PAGE_BYTES + 3, whole.len() - 5] {
-                let parts = vec![whole.slice(..at), Bytes::new(), whole.slice(at..)];
-                assert_eq!(pages(BlobContent::Chunks(parts), offset as u64).await, whole[offset..], "{offset} of {at}");
+            for index in [0, 1, MAX_PAGE_BYTES + 3, whole.len() - 5] {
+                let parts = vec![whole.slice(..index), Bytes::new(), whole.slice(index..)];
+                assert_eq!(
+                    pages(BlobContent::Chunks(parts), offset as u64).await,
+                    whole[offset..],
+                    "{offset} of {index}"
+                );
             }
         }
         for offset in [whole.len() as u64 + 1, u64::MAX] {
@@ -426,9 +450,10 @@ mod tests {
     #[tokio::test]
     async fn rows_of_a_table_are_sent_as_they_are_listed() {
         const DIM: usize = 64;
-        let row = |row: u32| (0..DIM).map(move |at| if row < 4_000 { row as f32 + at as f32 / 64.0 } else { 0.0 });
+        let row =
+            |row: u32| (0..DIM).map(move |index| if row < 4_000 { row as f32 + index as f32 / 64.0 } else { 0.0 });
         let table: Arc<Vec<f32>> = Arc::new((0..4_000).flat_map(row).collect());
-        // Long runs, short ones, single rows, one that comes twice, none, and runs that lead beyond the table.
+        // Long ranges, short ranges, single rows, a duplicate, ranges that extend beyond the table, and no rows.
         let lists = [
             (0..4_000).collect::<Vec<u32>>(),
             (0..4_000).filter(|row| row % 97 > 1 && !(800..900).contains(row)).collect(),
@@ -437,7 +462,7 @@ mod tests {
             vec![],
         ];
         for list in lists {
-            let expected: Vec<u8> = list.iter().flat_map(|at| row(*at)).flat_map(f32::to_le_bytes).collect();
+            let expected: Vec<u8> = list.iter().flat_map(|index| row(*index)).flat_map(f32::to_le_bytes).collect();
             let list = Arc::new(list);
             let content = || BlobContent::from_table(table.clone(), DIM, list.clone());
             assert_eq!(pages(content(), 0).await, expected);
@@ -445,6 +470,6 @@ mod tests {
             assert_eq!(pages(content(), middle as u64).await, expected[middle..]);
             assert_eq!(content().into_bytes().unwrap(), expected);
         }
-        assert_eq!(Arc::strong_count(&table), 1, "what was sent is let go of");
+        assert_eq!(Arc::strong_count(&table), 1, "the table is released after sending");
     }
 }

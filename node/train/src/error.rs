@@ -1,11 +1,11 @@
-//! Training errors, sent between hosts unchanged.
+//! The error type of training. It is serializable, so a worker's error reaches the driver unchanged.
 use serde::{Deserialize, Serialize};
 
-/// An error of a worker, a peer or a driver.
+/// An error on a worker or the driver, or in the transport between them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TrainError {
-    /// The request belongs to an older epoch or run of the job: its sender is a zombie and must stop.
+    /// The request belongs to an older epoch or run of the job. Its sender has been superseded and must stop.
     #[error("training job {job} is at epoch {epoch} run {run} here; the request's is older")]
     Stale {
         job: u64,
@@ -14,11 +14,11 @@ pub enum TrainError {
         /// The newest run seen here.
         run: u8,
     },
-    /// This host has no session for the job (it restarted or closed it); the job must be opened again under a new epoch.
+    /// This worker has no session for the job, because it restarted or closed the session.
     #[error("training job {job} is not open on this node; run it again under a new epoch")]
     NotOpen { job: u64 },
-    /// The request came before the phase that it needs.
-    #[error("training request {request} came out of turn: {reason}")]
+    /// The request arrived before the phase that it depends on.
+    #[error("training request {request} arrived out of order: {reason}")]
     OutOfOrder {
         request: String,
         /// The unmet precondition.
@@ -27,17 +27,17 @@ pub enum TrainError {
     /// A field of a request, plan or setting is out of range.
     #[error("training plan: {0}")]
     Invalid(String),
-    /// The node's store gave input that breaks the contract, or failed.
+    /// The node's store failed or returned invalid input.
     #[error("training input: {0}")]
     Input(String),
-    /// A peer sent bytes that do not fit what was asked for.
+    /// A peer sent data that does not match the request.
     #[error("node {node} sent malformed training data: {reason}")]
     Malformed {
         /// The sending node.
         node: u64,
         reason: String,
     },
-    /// A peer could not be reached or did not answer in time; the call may be repeated.
+    /// A peer was unreachable or timed out. The call can be retried.
     #[error("node {node} did not answer a training call: {reason}")]
     Peer {
         /// The node that was called.
@@ -45,31 +45,31 @@ pub enum TrainError {
         /// The transport's error message.
         reason: String,
     },
-    /// The host has as much training work queued as it takes; the call may be repeated later.
+    /// The worker's compute queue is full. The call can be retried later.
     #[error("the node's training queue is full; try again later")]
     Overloaded,
     /// A part could not be stored.
     #[error("model part could not be stored: {0}")]
     Sink(String),
-    /// The model has no item or a value that is not finite.
+    /// The model has no items, or contains a value that is not finite.
     #[error("training did not give a model: {0}")]
     Diverged(String),
     /// The job was cancelled or its session closed.
     #[error("training was cancelled")]
     Cancelled,
-    /// A defect of this program.
+    /// A bug in Docent.
     #[error("internal training error: {0}")]
     Internal(String),
 }
 
 impl TrainError {
-    /// Whether the same call may succeed when repeated as it is.
+    /// Returns true if the same call may succeed when it is retried.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Peer { .. } | Self::Overloaded)
     }
 
-    /// Creates an [`Error::OutOfOrder`].
+    /// Creates a [`TrainError::OutOfOrder`].
     pub fn out_of_order(request: &str, reason: &str) -> Self {
         Self::OutOfOrder { request: request.to_owned(), reason: reason.to_owned() }
     }

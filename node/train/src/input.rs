@@ -1,4 +1,4 @@
-//! The seams between the trainer and the node that it runs on.
+//! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, plan::PartRef, user_side::ItemKey};
 use docent_types::{
     context::UserSideFeatures, item::Item, recommendation_store::ClickedRecommendation, schema::Schema,
@@ -6,20 +6,21 @@ use docent_types::{
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// One positive of a user: an item with everything that the user's events say about it summed up.
+/// An item that a user liked, aggregated over all of the user's events for that item.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Positive {
-    /// The item's number.
+    /// The item's number from the [`ItemInterner`].
     pub item: u32,
-    /// Confidence, finite and above 0.
+    /// The implicit-feedback confidence. It is finite and greater than 0.
     pub confidence: f32,
-    /// Time of the newest event of the pair, Unix milliseconds; says which are held out, and which of too many count.
+    /// The time of the newest event, in Unix milliseconds. It decides the holdout split and the truncation of long
+    /// histories.
     pub last_ts_ms: i64,
-    /// Log index of the pair's first event; says which versions were trained on it, and nothing else.
+    /// The log index of the first event. It is used only to tell whether the live version was trained on this pair.
     pub first_log_index: u64,
 }
 
-/// A user's positives at the cut, consent already obeyed.
+/// A user's positives in the training snapshot, already filtered by consent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UserHistory {
     /// The user's slot, 0..4096.
@@ -33,13 +34,13 @@ pub struct UserHistory {
 }
 
 impl UserHistory {
-    /// Its place in the order of everything.
+    /// Returns the key by which every worker orders users.
     pub(crate) fn sort_key(&self) -> (u16, &str) {
         (self.slot, &self.id)
     }
 }
 
-/// An item's metadata at the cut.
+/// An item's metadata in the training snapshot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ItemInfo {
     /// The item's slot, 0..4096.
@@ -47,7 +48,7 @@ pub struct ItemInfo {
     /// External id.
     pub id: Arc<str>,
     pub categories: Vec<Arc<str>>,
-    /// False for an item that was taken down: it keeps its row (users are described by it) but no category mean counts it.
+    /// False if the item was taken down. It keeps its row, which fold-in needs, but is excluded from category means.
     pub is_visible: bool,
 }
 
@@ -56,98 +57,98 @@ impl ItemInfo {
         (self.slot, &self.id)
     }
 
-    /// Those of `infos` that are each of `items`, which are sorted.
+    /// Returns the entry of `infos` for each of the sorted `items`, or `None` for an item without one.
     pub fn align_with_items(mut infos: Vec<Self>, items: &[ItemKey]) -> impl Iterator<Item = Option<Self>> {
-        // Stable, because it finds out what is in order already.
+        // The stable sort is faster here, because the input consists of sorted runs.
         infos.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
-        let mut left = infos.into_iter().peekable();
+        let mut remaining = infos.into_iter().peekable();
         items.iter().map(move |(slot, id)| {
             let key = (*slot, &**id);
-            while left.next_if(|info| info.sort_key() < key).is_some() {}
-            left.next_if(|info| info.sort_key() == key)
+            while remaining.next_if(|info| info.sort_key() < key).is_some() {}
+            remaining.next_if(|info| info.sort_key() == key)
         })
     }
 }
 
 /// Training input from this node's replicas of user shards. Called on the worker's compute threads; may block.
 pub trait UserInput: Send + Sync {
-    /// All users of virtual worker `vworker` (slots `64 * vworker ..`) with at least one positive at the cut, in any order. `items` gives the
-    /// numbers of their items, and is asked for those alone.
+    /// Returns all users of a virtual worker that have at least one positive, in any order. The ids of their items, and
+    /// no other ids, are interned in `items`.
     ///
     /// # Errors
-    /// [`TrainError::Input`] when the store fails or does not hold these slots at the cut.
-    fn users(&self, vworker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError>;
+    /// [`TrainError::Input`] if the store fails or the training snapshot does not cover these slots.
+    fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError>;
 
-    /// The user `id` of `vworker`, as [`Self::users`] gives it; `None` where it is not among those.
-    ///
-    /// # Errors
-    /// As [`Self::users`].
-    fn user(&self, vworker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError>;
-
-    /// The stored answers of that user which led to a like, newest first. They are read anew by each job, because
-    /// storing one does not [change](Self::changed) its user.
+    /// Returns one user as [`Self::users`] would, or `None` if that would not include the user.
     ///
     /// # Errors
     /// As [`Self::users`].
-    fn clicked_recommendations(&self, vworker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError>;
+    fn user(&self, virtual_worker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError>;
 
-    /// Names what events mean in this input: histories that were read under another number say nothing about it.
+    /// Returns the user's stored recommendations that led to a like, newest first. They cannot be cached between jobs,
+    /// because storing one does not add the user to [`Self::changed_users`].
+    ///
+    /// # Errors
+    /// As [`Self::users`].
+    fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError>;
+
+    /// Returns the schema revision that defines what events mean. Histories cached under another revision are invalid.
     fn schema_revision(&self) -> u64;
 
-    /// The cut of `vworker`: the log index of its shard.
+    /// Returns the log index at which the training snapshot of this virtual worker's shard was taken.
     ///
     /// # Errors
     /// As [`Self::users`].
-    fn snapshot_position(&self, vworker: u16) -> Result<u64, TrainError>;
+    fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError>;
 
-    /// Ids, sorted, of all users of `vworker` that changed between an earlier cut and this one; others may be among them. `None` where that is
-    /// not known.
+    /// Returns the sorted ids of the users that changed after log index `since`, possibly with some that did not.
+    /// Returns `None` if the changes are no longer tracked.
     ///
     /// # Errors
     /// As [`Self::users`].
-    fn changed_users(&self, vworker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError>;
+    fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError>;
 }
 
 /// Item metadata from this node's replicas of item shards. Called on the worker's compute threads; may block.
 pub trait ItemInput: Send + Sync {
-    /// All items of virtual worker `vworker` at the cut, in any order. Items missing here are trained without categories.
+    /// Returns all items of a virtual worker, in any order. An item that is missing here is trained without categories.
     ///
     /// # Errors
     /// [`TrainError::Input`] when the store fails or does not hold these slots.
-    fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, TrainError>;
+    fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError>;
 
     /// Visits the same items with all their metadata.
     ///
     /// # Errors
     /// As [`Self::items`].
-    fn visit_items(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError>;
+    fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError>;
 
-    /// The job's schema. A host without items has it too.
+    /// Returns the job's schema. It is available even on a worker that owns no items.
     fn schema(&self) -> Arc<Schema>;
 }
 
 /// The destination of a worker's finished parts.
 pub trait PartSink: Send + Sync {
-    /// Stores immutable files, each under its hash, as they come; all are durable when this returns. Storing the same one again succeeds. May
-    /// block.
+    /// Stores each part under its content hash as the iterator yields it. All parts are durable when this returns.
+    /// Storing a part twice is not an error. May block.
     ///
     /// # Errors
-    /// [`TrainError::Sink`]; some of them may be stored then.
+    /// [`TrainError::Sink`], in which case some of the parts may have been stored.
     fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError>;
 }
 
-/// Gives parts of earlier versions.
+/// Fetches the parts of earlier versions.
 pub trait PartSource: Send + Sync {
-    /// The verified bytes of a part, from this node or another.
+    /// Returns the verified bytes of a part, from this node or another.
     ///
     /// # Errors
-    /// [`TrainError::Input`] where nobody has it any more.
+    /// [`TrainError::Input`] if no node has the part any more.
     fn get<'a>(&'a self, part: &'a PartRef) -> BoxFuture<'a, Result<Vec<u8>, TrainError>>;
 }
 
 /// A worker's checkpoint storage. Called on the compute thread; may block. Its contents need not outlive the process.
 pub trait CheckpointStore: Send + Sync {
-    /// Keeps `bytes` and gives their blake3. Keeping the same ones again succeeds.
+    /// Stores `bytes` and returns their BLAKE3 hash. Storing the same bytes twice is not an error.
     ///
     /// # Errors
     /// [`TrainError::Sink`].
@@ -155,25 +156,25 @@ pub trait CheckpointStore: Send + Sync {
     /// Reads and verifies the bytes stored under this hash.
     ///
     /// # Errors
-    /// [`TrainError::Sink`], also where there is nothing.
+    /// [`TrainError::Sink`], also if nothing is stored under the hash.
     fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, TrainError>;
-    /// Removes everything that `is_kept` does not hold for.
+    /// Deletes every entry for whose hash `should_retain` returns false.
     ///
     /// # Errors
     /// [`TrainError::Sink`].
-    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError>;
+    fn retain(&self, should_retain: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError>;
 }
 
-/// Opens a job's inputs on this node when a session starts. The node resolves the job's cut from the job id and epoch.
+/// Opens a job's training snapshot on this node. The job id and job epoch identify the snapshot.
 pub trait TrainingInputs: Send + Sync {
-    /// Users at the job's cut.
+    /// Opens the users of the training snapshot.
     ///
     /// # Errors
-    /// [`TrainError::Input`] when this node does not know the job's cut or does not reach it.
-    fn users(&self, job: u64, epoch: u64) -> Result<Arc<dyn UserInput>, TrainError>;
-    /// Items at the job's cut.
+    /// [`TrainError::Input`] if this node does not know the snapshot or its replicas have not caught up with it.
+    fn users(&self, job: u64, job_epoch: u64) -> Result<Arc<dyn UserInput>, TrainError>;
+    /// Opens the items of the training snapshot.
     ///
     /// # Errors
     /// As [`Self::users`].
-    fn items(&self, job: u64, epoch: u64) -> Result<Arc<dyn ItemInput>, TrainError>;
+    fn items(&self, job: u64, job_epoch: u64) -> Result<Arc<dyn ItemInput>, TrainError>;
 }

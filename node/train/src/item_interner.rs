@@ -1,34 +1,34 @@
-//! Numbers for item ids while a host's users are read: an id is kept once, however many users touched it, and what follows compares and
-//! sorts numbers.
+//! Interns item ids while a worker loads its users. Each id is stored once, however many users reference it, and later
+//! steps compare and sort integers instead of strings.
 use crate::{MAX_ID_BYTES, SLOTS, TrainError, user_side::ItemKey};
 use std::{collections::HashMap, sync::Arc};
 
-/// Gives numbers to item ids, in the order in which they come. Each thread that reads has one of its own: what threads share they wait for,
-/// a cache line at a time, at every event.
+/// Assigns numbers to item ids in order of first appearance. Each loading thread has its own interner, because a shared
+/// one would be contended at every event.
 #[derive(Default)]
 pub struct ItemInterner {
-    /// Items of an earlier job, sorted; their numbers are their places.
+    /// The sorted items of an earlier job. Each one's number is its index.
     cached_items: Arc<Vec<ItemKey>>,
     numbers_by_id: HashMap<Arc<str>, u32>,
-    /// By number, those of `earlier` left out.
+    /// The items that are not in `cached_items`. Their numbers follow those of the cached items.
     keys: Vec<ItemKey>,
 }
 
 impl ItemInterner {
-    /// Number of earlier items that have numbers.
+    /// Returns the number of items that were carried over from an earlier job.
     pub(crate) fn cached_item_count(&self) -> usize {
         self.cached_items.len()
     }
 
-    /// Numbers that go on after those of an earlier job's items, which stay valid.
-    pub(crate) fn with_cached_items(earlier: Arc<Vec<ItemKey>>) -> Self {
-        Self { cached_items: earlier, ..Self::default() }
+    /// Creates an interner in which the items of an earlier job keep their numbers, so cached histories stay valid.
+    pub(crate) fn with_cached_items(cached_items: Arc<Vec<ItemKey>>) -> Self {
+        Self { cached_items, ..Self::default() }
     }
 
-    /// The number of an item, the same one each time; `slot` is asked for that of one that is new.
+    /// Returns the item's number. `slot` is called only the first time that an id is seen.
     ///
     /// # Errors
-    /// [`TrainError::Input`] for an id or a slot out of range, and beyond 2^32 items.
+    /// [`TrainError::Input`] if the id or slot is out of range, or if there are more than 2^32 items.
     pub fn intern(&mut self, id: &str, slot: impl FnOnce() -> u16) -> Result<u32, TrainError> {
         if let Some(number) = self.numbers_by_id.get(id) {
             return Ok(*number);
@@ -37,8 +37,9 @@ impl ItemInterner {
         if slot >= SLOTS || id.is_empty() || id.len() > MAX_ID_BYTES {
             return Err(TrainError::Input("a positive's item has a slot or id out of range".into()));
         }
-        let (number, id) = match self.cached_items.binary_search_by(|(s, earlier)| (*s, &**earlier).cmp(&(slot, id))) {
-            Ok(place) => (place, self.cached_items[place].1.clone()),
+        let cached_index = self.cached_items.binary_search_by(|key| (key.0, &*key.1).cmp(&(slot, id)));
+        let (number, id) = match cached_index {
+            Ok(index) => (index, self.cached_items[index].1.clone()),
             Err(_) => {
                 let id: Arc<str> = Arc::from(id);
                 self.keys.push((slot, id.clone()));
@@ -51,40 +52,43 @@ impl ItemInterner {
     }
 }
 
-/// The keys of all numbered items in the order of everything, and for each of `all` the place of each number among them. All go on after the
-/// same earlier items, of which those count that `is_used` says by number.
+/// Merges the interners of all threads.
+///
+/// Returns the sorted, distinct item keys and, for each interner, a table from its numbers to indexes into those keys.
+/// All interners must share the same cached items, of which only those flagged in `is_used` are retained.
 pub(crate) fn merge_sorted(
-    all: Vec<ItemInterner>,
+    interners: Vec<ItemInterner>,
     is_used: &[bool],
 ) -> Result<(Vec<ItemKey>, Vec<Vec<u32>>), TrainError> {
-    let earlier = all.first().map(|numbers| numbers.cached_items.clone()).unwrap_or_default();
-    let mut places: Vec<Vec<u32>> = all.iter().map(|numbers| vec![0; earlier.len() + numbers.keys.len()]).collect();
-    let used = earlier.iter().enumerate().filter(|(number, _)| is_used.get(*number) == Some(&true));
-    // With who numbered it; all have the same number for an earlier one.
+    let cached_items = interners.first().map(|interner| interner.cached_items.clone()).unwrap_or_default();
+    let mut index_tables: Vec<Vec<u32>> =
+        interners.iter().map(|interner| vec![0; cached_items.len() + interner.keys.len()]).collect();
+    let used = cached_items.iter().enumerate().filter(|(number, _)| is_used.get(*number) == Some(&true));
+    // Each entry is (key, interner, number). A cached item has no interner, because its number is the same in all.
     let mut items: Vec<(ItemKey, Option<usize>, usize)> =
         used.map(|(number, key)| (key.clone(), None, number)).collect();
-    for (from, numbers) in all.into_iter().enumerate() {
-        let numbered = numbers.keys.into_iter().enumerate();
-        items.extend(numbered.map(|(at, key)| (key, Some(from), earlier.len() + at)));
+    for (interner_index, interner) in interners.into_iter().enumerate() {
+        let numbered = interner.keys.into_iter().enumerate();
+        items.extend(numbered.map(|(offset, key)| (key, Some(interner_index), cached_items.len() + offset)));
     }
-    // Stable, because it finds out what is in order already.
+    // The stable sort is faster here, because the input consists of sorted runs.
     items.sort();
     let mut keys: Vec<ItemKey> = Vec::new();
-    for (key, from, number) in items {
+    for (key, interner_index, number) in items {
         if keys.last() != Some(&key) {
             keys.push(key);
         }
-        let place = u32::try_from(keys.len() - 1).map_err(|_| too_many_items())?;
-        match from {
-            Some(from) => places[from][number] = place,
-            None => places.iter_mut().for_each(|places| places[number] = place),
+        let key_index = u32::try_from(keys.len() - 1).map_err(|_| too_many_items())?;
+        match interner_index {
+            Some(interner_index) => index_tables[interner_index][number] = key_index,
+            None => index_tables.iter_mut().for_each(|table| table[number] = key_index),
         }
     }
-    Ok((keys, places))
+    Ok((keys, index_tables))
 }
 
 fn too_many_items() -> TrainError {
-    TrainError::Input("this host's users touch more than 2^32 items".into())
+    TrainError::Input("this worker's users reference more than 2^32 items".into())
 }
 
 #[cfg(test)]
@@ -92,33 +96,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_item_has_one_number_and_places_are_by_slot_then_id() {
+    fn an_item_has_one_number_and_merged_keys_are_sorted_by_slot_then_id() {
         let (mut first, mut second) = (ItemInterner::default(), ItemInterner::default());
-        let given = [("b", 7), ("a", 7), ("b", 7)].map(|(id, slot)| first.intern(id, || slot).unwrap());
-        assert_eq!(given, [0, 1, 0]);
+        let numbers = [("b", 7), ("a", 7), ("b", 7)].map(|(id, slot)| first.intern(id, || slot).unwrap());
+        assert_eq!(numbers, [0, 1, 0]);
         assert_eq!([("c", 3), ("b", 7)].map(|(id, slot)| second.intern(id, || slot).unwrap()), [0, 1]);
-        let (keys, places) = merge_sorted(vec![first, second], &[]).unwrap();
+        let (keys, index_tables) = merge_sorted(vec![first, second], &[]).unwrap();
         assert_eq!(keys, [(3, "c".into()), (7, "a".into()), (7, "b".into())]);
-        assert_eq!(places, [[2, 1], [0, 2]]);
+        assert_eq!(index_tables, [[2, 1], [0, 2]]);
     }
 
     #[test]
     fn items_of_an_earlier_job_keep_their_numbers_while_they_are_used() {
-        let earlier: Arc<Vec<ItemKey>> = Arc::new(vec![(3, "c".into()), (7, "a".into()), (7, "b".into())]);
-        let mut first = ItemInterner::with_cached_items(earlier.clone());
-        let given = [("b", 7), ("0", 5), ("b", 7)].map(|(id, slot)| first.intern(id, || slot).unwrap());
-        assert_eq!(given, [2, 3, 2]);
-        let second = ItemInterner::with_cached_items(earlier.clone());
-        let (keys, places) = merge_sorted(vec![first, second], &[true, false, true]).unwrap();
+        let cached_items: Arc<Vec<ItemKey>> = Arc::new(vec![(3, "c".into()), (7, "a".into()), (7, "b".into())]);
+        let mut first = ItemInterner::with_cached_items(cached_items.clone());
+        let numbers = [("b", 7), ("0", 5), ("b", 7)].map(|(id, slot)| first.intern(id, || slot).unwrap());
+        assert_eq!(numbers, [2, 3, 2]);
+        let second = ItemInterner::with_cached_items(cached_items.clone());
+        let (keys, index_tables) = merge_sorted(vec![first, second], &[true, false, true]).unwrap();
         assert_eq!(keys, [(3, "c".into()), (5, "0".into()), (7, "b".into())]);
-        assert_eq!(places, [vec![0, 0, 2, 1], vec![0, 0, 2]]);
+        assert_eq!(index_tables, [vec![0, 0, 2, 1], vec![0, 0, 2]]);
     }
 
     #[test]
-    fn an_id_or_slot_out_of_range_is_refused() {
-        let mut numbers = ItemInterner::default();
-        assert!(numbers.intern("", || 1).is_err());
-        assert!(numbers.intern("i", || SLOTS).is_err());
-        assert!(numbers.intern(&"i".repeat(MAX_ID_BYTES + 1), || 1).is_err());
+    fn an_id_or_slot_out_of_range_is_rejected() {
+        let mut interner = ItemInterner::default();
+        assert!(interner.intern("", || 1).is_err());
+        assert!(interner.intern("i", || SLOTS).is_err());
+        assert!(interner.intern(&"i".repeat(MAX_ID_BYTES + 1), || 1).is_err());
     }
 }

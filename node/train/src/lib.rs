@@ -1,25 +1,51 @@
-//! The distributed trainer: models over the nodes that hold the events (design.md section 5, study distributed.md 3).
+//! The distributed trainer, which trains models on the nodes that store the events.
 //!
-//! A [`TrainingDriver`] leads a job; a [`TrainingWorker`] on every host does the work. They speak [`TrainRequest`] and [`TrainResponse`]
-//! through the [`WorkerTransport`] seam, and read users and items through [`UserInput`] and [`ItemInput`].
+//! One [`TrainingDriver`] coordinates a job, and a [`TrainingWorker`] on each participating node does the computation.
+//! They exchange [`TrainRequest`] and [`TrainResponse`] messages over a [`WorkerTransport`]. Workers read a training
+//! snapshot of their own replicas through [`UserInput`] and [`ItemInput`]. This crate implements the phases that every
+//! algorithm needs; the algorithms plug in through the traits in [`algorithm`].
 //!
-//! **Invariants.** Work is split over 64 virtual workers (64 slots each) of users and of items, and hosts only *host*
-//! them: the same input, settings and seed give the same parts, byte for byte, on any number of hosts and for any
-//! assignment. A user's history never leaves its host: what travels is item ids that somebody touched, anonymous row numbers, rows
-//! and small matrices. Every request may be repeated; one of an older job epoch is refused.
+//! # Partitioning
 //!
-//! | module | holds |
+//! Users and items are each split into 64 *virtual workers* of 64 slots, and a [`WorkerAssignment`] maps the virtual
+//! workers to nodes. A worker that has users is a *user worker*. A worker that has items is their *owner*: it holds
+//! their rows of the model. Most workers are both. The items that a worker's users interacted with are its *referenced
+//! items*.
+//!
+//! # Phases of a run
+//!
+//! A *run* trains one model. A job typically has an evaluation run on a holdout split, then a final run on all data.
+//!
+//! 1. **Load.** User workers read their users, split off the holdout and build a sparse user-item matrix.
+//! 2. **Item selection**, if configured. Items with too few positives are dropped.
+//! 3. **Shuffle.** Each owner receives the matrix columns of its items from every user worker.
+//! 4. **Train.** The algorithm runs its own steps, with checkpoints between them.
+//! 5. **Evaluate.** User workers rank all items for their held-out users, and the driver aggregates the metrics.
+//! 6. **Publish.** Owners write one model part per virtual worker, and the driver builds the global part.
+//!
+//! # Invariants
+//!
+//! - The same input, settings and seed give byte-identical model parts for any number of nodes and any assignment. To
+//!   ensure this, floating-point sums are computed per virtual worker and combined in a fixed reduction tree.
+//! - User ids never leave their worker. Workers exchange only item ids, anonymous row indexes with their confidences,
+//!   model rows and small matrices.
+//! - Every request is idempotent, and a request from an older job epoch is rejected.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`plan`] | what a job is: settings, hosts; progress and outcome |
-//! | [`input`] | the seams to the node: users, items, where parts go |
-//! | [`numbers`] | numbers for item ids while users are read |
-//! | [`timeline`] | pure: users' positives in the order of time |
-//! | [`message`] | requests and responses between hosts |
-//! | [`family`] | the seam to the families of models, none of which is named here |
-//! | [`driver`] | the phases of a job |
-//! | [`worker`] | one host's sessions |
-//! | [`blob`] | streams of bytes between hosts: what they are read from, and how they are read |
-//! | [`load`], [`link`], [`wire`] | pure: building sorted input, exchanging adjacency, numbers as bytes |
+//! | [`plan`] | a job's settings, worker assignment, progress and result |
+//! | [`algorithm`] | the traits that an algorithm implements |
+//! | [`input`] | the traits that the node implements: users, items, storage of parts and checkpoints |
+//! | [`driver`] | the driver, which takes a job through its phases |
+//! | [`worker`] | the worker, which executes the phases on one node |
+//! | [`message`] | the requests and responses between driver and workers |
+//! | [`blob`] | resumable byte streams between workers |
+//! | [`user_side`] | a worker's user-item matrix and its holdout split (pure) |
+//! | [`item_interner`] | interning of item ids while users are loaded (pure) |
+//! | [`timeline`] | users' positives in chronological order (pure) |
+//! | [`shuffle`] | the shuffle's encoding and the owner's item-user matrix (pure) |
+//! | [`wire`], [`packed`] | binary encoding of numbers and zero-copy decoding of byte fields (pure) |
+//! | [`error`] | the error type |
 
 pub mod algorithm;
 pub mod blob;
@@ -47,11 +73,11 @@ pub use plan::{
 };
 pub use worker::TrainingWorker;
 
-/// Virtual workers of each keyspace.
+/// The number of virtual workers in each keyspace (users and items).
 pub const VIRTUAL_WORKERS: u16 = 64;
-/// Slots of each keyspace (design.md section 3).
+/// The number of slots in each keyspace.
 pub const SLOTS: u16 = 4096;
-/// Slots of one virtual worker, a contiguous range.
+/// The number of consecutive slots that make up one virtual worker.
 pub const SLOTS_PER_VIRTUAL_WORKER: u16 = SLOTS / VIRTUAL_WORKERS;
-/// Longest external id in bytes.
+/// The maximum length of a user or item id in bytes.
 pub const MAX_ID_BYTES: usize = 256;

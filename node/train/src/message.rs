@@ -1,7 +1,8 @@
-//! The protocol between hosts and drivers. Messages are serde enums, encoded by the transport (the node's RPC).
+//! The protocol between the driver and the workers. Messages are serde types that the transport encodes.
 //!
-//! Anything large is a *blob*, a byte string that a host can make again at any time within a phase. It is read as a stream ([`WorkerTransport::read`]), which is sent
-//! in pages of at most [`MAX_PAGE_BYTES`], and from any offset: a reader whose stream broke goes on where it got to. Rows are packed little-endian f32.
+//! Requests and responses are small. Bulk data is pulled as a *blob*: a byte string that its worker can reproduce at
+//! any time during a phase. A blob is streamed ([`WorkerTransport::read`]) in pages of at most [`MAX_PAGE_BYTES`] and
+//! from any offset, so a reader can resume a broken stream. Model rows are sent as little-endian `f32` values.
 use crate::{
     PublishedPart, TrainError, WorkerAssignment, packed,
     plan::{DatasetCounts, HoldoutStrategy, LiveBaseline, PartRef},
@@ -14,28 +15,47 @@ use futures::{future::BoxFuture, stream::BoxStream};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{borrow::Cow, time::Duration};
 
-/// Largest page in bytes: what is packed, sent and read in a fraction of a millisecond, because a query waits for it (decision 0022), and what the
-/// operating system passes on in one piece, 64 KiB with all headers (decision 0028).
+/// The maximum size of a page. It is small enough that a query never waits more than a fraction of a millisecond behind
+/// a page (decision 0022), and it fits in one 64 KiB segment with all headers (decision 0028).
 pub const MAX_PAGE_BYTES: usize = 60 << 10;
 
-/// Identifies a session; ordered by age within a job.
+/// Identifies a session, which is one run of one attempt of a job. Within a job, later sessions compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
     pub job: u64,
+    /// The attempt number, which fences off the drivers of earlier attempts.
     pub job_epoch: u64,
-    /// 0 while measuring, 1 on everything; with two models in a version 0 and 1, 2 and 3.
+    /// The run within the attempt. With one model, 0 is the evaluation run and 1 the final run. With two models, 0 and
+    /// 1 are evaluation runs and 2 and 3 are final runs.
     pub run: u8,
 }
 
-/// Partial sums over virtual workers, as nodes of the fixed tree.
+/// A worker's sums over its virtual workers, as nodes of the fixed reduction tree. Reducing them in that tree gives the
+/// same floating-point result for every worker assignment.
 pub type PartialSums = Vec<ReductionNode<Vec<f64>>>;
 
-/// A request, an answer or the name of a blob that only one family reads.
+/// A request, response or blob id that is specific to one algorithm.
+///
+/// # Examples
+///
+/// ```
+/// use docent_train::message::AlgorithmMessage;
+///
+/// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct RunEpoch(u32);
+///
+/// impl AlgorithmMessage for RunEpoch {
+///     const KIND: &'static str = "example phase";
+/// }
+///
+/// assert_eq!(RunEpoch(3).to_encoded().decode::<RunEpoch>(), Ok(RunEpoch(3)));
+/// ```
 pub trait AlgorithmMessage: Serialize + DeserializeOwned {
-    /// Tells it from all other types of messages.
+    /// A tag that distinguishes this type from all other message types.
     const KIND: &'static str;
 
-    /// Whether this phase may run beside those that say no. Phases that say the same run one after the other.
+    /// Selects which of a session's two queues runs this phase. Phases that return the same value run one at a time; a
+    /// phase that returns true may overlap with one that returns false.
     fn is_concurrent(&self) -> bool {
         false
     }
@@ -45,7 +65,7 @@ pub trait AlgorithmMessage: Serialize + DeserializeOwned {
         EncodedMessage { kind: Self::KIND.into(), body: wire::encode(self).into() }
     }
 
-    /// The request for this phase in a session.
+    /// Wraps this phase in a request to the session `key`.
     fn to_request(&self, key: SessionKey) -> TrainRequest {
         TrainRequest::Algorithm { key, is_concurrent: self.is_concurrent(), phase: self.to_encoded() }
     }
@@ -60,18 +80,19 @@ pub struct EncodedMessage {
 }
 
 impl EncodedMessage {
-    /// Whether it is an `M`.
+    /// Returns true if the message is an `M`.
     pub fn is<M: AlgorithmMessage>(&self) -> bool {
         self.kind == M::KIND
     }
 
-    /// Decodes it; [`TrainError::Invalid`] unless it is an `M`.
+    /// Decodes the message. Fails with [`TrainError::Invalid`] unless it is a well-formed `M`.
     pub fn decode<M: AlgorithmMessage>(&self) -> Result<M, TrainError> {
-        let read = self
-            .is::<M>()
-            .then(|| packed::with_shared_buffer(&self.body, |body| postcard::from_bytes(body).ok()))
-            .flatten();
-        read.ok_or_else(|| TrainError::Invalid(format!("expected a well-formed {}, got a {:.64}", M::KIND, self.kind)))
+        if self.is::<M>()
+            && let Ok(message) = packed::with_shared_buffer(&self.body, |body| postcard::from_bytes(body))
+        {
+            return Ok(message);
+        }
+        Err(TrainError::Invalid(format!("expected a well-formed {}, got a {:.64}", M::KIND, self.kind)))
     }
 }
 
@@ -81,88 +102,100 @@ impl<M: AlgorithmMessage> From<M> for BlobId {
     }
 }
 
-/// A moment of a job to which it can go back: nothing is under way, and every row is at the same step.
+/// A point between two steps from which a job can resume: no request is in flight and every row is at the same step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CheckpointBarrier {
-    /// As in [`SessionKey`].
+    /// See [`SessionKey::run`].
     pub run: u8,
-    /// Passes, rounds or steps of gradients that are done.
+    /// The number of completed epochs, rounds or gradient steps.
     pub step: u32,
-    /// Identifies the job's input ([`crate::CheckpointPlan::input`]).
+    /// Identifies the job's input ([`crate::CheckpointPlan::input_hash`]).
     pub input_hash: [u8; 32],
 }
 
-/// The state of a job that a node holds at a barrier.
+/// Describes what one node stores of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointInfo {
     pub barrier: CheckpointBarrier,
-    /// The driver's own notes, postcard.
+    /// The driver's own state, encoded with postcard.
     #[serde(with = "crate::packed")]
     pub driver_state: Bytes,
-    /// Virtual workers of users whose state is here.
+    /// The user virtual workers whose state this node stores.
     pub users: Vec<u16>,
-    /// Virtual workers of items whose state is here.
+    /// The item virtual workers whose state this node stores.
     pub items: Vec<u16>,
 }
 
-/// Opens a session on a host, ending older ones of the job.
+impl CheckpointInfo {
+    /// Returns true if the node stores the state of this virtual worker.
+    pub(crate) fn has_state(&self, side: MatrixSide, virtual_worker: u16) -> bool {
+        match side {
+            MatrixSide::Users => self.users.contains(&virtual_worker),
+            MatrixSide::Items => self.items.contains(&virtual_worker),
+        }
+    }
+}
+
+/// Opens a session on a worker and closes the job's older sessions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OpenSessionRequest {
     pub key: SessionKey,
-    /// The model's family and settings.
+    /// The algorithm's name and settings.
     pub algorithm: AlgorithmSettings,
     /// See [`crate::JobSettings::seed`].
     pub seed: u64,
     pub assignment: WorkerAssignment,
     /// See [`crate::JobSettings::history_max`].
     pub history_max: u32,
-    /// Set while measuring.
+    /// The holdout split. It is set only for evaluation runs.
     pub hold_out: Option<HoldoutStrategy>,
     /// The live version to compare with; `None` if nothing is being evaluated or no version is live.
     pub live_baseline: Option<LiveBaseline>,
-    /// By virtual worker of items, the parts that the first rows are from; none: they are drawn.
+    /// The parts to initialize the item rows from, one per item virtual worker. `None` initializes them randomly.
     pub warm_start_parts: Option<Vec<PartRef>>,
-    /// Whether the session only counts what there is; the run of the same key takes its place.
+    /// True if the session only measures the dataset's size. The real run later replaces it under the same key.
     pub is_count_only: bool,
-    /// Longest wait for one page from a peer.
+    /// The timeout for receiving one page from a peer.
     pub page_timeout_ms: u64,
 }
 
-/// A side of the model.
+/// A side of the user-item matrix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MatrixSide {
     Users,
     Items,
 }
 
-/// Identifies data that a host serves in pages.
+/// Identifies a blob that a worker serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobId {
-    /// From a user host: items of virtual worker `vworker` that its users touched, with the touching rows (`link`).
+    /// Served by a user worker for the shuffle: its referenced items in one item virtual worker, each with the user
+    /// rows that reference it.
     ReferencedItems {
         /// Item virtual worker.
         virtual_worker: u16,
     },
-    /// From an owner: for each item that `reader` touched, its place among the owner's items (u32, `u32::MAX`: not in the model).
+    /// Served by an owner: the owner's row index (`u32`) for each item that `reader` references, or `u32::MAX` if the
+    /// item is not in the model.
     RowIndexes {
-        /// The host that asks.
+        /// The node id of the user worker.
         reader: u64,
     },
-    /// From a host: what it needs of a virtual worker to go on from a step (`worker::checkpoint`).
+    /// Served by any worker: the checkpoint state of one of its virtual workers.
     State {
-        /// Of users or of items.
         side: MatrixSide,
         virtual_worker: u16,
-        /// Steps that are done.
+        /// The number of completed steps.
         step: u32,
     },
-    /// From an owner that has published: [`crate::worker::Published::summary`].
+    /// Served by an owner after publishing: [`crate::worker::PublishedOutput::summary`].
     Summary,
-    /// A family's own.
+    /// A blob that is specific to the algorithm.
     Algorithm(EncodedMessage),
-    /// From an owner: the positives of each of its items (u32), in order.
+    /// Served by an owner: the number of positives (`u32`) of each of its items, in row order.
     PositiveCounts,
-    /// From a user host that has measured: in how many of its users' lists each item is (u32), cut-off by cut-off, in the order of everything.
+    /// Served by a user worker after evaluation: for each cutoff and then each item number, how many of its users'
+    /// lists contain the item (`u32`).
     ExposureCounts,
 }
 
@@ -171,119 +204,120 @@ pub enum BlobId {
 pub enum TrainRequest {
     /// Opens a session.
     Open(Box<OpenSessionRequest>),
-    /// Reads and sorts this host's users. Answer: [`TrainResponse::Loaded`].
+    /// Loads this worker's users. The response is [`TrainResponse::Loaded`].
     Load(SessionKey),
-    /// Counts what is liked of this owner's items, for [`TrainRequest::SelectItems`]. Answer: [`TrainResponse::Shuffled`], without sums.
+    /// Counts the positives of this owner's items, in preparation for [`TrainRequest::SelectItems`]. The response is
+    /// [`TrainResponse::Shuffled`] without sums.
     CountPositives(SessionKey),
-    /// Leaves out items with less than `least` positives on this user host. Answer: [`TrainResponse::Loaded`].
+    /// Drops the items with fewer than `min_positives` positives from this worker's users. The response is
+    /// [`TrainResponse::Loaded`].
     SelectItems {
         key: SessionKey,
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
-        /// Minimum number of positives for an item to be admitted.
+        /// The number of positives that an item needs to stay in the model.
         min_positives: u32,
     },
-    /// Builds this owner's item table from all user hosts. Answer: [`TrainResponse::Shuffled`].
+    /// Builds this owner's item-user matrix from all user workers. The response is [`TrainResponse::Shuffled`].
     Shuffle(SessionKey),
-    /// Places this user host's touched items in the order of all items. Answer: [`TrainResponse::Exchanged`].
+    /// Looks up the global numbers and owners of this worker's referenced items. The response is
+    /// [`TrainResponse::Exchanged`].
     LocateItems {
         key: SessionKey,
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
     },
-    /// Measures this host's held-out positives with the trained model. Answer: [`TrainResponse::Evaluated`].
+    /// Evaluates the trained model on this worker's holdout. The response is [`TrainResponse::Evaluated`].
     Evaluate {
         key: SessionKey,
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
-        /// Users in the cluster.
+        /// The number of users on all workers.
         users: u64,
         /// The values of k for the top-k metrics.
         cutoffs: Vec<u16>,
-        /// See [`crate::Evaluate::users_max`].
+        /// See [`crate::EvaluationSettings::users_max`].
         users_max: u32,
     },
-    /// Keeps the state of virtual workers on this node's disk: of its own, and of those that it keeps for others. Answer:
-    /// [`TrainResponse::Exchanged`].
+    /// Writes to this node's disk the states of its own virtual workers and of those that it replicates for other
+    /// nodes. The response is [`TrainResponse::Exchanged`].
     SaveCheckpoint {
         key: SessionKey,
-        /// The step, and what it is of.
         barrier: CheckpointBarrier,
-        /// The node that keeps a second copy of each virtual worker's state.
+        /// The node that stores the second copy of each virtual worker's state.
         checkpoint_replicas: WorkerAssignment,
-        /// The driver's own notes.
+        /// The driver's own state, stored as it is.
         #[serde(with = "crate::packed")]
         driver_state: Bytes,
     },
-    /// Lists this node's checkpoints of a job, from any attempt. Answer: [`TrainResponse::Kept`].
+    /// Lists this node's checkpoints of a job, from any attempt. The response is [`TrainResponse::Checkpoints`].
     ListCheckpoints { job: u64 },
-    /// Takes up the state of this host's virtual workers. Answer: [`TrainResponse::Summed`] with the sums that half a pass over items leaves.
+    /// Restores the states of this worker's virtual workers. The response is [`TrainResponse::Summed`], with the sums
+    /// over the restored item rows.
     RestoreCheckpoint {
         key: SessionKey,
-        /// The step, and what it is of.
         barrier: CheckpointBarrier,
         /// The node that holds each virtual worker's state.
         holders: WorkerAssignment,
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
     },
-    /// Writes this owner's parts. Answer: [`TrainResponse::Published`].
+    /// Writes this owner's model parts. The response is [`TrainResponse::Published`].
     Publish(SessionKey),
-    /// Ends a session and frees its memory. Answer: [`TrainResponse::Done`], also when there is none.
+    /// Closes a session and frees its memory. The response is [`TrainResponse::Done`], even if no session is open.
     Close(SessionKey),
-    /// A phase of the session's family.
+    /// Runs a phase that is specific to the session's algorithm.
     Algorithm {
         key: SessionKey,
         /// See [`AlgorithmMessage::is_concurrent`].
         is_concurrent: bool,
-        /// The family's message.
         phase: EncodedMessage,
     },
 }
 
-/// A worker's answer.
+/// A worker's response to a [`TrainRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TrainResponse {
-    /// Done, nothing to say.
+    /// The request succeeded and has no result.
     Done,
-    /// After [`TrainRequest::Load`] and [`TrainRequest::SelectItems`].
+    /// The response to [`TrainRequest::Load`] and [`TrainRequest::SelectItems`].
     Loaded(DatasetCounts),
-    /// After [`TrainRequest::Shuffle`] and [`TrainRequest::CountPositives`].
+    /// The response to [`TrainRequest::Shuffle`] and [`TrainRequest::CountPositives`].
     Shuffled {
-        /// Items of each of this owner's virtual workers.
+        /// Pairs of (virtual worker, number of items) for this owner's virtual workers.
         items: Vec<(u16, u32)>,
-        /// Partial sums of the first rows' packed Gramian; none for a model without rows. A session that only counts
-        /// gives the numbers of items with content, if the family is provisional.
+        /// Partial sums of the initial rows' packed Gramian, or nothing if the model has no rows. If the session only
+        /// counts and the algorithm is provisional, they count items with content instead.
         sums: PartialSums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// After [`TrainRequest::RestoreCheckpoint`], and after a family's phase that adds something up.
+    /// The response to [`TrainRequest::RestoreCheckpoint`] and to algorithm phases that compute a sum.
     Summed {
         /// Partial sums over virtual workers.
         sums: PartialSums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// A family's own answer.
+    /// A response that is specific to the algorithm.
     Algorithm(EncodedMessage),
-    /// After a phase that only moves data.
+    /// The response to a phase that only moves data.
     Exchanged {
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// The answer to [`TrainRequest::Evaluate`].
+    /// The response to [`TrainRequest::Evaluate`].
     Evaluated {
-        /// Partial sums of the measurement, cut-off by cut-off (`docent_model::evaluation::PartialSums::to_vec`).
+        /// Partial sums of the metrics: one `MetricSums` per cutoff, followed by the comparison with popularity.
         sums: PartialSums,
-        /// Partial sums of the comparison with the live version (`LiveComparison`); none where there is none, or where it could not be read.
+        /// Partial sums for [`crate::LiveComparison`]. Empty if no version is live or it could not be loaded.
         live_comparison: PartialSums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,
     },
-    /// The answer to [`TrainRequest::Publish`].
+    /// The response to [`TrainRequest::Publish`].
     Published { parts: Vec<PublishedPart> },
-    /// The answer to [`TrainRequest::Kept`].
+    /// The response to [`TrainRequest::ListCheckpoints`].
     Checkpoints(Vec<CheckpointInfo>),
 }
 
@@ -292,47 +326,42 @@ pub enum TrainResponse {
 pub enum ReadSource {
     /// A blob of a session.
     Blob { key: SessionKey, blob: BlobId },
-    /// A state that the node keeps of a job, whichever attempt it is of.
-    Checkpoint {
-        job: u64,
-        barrier: CheckpointBarrier,
-        /// Of users or of items.
-        side: MatrixSide,
-        virtual_worker: u16,
-    },
+    /// A checkpoint state that the node stores, from any attempt of the job.
+    Checkpoint { job: u64, barrier: CheckpointBarrier, side: MatrixSide, virtual_worker: u16 },
 }
 
-/// A request for bytes.
+/// A request to stream a blob.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadBlobRequest {
     pub source: ReadSource,
-    /// The first byte.
+    /// The offset of the first byte to send.
     pub offset: u64,
 }
 
-/// Bytes on their way.
+/// A blob that is being received.
 pub struct BlobStream {
     /// The total length of `pages`.
     pub size_bytes: u64,
-    /// They, cut anywhere; an error that [may be repeated](Error::is_retryable) where the way broke.
+    /// The bytes, split at arbitrary points. A broken connection yields a [retryable](TrainError::is_retryable) error.
     pub pages: BoxStream<'static, Result<Bytes, TrainError>>,
 }
 
-/// The transport from hosts and drivers to workers, including the local one.
+/// Carries calls from the driver and from workers to any worker, including the local one.
 pub trait WorkerTransport: Send + Sync {
-    /// Sends `request` to `node`; fails with [`TrainError::Peer`] when there is no answer within `deadline`.
+    /// Sends `request` to `node`. Fails with [`TrainError::Peer`] if no response arrives within `timeout`.
     fn call(
         &self,
         node: u64,
         request: TrainRequest,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<TrainResponse, TrainError>>;
 
-    /// Opens a stream of bytes from `node`; fails, and ends, with [`TrainError::Peer`] when nothing comes within `deadline`.
+    /// Opens a blob stream from `node`. The call, and later the stream, fails with [`TrainError::Peer`] if no data
+    /// arrives within `timeout`.
     fn read(
         &self,
         node: u64,
         request: ReadBlobRequest,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<BlobStream, TrainError>>;
 }

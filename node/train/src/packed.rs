@@ -1,5 +1,7 @@
-//! `Bytes` as serde bytes: one length and one copy, not a sequence of numbers (and no feature of the bytes crate that would compile it twice in
-//! the workspace). What is decoded [`within`] a message is not copied at all.
+//! Serializes [`Bytes`] fields as byte strings, for use with `#[serde(with)]`.
+//!
+//! Inside [`with_shared_buffer`], decoded fields are slices of the message and are not copied. The `serde` feature of
+//! the `bytes` crate would copy them, and would cause that crate to be compiled twice in the workspace.
 use bytes::Bytes;
 use serde::{Deserializer, Serializer, de};
 use std::cell::RefCell;
@@ -9,9 +11,9 @@ thread_local! {
     static MESSAGE: RefCell<Option<Bytes>> = const { RefCell::new(None) };
 }
 
-/// Runs `decode` on `message`'s bytes; fields that lie in it become slices of it, and keep all of it alive.
+/// Runs `decode` on the bytes of `message`. Decoded byte fields are slices of `message` and keep all of it alive.
 pub fn with_shared_buffer<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
-    /// Puts back what was there, however `decode` ends.
+    /// Restores the previous message, even if `decode` panics.
     struct Restore(Option<Bytes>);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -22,32 +24,32 @@ pub fn with_shared_buffer<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -
     decode(message)
 }
 
-/// A slice of what is decoded from, or else a copy.
+/// Returns `bytes` as a slice of the current message if it lies inside that message, and as a copy otherwise.
 fn slice_or_copy(bytes: &[u8]) -> Bytes {
-    MESSAGE.with_borrow(|message| {
-        let inside = |message: &&Bytes| {
-            let (all, part) = (message.as_ptr_range(), bytes.as_ptr_range());
-            !part.is_empty() && all.start <= part.start && part.end <= all.end
-        };
-        message
-            .as_ref()
-            .filter(inside)
-            .map_or_else(|| Bytes::copy_from_slice(bytes), |message| message.slice_ref(bytes))
+    MESSAGE.with_borrow(|message| match message {
+        Some(message) if is_subslice(message, bytes) => message.slice_ref(bytes),
+        _ => Bytes::copy_from_slice(bytes),
     })
 }
 
-/// Serialises as a byte string, for `#[serde(with)]`.
+fn is_subslice(outer: &[u8], inner: &[u8]) -> bool {
+    let outer = outer.as_ptr_range();
+    let inner = inner.as_ptr_range();
+    !inner.is_empty() && outer.start <= inner.start && inner.end <= outer.end
+}
+
+/// Serializes `bytes` as a byte string.
 ///
 /// # Errors
-/// The serializer's.
+/// Returns the serializer's error.
 pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 
-/// Deserialises a byte string, for `#[serde(with)]`.
+/// Deserializes a byte string.
 ///
 /// # Errors
-/// The deserializer's.
+/// Returns the deserializer's error.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     struct Visitor;
     impl de::Visitor<'_> for Visitor {
@@ -86,7 +88,7 @@ mod tests {
         let is_inside = |rows: &Bytes| bytes.as_ptr_range().contains(&rows.as_ptr());
         let shared: Message = with_shared_buffer(&bytes, |bytes| postcard::from_bytes(bytes).unwrap());
         assert!(is_inside(&shared.rows));
-        // Of another message meanwhile, and once it is over.
+        // Fields are copied while another message is shared, and when none is.
         let other = Bytes::copy_from_slice(&bytes);
         let inner: Message = with_shared_buffer(&other, |_| postcard::from_bytes(&bytes).unwrap());
         let copied: Message = postcard::from_bytes(&bytes).unwrap();

@@ -1,4 +1,4 @@
-//! A job's plan, progress and outcome.
+//! A job's plan, progress and result.
 use crate::{TrainError, VIRTUAL_WORKERS, message::MatrixSide};
 use bytes::Bytes;
 use docent_model::evaluation::EvaluationReport;
@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
-/// The run that is measured, and the one that is published, of a job with one model.
+/// In a job with one model, the run that trains on the holdout split.
 pub(crate) const EVALUATION_RUN: u8 = 0;
+/// In a job with one model, the run that trains on all data.
 pub(crate) const FINAL_RUN: u8 = 1;
 
-/// The node that hosts each virtual worker: it computes for that worker's users and owns its item rows. To minimise
-/// traffic, a node hosts the data that its replicas hold. Placement never changes a result.
+/// Maps each virtual worker to the node that runs it. To minimize traffic, a node is assigned data of which it has a
+/// replica. The assignment never affects the trained model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerAssignment {
     /// Node id of each of the 64 user virtual workers.
@@ -24,37 +25,37 @@ pub struct WorkerAssignment {
 }
 
 impl WorkerAssignment {
-    /// All on one node.
+    /// Assigns all virtual workers to one node.
     #[must_use]
     pub fn single_node(node: u64) -> Self {
         Self { users: vec![node; usize::from(VIRTUAL_WORKERS)], items: vec![node; usize::from(VIRTUAL_WORKERS)] }
     }
 
-    /// Every host, sorted.
+    /// Returns the sorted ids of all nodes in the assignment.
     #[must_use]
     pub fn nodes(&self) -> Vec<u64> {
         self.users.iter().chain(&self.items).copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The node of a virtual worker of a side; none for one that there is not.
-    pub(crate) fn node_for(&self, side: MatrixSide, vworker: u16) -> Option<u64> {
+    /// Returns the node of a virtual worker, or `None` if the virtual worker is out of range.
+    pub(crate) fn node_for(&self, side: MatrixSide, virtual_worker: u16) -> Option<u64> {
         let table = match side {
             MatrixSide::Users => &self.users,
             MatrixSide::Items => &self.items,
         };
-        table.get(usize::from(vworker)).copied()
+        table.get(usize::from(virtual_worker)).copied()
     }
 
-    /// Gives a virtual worker of a side to a node.
-    pub(crate) fn assign(&mut self, side: MatrixSide, vworker: u16, node: u64) {
+    /// Assigns a virtual worker to a node.
+    pub(crate) fn assign(&mut self, side: MatrixSide, virtual_worker: u16, node: u64) {
         let table = match side {
             MatrixSide::Users => &mut self.users,
             MatrixSide::Items => &mut self.items,
         };
-        table[usize::from(vworker)] = node;
+        table[usize::from(virtual_worker)] = node;
     }
 
-    /// Virtual workers of a side that `node` has, sorted.
+    /// Returns the virtual workers of one side that are assigned to `node`, in ascending order.
     pub(crate) fn virtual_workers(&self, side: MatrixSide, node: u64) -> Vec<u16> {
         match side {
             MatrixSide::Users => Self::virtual_workers_on(&self.users, node),
@@ -62,21 +63,25 @@ impl WorkerAssignment {
         }
     }
 
-    /// Hosts of users, sorted.
+    /// Returns the sorted ids of the user workers.
     #[must_use]
     pub fn user_nodes(&self) -> Vec<u64> {
         self.users.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Owners of items, sorted.
+    /// Returns the sorted ids of the item owners.
     #[must_use]
     pub fn item_nodes(&self) -> Vec<u64> {
         self.items.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Positions of `node` in `table`: its virtual workers, sorted.
+    /// Returns the virtual workers that `table` assigns to `node`, in ascending order.
     pub fn virtual_workers_on(table: &[u64], node: u64) -> Vec<u16> {
-        (0u16..).zip(table).filter(|(_, host)| **host == node).map(|(vworker, _)| vworker).collect()
+        (0u16..)
+            .zip(table)
+            .filter(|(_, assigned_node)| **assigned_node == node)
+            .map(|(virtual_worker, _)| virtual_worker)
+            .collect()
     }
 
     pub(crate) fn validate(&self) -> Result<(), TrainError> {
@@ -84,7 +89,7 @@ impl WorkerAssignment {
             Ok(())
         } else {
             Err(TrainError::Invalid(format!(
-                "hosts must name {VIRTUAL_WORKERS} user and {VIRTUAL_WORKERS} item virtual workers"
+                "the worker assignment must cover {VIRTUAL_WORKERS} user and {VIRTUAL_WORKERS} item virtual workers"
             )))
         }
     }
@@ -94,11 +99,12 @@ impl WorkerAssignment {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldoutStrategy {
-    /// The newest fraction (0, 1) of each user's positives, rounded to the nearest number; equal times by a hash of the pair.
+    /// Holds out the newest fraction, between 0 and 1, of each user's positives, rounded to the nearest integer. Ties
+    /// in time are broken by a hash of user and item.
     Newest(f32),
-    /// A fraction (0, 1) drawn by a hash of user and item, rounded to the nearest number for each user.
+    /// Holds out a fraction, between 0 and 1, of each user's positives, chosen by a hash of user and item.
     Random(f32),
-    /// The newest one.
+    /// Holds out each user's newest positive (leave-last-out).
     LastOne,
 }
 
@@ -107,11 +113,11 @@ pub enum HoldoutStrategy {
 #[serde(deny_unknown_fields, default)]
 pub struct EvaluationSettings {
     pub hold_out: HoldoutStrategy,
-    /// Cut-offs of the metrics, each 1..=1000, at most 16 of them.
+    /// The values of k for the top-k metrics: 1 to 16 values, each from 1 to 1000.
     pub cutoffs: Vec<u16>,
-    /// Measure about this many users at most (chosen by a hash, evenly over virtual workers); 0: all.
+    /// The approximate maximum number of users to evaluate, sampled by hash evenly over virtual workers. 0 means all.
     pub users_max: u32,
-    /// Train again on everything after measuring; else the measured model is the one published.
+    /// Whether to retrain on all data after the evaluation. If false, the evaluated model is published.
     pub retrain: bool,
 }
 
@@ -121,32 +127,32 @@ impl Default for EvaluationSettings {
     }
 }
 
-/// Settings of a training job; part of its identity.
+/// The settings of a training job. Together with the input, they determine the model.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSettings {
     pub algorithm: AlgorithmSettings,
     pub item_selection: ItemSelection,
-    /// Most items of a user that count, from 1 on: the newest ones.
+    /// The maximum number of positives per user, at least 1. Longer histories are truncated to their newest items.
     pub history_max: u32,
-    /// Seed of the model, of what is held out, and of who is measured.
+    /// Seeds the model, the holdout split and the sample of evaluated users.
     pub seed: u64,
-    /// Measure first; none trains on everything at once.
+    /// `None` skips the evaluation and trains on all data directly.
     pub evaluation: Option<EvaluationSettings>,
 }
 
 impl JobSettings {
-    /// Checks every range.
+    /// Checks that the evaluation settings are in range.
     ///
     /// # Errors
     /// [`TrainError::Invalid`] naming the setting.
     pub fn validate(&self) -> Result<(), TrainError> {
-        let Some(evaluate) = &self.evaluation else { return Ok(()) };
-        if let HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) = evaluate.hold_out
+        let Some(evaluation) = &self.evaluation else { return Ok(()) };
+        if let HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) = evaluation.hold_out
             && !(fraction > 0.0 && fraction < 1.0)
         {
             return Err(TrainError::Invalid("evaluate.hold_out must lie between 0 and 1".into()));
         }
-        let cutoffs = &evaluate.cutoffs;
+        let cutoffs = &evaluation.cutoffs;
         if cutoffs.is_empty() || cutoffs.len() > 16 || cutoffs.iter().any(|k| !(1..=1000).contains(k)) {
             return Err(TrainError::Invalid("evaluate.cutoffs takes 1 to 16 numbers from 1 to 1000".into()));
         }
@@ -157,9 +163,9 @@ impl JobSettings {
 /// Criteria for including items in a model. Excluded items are treated as if nobody liked them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemSelection {
-    /// Least positives of an item, from 1 (all) on.
+    /// The number of positives that an item needs. 1 includes all items.
     pub min_positives: u32,
-    /// Most items, the most liked ones; those with equally many positives as the first that is left out are left out, too.
+    /// The maximum number of items, chosen by popularity. Items that tie with the first excluded item are excluded too.
     pub items_max: Option<u64>,
 }
 
@@ -169,37 +175,39 @@ impl Default for ItemSelection {
     }
 }
 
-/// A part of an earlier version.
+/// Locates a part of an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartRef {
     /// Hash of its bytes.
     pub blake3: [u8; 32],
     pub bytes: u64,
-    /// Nodes that had it when it was made.
+    /// The nodes that stored the part when it was published.
     pub holders: Vec<u64>,
 }
 
-/// The live version, which the job's model is measured beside.
+/// The live version, with which the new model is compared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveBaseline {
     pub version: u64,
-    /// The name of its family.
+    /// The name of its algorithm.
     pub algorithm: String,
     /// Its global part.
     pub global: PartRef,
-    /// Its parts, by virtual worker of items.
+    /// Its item parts, one per item virtual worker.
     pub parts: Vec<PartRef>,
-    /// By virtual worker of users, the log index of its own cut: it was not trained on what came later.
+    /// The log index of its training snapshot for each user virtual worker. It has not seen any later event.
     pub snapshot_positions: Vec<u64>,
 }
 
-/// The job's model beside the live version: both ranked for the same users, from the same histories, and judged by what was held out and came after the
-/// live version's cut. Neither was trained on that.
+/// A paired comparison of the new model with the live version.
+///
+/// Both rank for the same users from the same histories. They are scored on the held-out positives that arrived after
+/// the live version's training snapshot, so neither was trained on them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct LiveComparison {
     /// The live version.
     pub version: u64,
-    /// Users with something newer held out, of those that were asked.
+    /// The number of users that were compared.
     pub users: f64,
     /// Mean NDCG@20 of the job's model.
     pub candidate_ndcg: f64,
@@ -210,101 +218,111 @@ pub struct LiveComparison {
 }
 
 impl LiveComparison {
-    /// Numbers in a sum over users: users, NDCG of both, squares of the differences.
+    /// The number of sums in a comparison: users, candidate NDCG, baseline NDCG and squared NDCG difference.
     pub(crate) const SUM_COUNT: usize = 4;
 
-    pub(crate) fn new(version: u64, [users, ours, theirs, squares]: [f64; Self::SUM_COUNT]) -> Self {
-        let of = users.max(1.0);
-        let (ours, theirs) = (ours / of, theirs / of);
-        let variance = (squares / of - (ours - theirs) * (ours - theirs)).max(0.0);
-        Self { version, users, candidate_ndcg: ours, baseline_ndcg: theirs, standard_error: (variance / of).sqrt() }
+    /// Adds one user's pair of NDCG values to the sums of a comparison.
+    pub(crate) fn add_user(sums: &mut [f64; Self::SUM_COUNT], candidate_ndcg: f64, baseline_ndcg: f64) {
+        let difference = candidate_ndcg - baseline_ndcg;
+        for (sum, term) in sums.iter_mut().zip([1.0, candidate_ndcg, baseline_ndcg, difference * difference]) {
+            *sum += term;
+        }
+    }
+
+    pub(crate) fn new(version: u64, sums: [f64; Self::SUM_COUNT]) -> Self {
+        let [users, candidate_sum, baseline_sum, squared_difference_sum] = sums;
+        let sample_size = users.max(1.0);
+        let candidate_ndcg = candidate_sum / sample_size;
+        let baseline_ndcg = baseline_sum / sample_size;
+        let mean_difference = candidate_ndcg - baseline_ndcg;
+        let variance = (squared_difference_sum / sample_size - mean_difference * mean_difference).max(0.0);
+        Self { version, users, candidate_ndcg, baseline_ndcg, standard_error: (variance / sample_size).sqrt() }
     }
 }
 
-/// Baselines on the same users that the model was evaluated on, as mean NDCG@20.
+/// The quality of recommending the most popular items, on the same users that the model was evaluated on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct PopularityBaseline {
-    /// Users that were measured.
+    /// The number of users that were evaluated.
     pub users: f64,
-    /// The most liked items, less what the user has.
+    /// Mean NDCG@20 of the most popular items that the user has not seen.
     pub ndcg: f64,
-    /// Standard error of what the model is ahead of that, paired by user.
+    /// Standard error of the difference between the model and this baseline, paired by user.
     pub standard_error: f64,
 }
 
 impl PopularityBaseline {
-    /// By the sums of a comparison with popularity; none where nobody was measured.
+    /// Computes the baseline from the sums of a paired comparison. Returns `None` if no user was evaluated.
     pub(crate) fn new(sums: [f64; LiveComparison::SUM_COUNT]) -> Option<Self> {
-        let LiveComparison { users, baseline_ndcg: theirs, standard_error: error, .. } = LiveComparison::new(0, sums);
-        (users > 0.0).then_some(Self { users, ndcg: theirs, standard_error: error })
+        let LiveComparison { users, baseline_ndcg: ndcg, standard_error, .. } = LiveComparison::new(0, sums);
+        (users > 0.0).then_some(Self { users, ndcg, standard_error })
     }
 }
 
 /// Checkpoint settings, which let another attempt on the same input resume the job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CheckpointPlan {
-    /// Names the input: attempts of equal names read the same users and items, bit for bit.
+    /// Identifies the input. Attempts with the same hash read exactly the same users and items.
     pub input_hash: [u8; 32],
-    /// The node that keeps a second copy of each virtual worker's checkpoint; the host itself if no other node may hold
-    /// it.
+    /// The node that stores the second copy of each virtual worker's state. It is the worker's own node if no other is
+    /// eligible.
     pub checkpoint_replicas: WorkerAssignment,
-    /// Nodes that may have kept something for an earlier attempt.
+    /// The nodes that may store a checkpoint from an earlier attempt.
     pub nodes: Vec<u64>,
-    /// Least time between two.
+    /// The minimum time between two checkpoints.
     pub interval: Duration,
 }
 
 /// Everything that a driver needs to run a job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobPlan {
-    /// The job's id in the catalog.
+    /// The job's id in the cluster metadata.
     pub job: u64,
-    /// Raised whenever the job is started again; older ones are refused everywhere.
+    /// The attempt number. It increases whenever the job restarts, and workers reject requests from older attempts.
     pub job_epoch: u64,
     pub settings: JobSettings,
-    /// Parts of the version that the published model goes on from, by virtual worker of items. A measured model trains from nothing all the same, because
-    /// that version has seen what is held out.
+    /// The parts from which the final run warm-starts, one per item virtual worker. An evaluation run always starts
+    /// from scratch, because the earlier version was trained on the holdout.
     pub warm_start_parts: Option<Vec<PartRef>>,
     /// The live version to compare the model with, if any.
     pub live_baseline: Option<LiveBaseline>,
     pub assignment: WorkerAssignment,
     /// If `None`, a failed attempt must restart from the beginning.
     pub checkpoints: Option<CheckpointPlan>,
-    /// Longest that one phase may take on a host (load, link, half a pass, evaluation).
+    /// The timeout for one phase on one worker, such as loading, the shuffle, a half pass or the evaluation.
     pub phase_timeout: Duration,
-    /// Longest that one page between hosts may take.
+    /// The timeout for transferring one page between workers.
     pub page_timeout: Duration,
 }
 
 impl JobPlan {
-    /// Checks its settings and hosts, and that it can go on from its base.
+    /// Checks the settings, the worker assignment, the live version and the warm start.
     pub(crate) fn validate(&self) -> Result<(), TrainError> {
         self.settings.validate()?;
         self.assignment.validate()?;
         if self.settings.history_max == 0 {
             return Err(TrainError::Invalid("history_max is at least 1".into()));
         }
-        let is_whole = |live: &LiveBaseline| {
-            [live.parts.len(), live.snapshot_positions.len()] == [usize::from(VIRTUAL_WORKERS); 2]
-        };
-        if !self.live_baseline.as_ref().is_none_or(is_whole) {
-            return Err(TrainError::Invalid(format!("the live version has {VIRTUAL_WORKERS} parts, and as many cuts")));
-        }
-        let Some(base) = &self.warm_start_parts else { return Ok(()) };
-        if !self.settings.algorithm.is_warm_start()
-            || self.settings.evaluation.as_ref().is_some_and(|evaluate| !evaluate.retrain)
+        let expected = usize::from(VIRTUAL_WORKERS);
+        if let Some(live) = &self.live_baseline
+            && (live.parts.len() != expected || live.snapshot_positions.len() != expected)
         {
-            return Err(TrainError::Invalid(
-                "only a job with warm_epochs that trains on everything goes on from an earlier version".into(),
-            ));
+            let reason = format!("the live version must have {expected} parts and {expected} snapshot positions");
+            return Err(TrainError::Invalid(reason));
         }
-        if base.len() != usize::from(VIRTUAL_WORKERS) {
-            return Err(TrainError::Invalid(format!("a version has {VIRTUAL_WORKERS} parts, not {}", base.len())));
+
+        let Some(parts) = &self.warm_start_parts else { return Ok(()) };
+        let skips_final_run = self.settings.evaluation.as_ref().is_some_and(|evaluation| !evaluation.retrain);
+        if !self.settings.algorithm.is_warm_start() || skips_final_run {
+            return Err(TrainError::Invalid("a warm start requires warm_epochs and a final run on all data".into()));
+        }
+        if parts.len() != expected {
+            return Err(TrainError::Invalid(format!("a version has {expected} parts, not {}", parts.len())));
         }
         Ok(())
     }
 
-    /// Every node that takes part, sorted.
+    /// Returns the sorted ids of all nodes that take part, including those that only store checkpoints.
     pub(crate) fn nodes(&self) -> Vec<u64> {
         let mut nodes = self.assignment.nodes();
         nodes.extend(self.checkpoints.iter().flat_map(|checkpoints| checkpoints.checkpoint_replicas.nodes()));
@@ -319,116 +337,115 @@ impl JobPlan {
 pub struct TrainingProgress {
     /// The phase just completed.
     pub phase: TrainingPhase,
-    /// Passes (or rounds) done, of `epochs`; counts from the start again when a measured job trains on everything.
+    /// The number of completed epochs (or rounds) in this run. It restarts at 0 with each run.
     pub epoch: u16,
-    /// Passes (or rounds) to do.
+    /// The total number of epochs (or rounds) in this run.
     pub epochs: u16,
-    /// True while the model that is only measured is trained.
+    /// True during a run that trains on the holdout split.
     pub is_evaluation_run: bool,
-    /// The objective after this pass (`docent_model::Settings`).
+    /// The training loss after this epoch, if the algorithm has one.
     pub loss: Option<f64>,
-    /// Since the job started.
+    /// The time since the job started.
     pub seconds: f64,
-    /// Bytes that hosts have pulled from one another so far.
+    /// Bytes that workers have pulled from one another so far.
     pub bytes_pulled: u64,
-    /// Time spent so far waiting for the slowest host, summed over hosts.
+    /// Time spent so far waiting for the slowest worker, summed over workers.
     pub waited_seconds: f64,
-    /// Number of hosts.
     pub worker_count: u32,
 }
 
-/// Steps of a job, in order.
+/// The phases of a job, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrainingPhase {
-    /// Hosts have read and sorted their input.
+    /// The workers have loaded their users.
     Load,
-    /// Item tables and adjacency are exchanged, first rows made.
+    /// The shuffle is complete and the item rows are initialized.
     Link,
-    /// A pass over users and items is done.
+    /// One epoch is complete.
     Epoch,
-    /// The neighbours of a share of the items are counted.
+    /// One round of counting item co-occurrences is complete.
     Count,
-    /// The weights of a version's models are found.
+    /// The ranker, or the weights of a blend, are being fitted.
     Weigh,
-    /// Held-out positives are measured.
+    /// The model has been evaluated on the holdout.
     Evaluate,
-    /// Parts are stored.
+    /// The model parts are stored.
     Publish,
 }
 
 /// An immutable file of a model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedPart {
-    /// Its item slots, `[first, end)`; none for the global part.
+    /// Its item slots as `[first, end)`, or `None` for the global part.
     pub slots: Option<(u16, u16)>,
-    /// Hash of its bytes; does not depend on hosts, job or version number.
+    /// The hash of its bytes. It does not depend on the workers, the job id or the version number.
     pub blake3: [u8; 32],
     pub bytes: u64,
-    /// Rows in it (for the global part: rows of the model).
+    /// The number of items in the part or, for the global part, in the whole model.
     pub rows: u64,
     /// The node that stored it; 0 for the global part, which the driver hands over in [`JobResult::global`].
     pub node: u64,
 }
 
 impl PublishedPart {
-    /// Describes a part by its bytes.
+    /// Hashes `bytes` and describes them as a part.
     pub(crate) fn from_bytes(bytes: &[u8], slots: Option<(u16, u16)>, rows: u64, node: u64) -> Self {
         Self { slots, blake3: *blake3::hash(bytes).as_bytes(), bytes: bytes.len() as u64, rows, node }
     }
 }
 
-/// Sizes of what was trained on.
+/// The size of a run's training data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetCounts {
     /// Users with at least one positive.
     pub users: u64,
     /// Items with at least one positive.
     pub items: u64,
-    /// Pairs trained on.
+    /// User-item pairs that are trained on.
     pub positives: u64,
-    /// Pairs held out.
+    /// User-item pairs that are held out.
     pub held_out: u64,
-    /// Users with more items than count ([`JobSettings::history_max`]).
+    /// Users whose history is longer than [`JobSettings::history_max`].
     pub truncated_users: u64,
-    /// Their pairs that do not count.
+    /// Positives that were dropped from those histories.
     pub truncated_positives: u64,
-    /// Whether a user has times, contexts or attributes, or an item has content. Only known where the family is
-    /// provisional and the input is counted.
+    /// True if any user has timestamps, contexts or attributes, or any item has content. It is reliable only when the
+    /// dataset is counted for a provisional algorithm.
     pub has_side_information: bool,
 }
 
 impl DatasetCounts {
-    /// Adds what another host has; items are their owners' to count.
-    pub(crate) fn add(&mut self, host: DatasetCounts) {
-        self.users += host.users;
-        self.positives += host.positives;
-        self.held_out += host.held_out;
-        self.truncated_users += host.truncated_users;
-        self.truncated_positives += host.truncated_positives;
-        self.has_side_information |= host.has_side_information;
+    /// Adds the counts of another user worker. `items` is left alone, because the owners count items.
+    pub(crate) fn add(&mut self, other: DatasetCounts) {
+        self.users += other.users;
+        self.positives += other.positives;
+        self.held_out += other.held_out;
+        self.truncated_users += other.truncated_users;
+        self.truncated_positives += other.truncated_positives;
+        self.has_side_information |= other.has_side_information;
     }
 }
 
-/// A finished job.
+/// The result of a finished job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobResult {
     /// The 64 item parts by slot, then the global one.
     pub parts: Vec<PublishedPart>,
     /// Bytes of the global part, for the caller to store.
     pub global: Bytes,
-    /// One a cut-off when the job measured; none where nobody had enough positives to hold any out.
+    /// One report per cutoff. Empty if the job did not evaluate, or no user had enough positives to hold one out.
     pub reports: Vec<EvaluationReport>,
-    /// With the live version, where something newer than that was held out.
+    /// The comparison with the live version, if any held-out positive is newer than that version.
     pub comparison: Option<LiveComparison>,
     /// Baseline results; `None` if no user was evaluated.
     pub baseline: Option<PopularityBaseline>,
-    /// Figures that only its family has, by name.
+    /// Algorithm-specific metrics by name.
     pub metrics: BTreeMap<String, f64>,
     /// The size of the published model's training data.
     pub counts: DatasetCounts,
-    /// The objective after each pass of the published model.
+    /// The loss after each epoch of the published model.
     pub losses: Vec<f64>,
-    /// Bytes pulled between hosts over the whole job.
+    /// Bytes pulled between workers over the whole job.
     pub bytes_pulled: u64,
 }

@@ -1,8 +1,8 @@
-//! Pure: how an owner learns which users touched its items, as bytes and back.
+//! The shuffle, which turns the user workers' user-item matrices into the owners' item-user matrices. It does no I/O.
 //!
-//! A user host writes, per item virtual worker, its touched items with the numbers of the rows that touched them. From that alone
-//! both sides derive the same lists: which item rows the host needs and which user rows the owner needs, so no step of
-//! the training sends a key again.
+//! For each item virtual worker, a user worker encodes its referenced items together with the indexes of the user rows
+//! that reference them. From this data both sides derive the same two lists: the item rows that the user worker needs,
+//! and the user rows that the owner needs. Training steps can therefore exchange bare rows, without any keys.
 use crate::{
     MAX_ID_BYTES, SLOTS_PER_VIRTUAL_WORKER, TrainError,
     plan::WorkerAssignment,
@@ -14,20 +14,26 @@ use docent_model::{AdjacencyMatrix, parallel};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use zerocopy::IntoBytes;
 
-/// Writes the touched items of item virtual worker `vworker`: the host's virtual workers and their sizes, then per item
-/// slot, id, the rows that touched it and their confidences.
-pub(crate) fn encode(side: &UserSide, vworker: u16) -> Vec<u8> {
-    let touched = side.referenced_item_range(vworker);
-    let size = |at: usize| 8 + side.referenced_items[at].1.len() + side.by_item.row(at).0.len() * 8;
-    let mut bytes = Vec::with_capacity(2 + side.virtual_workers.len() * 6 + touched.clone().map(size).sum::<usize>());
+/// Encodes the referenced items of one item virtual worker.
+///
+/// The header lists the sender's user virtual workers and their row counts. It is followed, for each item, by the slot,
+/// the id, the user rows that reference the item, and their confidences. All numbers are little-endian.
+pub(crate) fn encode(side: &UserSide, virtual_worker: u16) -> Vec<u8> {
+    let item_range = side.referenced_item_range(virtual_worker);
+    let header_bytes = 2 + side.virtual_workers.len() * 6;
+    let item_bytes: usize = item_range
+        .clone()
+        .map(|item| 8 + side.referenced_items[item].1.len() + side.by_item.row(item).0.len() * 8)
+        .sum();
+    let mut bytes = Vec::with_capacity(header_bytes + item_bytes);
     bytes.extend((side.virtual_workers.len() as u16).to_le_bytes());
-    for (vworker, rows) in &side.virtual_workers {
-        bytes.extend(vworker.to_le_bytes());
+    for (virtual_worker, rows) in &side.virtual_workers {
+        bytes.extend(virtual_worker.to_le_bytes());
         bytes.extend((rows.len() as u32).to_le_bytes());
     }
-    for at in touched {
-        let (slot, id) = &side.referenced_items[at];
-        let (rows, confidences) = side.by_item.row(at);
+    for item in item_range {
+        let (slot, id) = &side.referenced_items[item];
+        let (rows, confidences) = side.by_item.row(item);
         bytes.extend(slot.to_le_bytes());
         bytes.extend((id.len() as u16).to_le_bytes());
         bytes.extend(id.as_bytes());
@@ -38,55 +44,69 @@ pub(crate) fn encode(side: &UserSide, vworker: u16) -> Vec<u8> {
     bytes
 }
 
-/// A user host's report on the touched items of one virtual worker.
+/// The decoded form of what [`encode`] wrote for one item virtual worker.
 struct ReferencedItems<'a> {
-    /// The host's virtual workers, and where the rows of each end.
+    /// The sender's user virtual workers, each with the end of its row range.
     row_ends: Vec<(u16, u32)>,
     items: Vec<ReferencedItem<'a>>,
-    /// A bit for each of its rows that touched one of the items.
+    /// One bit per user row of the sender, set if the user references any of `items`.
     user_bitmap: Vec<u64>,
 }
 
-/// A touched item as a user host wrote it.
+/// One item's column of a user worker's matrix.
 struct ReferencedItem<'a> {
     key: ItemKey,
-    /// Numbers of the host's rows, ascending.
+    /// The indexes of the user rows, as ascending `u32` values.
     rows: &'a [u8],
-    /// Of each row.
+    /// One `f32` confidence per row.
     confidences: &'a [u8],
 }
 
 impl<'a> ReferencedItems<'a> {
-    /// Reads what `node` wrote about item virtual worker `vworker`, checking every bound and order.
-    fn decode(node: u64, hosts: &WorkerAssignment, vworker: u16, bytes: &'a [u8]) -> Result<Self, TrainError> {
+    /// Decodes a blob from `node`, and validates all bounds and orderings.
+    fn decode(
+        node: u64,
+        assignment: &WorkerAssignment,
+        virtual_worker: u16,
+        bytes: &'a [u8],
+    ) -> Result<Self, TrainError> {
         let mut reader = ByteReader(bytes);
-        let ends = read_row_ends(&mut reader, &WorkerAssignment::virtual_workers_on(&hosts.users, node))
-            .ok_or_else(|| malformed(node))?;
-        let mut touches = Self { row_ends: ends, items: Vec::new(), user_bitmap: Vec::new() };
+        let expected_virtual_workers = WorkerAssignment::virtual_workers_on(&assignment.users, node);
+        let row_ends = read_row_ends(&mut reader, &expected_virtual_workers).ok_or_else(|| malformed(node))?;
+        let mut decoded = Self { row_ends, items: Vec::new(), user_bitmap: Vec::new() };
         while !reader.0.is_empty() {
-            let item = touches.read_item(&mut reader).ok_or_else(|| malformed(node))?;
-            let is_next = touches.items.last().is_none_or(|last| last.key < item.key);
-            if item.key.0 / SLOTS_PER_VIRTUAL_WORKER != vworker || !is_next {
+            let item = decoded.read_item(&mut reader).ok_or_else(|| malformed(node))?;
+            let is_in_order = decoded.items.last().is_none_or(|last| last.key < item.key);
+            if item.key.0 / SLOTS_PER_VIRTUAL_WORKER != virtual_worker || !is_in_order {
                 return Err(malformed(node));
             }
-            touches.items.push(item);
+            decoded.items.push(item);
         }
-        Ok(touches)
+        Ok(decoded)
     }
 
     fn read_item(&mut self, reader: &mut ByteReader<'a>) -> Option<ReferencedItem<'a>> {
         let slot = reader.u16()?;
-        let len = usize::from(reader.u16()?);
-        let id = std::str::from_utf8(reader.take(len)?).ok().filter(|id| (1..=MAX_ID_BYTES).contains(&id.len()))?;
-        let bytes = (reader.u32()? as usize).checked_mul(4)?;
-        let item =
-            ReferencedItem { key: (slot, Arc::from(id)), rows: reader.take(bytes)?, confidences: reader.take(bytes)? };
-        let rows = || wire::unpack_u32s(item.rows);
-        let are_valid = rows().is_sorted_by(|a, b| a < b) && item.confidences().all(|c| c.is_finite() && c > 0.0);
-        if let Some(last) = rows().last() {
-            self.row_ends.last().filter(|(_, end)| are_valid && last < *end)?;
-            self.user_bitmap.resize(self.user_bitmap.len().max(last as usize / 64 + 1), 0);
-            rows().for_each(|row| self.user_bitmap[row as usize / 64] |= 1 << (row % 64));
+        let id_len = usize::from(reader.u16()?);
+        let id = std::str::from_utf8(reader.take(id_len)?).ok().filter(|id| (1..=MAX_ID_BYTES).contains(&id.len()))?;
+        let array_bytes = (reader.u32()? as usize).checked_mul(4)?;
+        let rows = reader.take(array_bytes)?;
+        let confidences = reader.take(array_bytes)?;
+        let item = ReferencedItem { key: (slot, Arc::from(id)), rows, confidences };
+
+        // An item that appears only in the holdout has no rows.
+        let Some(last_row) = wire::unpack_u32s(rows).last() else { return Some(item) };
+        let (_, row_count) = self.row_ends.last()?;
+        let is_valid = last_row < *row_count
+            && wire::unpack_u32s(rows).is_sorted_by(|a, b| a < b)
+            && item.confidences().all(|confidence| confidence.is_finite() && confidence > 0.0);
+        if !is_valid {
+            return None;
+        }
+
+        self.user_bitmap.resize(self.user_bitmap.len().max(last_row as usize / 64 + 1), 0);
+        for row in wire::unpack_u32s(rows) {
+            self.user_bitmap[row as usize / 64] |= 1 << (row % 64);
         }
         Some(item)
     }
@@ -99,180 +119,210 @@ impl ReferencedItem<'_> {
 }
 
 fn malformed(node: u64) -> TrainError {
-    TrainError::Malformed { node, reason: "touched items".to_owned() }
+    TrainError::Malformed { node, reason: "invalid shuffle data".to_owned() }
 }
 
-/// A host's virtual workers, which must be `own`, and where the rows of each end.
-fn read_row_ends(reader: &mut ByteReader<'_>, own: &[u16]) -> Option<Vec<(u16, u32)>> {
-    reader.u16().filter(|count| usize::from(*count) == own.len())?;
+/// Reads the header and returns the end of each virtual worker's row range. Returns `None` unless the header lists
+/// exactly the `expected` virtual workers.
+fn read_row_ends(reader: &mut ByteReader<'_>, expected: &[u16]) -> Option<Vec<(u16, u32)>> {
+    if usize::from(reader.u16()?) != expected.len() {
+        return None;
+    }
+    let mut row_ends = Vec::with_capacity(expected.len());
     let mut end = 0u32;
-    let next = |own: &u16| {
-        let vworker = reader.u16().filter(|vworker| vworker == own)?;
+    for &virtual_worker in expected {
+        if reader.u16()? != virtual_worker {
+            return None;
+        }
         end = end.checked_add(reader.u32()?)?;
-        Some((vworker, end))
-    };
-    own.iter().map(next).collect()
+        row_ends.push((virtual_worker, end));
+    }
+    Some(row_ends)
 }
 
-/// An owner's items.
+/// An owner's share of the item-user matrix.
 pub struct ItemSide {
-    /// (virtual worker, its rows).
+    /// The owner's item virtual workers, each with its range of rows.
     pub virtual_workers: Vec<(u16, Range<usize>)>,
-    /// Keys of the rows.
+    /// The key of the item in each row.
     pub items: Vec<ItemKey>,
-    /// Rows: items; columns: places in the panel of user rows that this owner pulls.
+    /// One row per item. Columns are indexes into the *panel*, the table of user rows that this owner pulls.
     pub adjacency: AdjacencyMatrix,
-    /// Per user host, the number of its rows that this owner needs; the panel holds them host after host.
+    /// The number of user rows that this owner needs from each user worker. The panel holds them in node order.
     pub panel_row_counts: BTreeMap<u64, usize>,
-    /// Per user host, this owner's row for each item that the host touched (`u32::MAX`: not in the model).
+    /// For each user worker, this owner's row index for every item that the worker references, or `u32::MAX` if the
+    /// item is not in the model.
     pub row_indexes: BTreeMap<u64, Arc<Vec<u32>>>,
 }
 
-/// Builds the owner's side from what each user host wrote, per own virtual worker in order.
+/// Builds an owner's item-user matrix. `blobs` holds, for each user worker, one blob per `owned` virtual worker.
 pub(crate) fn build_item_side(
     threads: usize,
-    hosts: &WorkerAssignment,
-    own: &[u16],
+    assignment: &WorkerAssignment,
+    owned: &[u16],
     blobs: &[(u64, Vec<Bytes>)],
 ) -> Result<ItemSide, TrainError> {
-    let all = blobs.iter().flat_map(|(node, blobs)| own.iter().zip(blobs).map(|(own, blob)| (*node, *own, &**blob)));
-    let decoded = parallel::map(threads, all.collect(), |(node, vworker, blob): (u64, u16, &[u8])| {
-        ReferencedItems::decode(node, hosts, vworker, blob)
+    let mut tasks = Vec::new();
+    for (node, worker_blobs) in blobs {
+        tasks.extend(owned.iter().zip(worker_blobs).map(|(virtual_worker, blob)| (*node, *virtual_worker, &**blob)));
+    }
+    let decoded = parallel::map(threads, tasks, |(node, virtual_worker, blob): (u64, u16, &[u8])| {
+        ReferencedItems::decode(node, assignment, virtual_worker, blob)
     });
-    let touches = decoded.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let (mut columns, mut panel) = (UserColumns::default(), BTreeMap::new());
-    for ((node, _), of_host) in blobs.iter().zip(touches.chunks(own.len().max(1))) {
-        panel.insert(*node, columns.push(of_host).ok_or_else(|| malformed(*node))?);
+    let decoded = decoded.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    // Assign a column to every user that references one of this owner's items.
+    let mut columns = UserColumns::default();
+    let mut panel_row_counts = BTreeMap::new();
+    for ((node, _), from_worker) in blobs.iter().zip(decoded.chunks(owned.len().max(1))) {
+        let user_count = columns.push(from_worker).ok_or_else(|| malformed(*node))?;
+        panel_row_counts.insert(*node, user_count);
     }
-    let mut side = ItemSide {
-        virtual_workers: Vec::new(),
-        items: Vec::new(),
-        adjacency: AdjacencyMatrix::new(),
-        row_indexes: BTreeMap::new(),
-        panel_row_counts: panel,
-    };
-    let part =
-        |at: usize| VirtualWorkerItems::new(&touches.iter().skip(at).step_by(own.len()).collect::<Vec<_>>(), &columns);
-    let mut places: Vec<Vec<u32>> = vec![Vec::new(); blobs.len()];
-    let mut rows = Vec::with_capacity(own.len());
-    for (vworker, part) in own.iter().zip(parallel::map(threads, (0..own.len()).collect(), part)) {
-        let first = side.items.len();
-        for (places, of_part) in places.iter_mut().zip(part.row_indexes) {
-            places.extend(of_part.into_iter().map(|place| place.map_or(u32::MAX, |place| (first + place) as u32)));
+
+    // Merge the user workers' data for each virtual worker in parallel.
+    let merged = parallel::map(threads, (0..owned.len()).collect(), |index: usize| {
+        let from_all_workers: Vec<_> = decoded.iter().skip(index).step_by(owned.len()).collect();
+        VirtualWorkerItems::new(&from_all_workers, &columns)
+    });
+
+    // Concatenate the virtual workers.
+    let mut virtual_workers = Vec::new();
+    let mut items = Vec::new();
+    let mut matrices = Vec::with_capacity(owned.len());
+    let mut row_indexes: Vec<Vec<u32>> = vec![Vec::new(); blobs.len()];
+    for (virtual_worker, block) in owned.iter().zip(merged) {
+        let first_row = items.len();
+        for (indexes, local_indexes) in row_indexes.iter_mut().zip(block.row_indexes) {
+            indexes.extend(local_indexes.into_iter().map(|row| row.map_or(u32::MAX, |row| (first_row + row) as u32)));
         }
-        side.items.extend(part.items);
-        rows.push(part.adjacency);
-        side.virtual_workers.push((*vworker, first..side.items.len()));
+        items.extend(block.items);
+        matrices.push(block.adjacency);
+        virtual_workers.push((*virtual_worker, first_row..items.len()));
     }
-    side.adjacency = AdjacencyMatrix::concat(threads, &rows);
-    side.row_indexes = blobs.iter().zip(places).map(|((node, _), places)| (*node, Arc::new(places))).collect();
-    // The largest number stands for no item.
-    if side.items.len() >= u32::MAX as usize {
-        return Err(TrainError::Input("this host owns more than 2^32 items".into()));
+    let adjacency = AdjacencyMatrix::concat(threads, &matrices);
+    let row_indexes = blobs.iter().zip(row_indexes).map(|((node, _), indexes)| (*node, Arc::new(indexes))).collect();
+
+    // `u32::MAX` is reserved for "not in the model".
+    if items.len() >= u32::MAX as usize {
+        return Err(TrainError::Input("this worker owns more than 2^32 items".into()));
     }
-    Ok(side)
+    Ok(ItemSide { virtual_workers, items, adjacency, panel_row_counts, row_indexes })
 }
 
 /// The items of one virtual worker.
 struct VirtualWorkerItems {
     items: Vec<ItemKey>,
     adjacency: AdjacencyMatrix,
-    /// Per user host, the place in `items` of each item that the host touched; none for one that is not in the model.
+    /// For each user worker, the index in `items` of every item that it references, or `None` if the item is not in the
+    /// model.
     row_indexes: Vec<Vec<Option<usize>>>,
 }
 
 impl VirtualWorkerItems {
-    /// From what each user host wrote.
-    fn new(hosts: &[&ReferencedItems<'_>], columns: &UserColumns) -> Self {
-        let trained = || hosts.iter().flat_map(|touches| &touches.items).filter(|item| !item.rows.is_empty());
-        let mut items: Vec<ItemKey> = trained().map(|item| item.key.clone()).collect();
-        // Stable, because it finds out what is in order already.
+    /// Merges the item lists of all user workers. An item enters the model if any user trains on it.
+    fn new(workers: &[&ReferencedItems<'_>], columns: &UserColumns) -> Self {
+        let trained_items = workers.iter().flat_map(|worker| &worker.items).filter(|item| !item.rows.is_empty());
+        let mut items: Vec<ItemKey> = trained_items.clone().map(|item| item.key.clone()).collect();
+        // The stable sort is faster here, because the input consists of sorted runs.
         items.sort();
         items.dedup();
-        let mut adjacency =
-            AdjacencyMatrix::with_capacity(items.len(), trained().map(|item| item.rows.len() / 4).sum());
-        let mut left: Vec<_> = hosts.iter().map(|touches| touches.items.iter().peekable()).collect();
-        let mut places = vec![Vec::new(); hosts.len()];
+
+        let entry_count = trained_items.map(|item| item.rows.len() / 4).sum();
+        let mut adjacency = AdjacencyMatrix::with_capacity(items.len(), entry_count);
+        let mut cursors: Vec<_> = workers.iter().map(|worker| worker.items.iter().peekable()).collect();
+        let mut row_indexes = vec![Vec::new(); workers.len()];
         let mut entries = Vec::new();
-        for (place, key) in items.iter().enumerate() {
-            for (host, (left, places)) in left.iter_mut().zip(&mut places).enumerate() {
-                // Nobody trains on those before it.
-                while let Some(item) = left.next_if(|item| item.key <= *key) {
-                    places.push((item.key == *key).then_some(place));
-                    let rows = wire::unpack_u32s(item.rows).map(|row| columns.column(host, row));
-                    entries.extend(rows.zip(item.confidences()));
+        for (row_index, key) in items.iter().enumerate() {
+            for (worker_index, (cursor, indexes)) in cursors.iter_mut().zip(&mut row_indexes).enumerate() {
+                // Items that sort before `key` appear only in the holdout, so they contribute no entries.
+                while let Some(item) = cursor.next_if(|item| item.key <= *key) {
+                    indexes.push((item.key == *key).then_some(row_index));
+                    let user_columns = wire::unpack_u32s(item.rows).map(|row| columns.column(worker_index, row));
+                    entries.extend(user_columns.zip(item.confidences()));
                 }
             }
-            if hosts.len() > 1 {
+            if workers.len() > 1 {
                 columns.sort(&mut entries);
             }
             adjacency.push_row(entries.drain(..));
         }
-        places.iter_mut().zip(hosts).for_each(|(places, touches)| places.resize(touches.items.len(), None));
-        Self { items, adjacency, row_indexes: places }
+        for (indexes, worker) in row_indexes.iter_mut().zip(workers) {
+            indexes.resize(worker.items.len(), None);
+        }
+        Self { items, adjacency, row_indexes }
     }
 }
 
-/// The users that touch an item here, host after host; [`UserSide::readers`] derives the same lists on the other side.
+/// Assigns matrix columns to the users that reference this owner's items, worker by worker. The user workers derive the
+/// same lists with `UserSide::user_rows_by_owner`.
 #[derive(Default)]
 struct UserColumns {
-    /// Per user host.
     by_worker: Vec<WorkerColumns>,
-    /// The virtual worker of each.
+    /// The user virtual worker of each column.
     virtual_workers: Vec<u16>,
 }
 
-/// The rows of a user host that are columns on this owner.
+/// A bitmap with rank support that maps one user worker's rows to columns.
 struct WorkerColumns {
-    /// Column of the first one.
+    /// The column of the worker's first user that has one.
     first_column: usize,
-    /// A bit a row.
+    /// One bit per user row, set if the user has a column.
     rows: Vec<u64>,
     /// Number of set bits before each word of `rows`.
     ranks: Vec<u32>,
 }
 
 impl UserColumns {
-    /// Adds the users of a host, of which it wrote for each own virtual worker; gives how many there are. None where it contradicts itself.
-    fn push(&mut self, of_host: &[ReferencedItems<'_>]) -> Option<usize> {
-        let ends = of_host.first().map_or(&[][..], |touches| &touches.row_ends);
-        if of_host.iter().any(|touches| touches.row_ends != ends) {
+    /// Adds the users of one worker, given its data for each owned virtual worker. Returns the number of columns added,
+    /// or `None` if the worker's headers contradict each other.
+    fn push(&mut self, from_worker: &[ReferencedItems<'_>]) -> Option<usize> {
+        let row_ends = from_worker.first().map_or(&[][..], |blob| &blob.row_ends);
+        if from_worker.iter().any(|blob| blob.row_ends != row_ends) {
             return None;
         }
-        let mut rows = vec![0u64; of_host.iter().map(|touches| touches.user_bitmap.len()).max().unwrap_or(0)];
-        for touches in of_host {
-            rows.iter_mut().zip(&touches.user_bitmap).for_each(|(rows, readers)| *rows |= readers);
+
+        let word_count = from_worker.iter().map(|blob| blob.user_bitmap.len()).max().unwrap_or(0);
+        let mut rows = vec![0u64; word_count];
+        for blob in from_worker {
+            for (word, bits) in rows.iter_mut().zip(&blob.user_bitmap) {
+                *word |= bits;
+            }
         }
-        let mut count = 0;
-        let mut before = Vec::with_capacity(rows.len());
+        let mut user_count = 0;
+        let mut ranks = Vec::with_capacity(word_count);
         for word in &rows {
-            before.push(count);
-            count += word.count_ones();
+            ranks.push(user_count);
+            user_count += word.count_ones();
         }
-        let (first, count) = (self.virtual_workers.len(), count as usize);
-        let readers = WorkerColumns { first_column: first, rows, ranks: before };
-        for (vworker, end) in ends {
-            let is_over = *end as usize / 64 >= readers.rows.len();
-            self.virtual_workers.resize(if is_over { first + count } else { readers.column(*end) as usize }, *vworker);
+        let user_count = user_count as usize;
+
+        let first_column = self.virtual_workers.len();
+        let columns = WorkerColumns { first_column, rows, ranks };
+        for (virtual_worker, row_end) in row_ends {
+            let is_beyond_bitmap = *row_end as usize / 64 >= word_count;
+            let column_end =
+                if is_beyond_bitmap { first_column + user_count } else { columns.column(*row_end) as usize };
+            self.virtual_workers.resize(column_end, *virtual_worker);
         }
-        self.by_worker.push(readers);
-        Some(count)
+        self.by_worker.push(columns);
+        Some(user_count)
     }
 
-    /// The column of a host's row that is one of them.
-    fn column(&self, host: usize, row: u32) -> u32 {
-        self.by_worker[host].column(row)
+    /// Returns the column of a user row, which must have one.
+    fn column(&self, worker_index: usize, row: u32) -> u32 {
+        self.by_worker[worker_index].column(row)
     }
 
-    /// Sorts what several hosts wrote about an item. A virtual worker is on one host, and its rows' columns rise with the rows: this order is
-    /// that of (user virtual worker, user), whoever hosts them. What each host wrote is in it already, and a stable sort finds that out.
+    /// Sorts an item's entries by (user virtual worker, user). This order does not depend on the worker assignment, so
+    /// neither do the floating-point sums over the entries. Each worker's entries are already a sorted run, which the
+    /// stable sort exploits.
     fn sort(&self, entries: &mut [(u32, f32)]) {
         entries.sort_by_key(|(column, _)| (self.virtual_workers[*column as usize], *column));
     }
 }
 
 impl WorkerColumns {
-    /// The column of the first of them that is not before `row`.
+    /// Returns the column of the first user at or after `row` that has one.
     fn column(&self, row: u32) -> u32 {
         let (word, bit) = (row as usize / 64, row % 64);
         let below = self.rows[word] & ((1 << bit) - 1);
@@ -289,11 +339,11 @@ mod tests {
         #[test]
         fn no_bytes_make_the_decoder_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
             let _ = ReferencedItems::decode(1, &WorkerAssignment::single_node(1), 0, &bytes);
-            let mut hosts = WorkerAssignment::single_node(2);
-            hosts.users[3] = 1;
+            let mut assignment = WorkerAssignment::single_node(2);
+            assignment.users[3] = 1;
             let mut framed = vec![1, 0, 3, 0, 9, 0, 0, 0];
             framed.extend(bytes);
-            let _ = ReferencedItems::decode(1, &hosts, 0, &framed);
+            let _ = ReferencedItems::decode(1, &assignment, 0, &framed);
         }
     }
 }

@@ -1,49 +1,51 @@
-//! Pure: users' positives in the order of time, for families that [ask for it](crate::family::Trainable::is_ordered).
+//! Users' positives in chronological order, for algorithms that [need
+//! it](crate::algorithm::TrainableAlgorithm::needs_event_order).
 use crate::{Positive, user_side::ItemKey};
 use docent_types::context::UserSideFeatures;
 use std::{cmp::Reverse, sync::Arc};
 
-/// One user's positives, oldest first. Of equal times the lower id is the newer, as in serving: the order of the log must
-/// not count.
+/// One user's positives, oldest first. On equal timestamps the lower item id counts as newer, as it does in serving, so
+/// the order of the log has no effect.
 #[derive(Debug, Default)]
 pub struct UserTimeline {
     /// The user's id.
     pub id: Arc<str>,
-    /// Empty for a [newcomer](crate::family::Trainable::has_newcomers).
+    /// Empty for a [cold-start user](crate::algorithm::TrainableAlgorithm::holds_out_cold_start_users).
     pub trained: Vec<Positive>,
     pub held_out: Vec<Positive>,
     pub side_features: Option<Arc<UserSideFeatures>>,
 }
 
-/// The timelines of a host's users.
+/// The timelines of a worker's users.
 #[derive(Debug, Default)]
 pub struct UserTimelines {
-    /// By row; empty unless a family of the job asks for the order.
+    /// One timeline per user row. Empty unless an algorithm of the job needs the event order.
     pub users: Vec<UserTimeline>,
-    /// A positive's item is its place here. Unlike touched items, these keep their numbers when some are not admitted.
+    /// The keys that [`Positive::item`] indexes. Unlike the referenced items, they are not renumbered by item
+    /// selection.
     pub items: Arc<Vec<ItemKey>>,
 }
 
 impl UserTimeline {
     pub(crate) fn new(
         id: Arc<str>,
-        mut parts: [Vec<Positive>; 2],
-        circumstances: Option<Arc<UserSideFeatures>>,
+        mut trained: Vec<Positive>,
+        mut held_out: Vec<Positive>,
+        side_features: Option<Arc<UserSideFeatures>>,
         items: &[ItemKey],
     ) -> Self {
-        for part in &mut parts {
-            part.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&items[positive.item as usize].1)));
+        for positives in [&mut trained, &mut held_out] {
+            positives.sort_unstable_by_key(|positive| (positive.last_ts_ms, Reverse(&items[positive.item as usize].1)));
         }
-        let [trained, held_out] = parts;
-        Self { id, trained, held_out, side_features: circumstances }
+        Self { id, trained, held_out, side_features }
     }
 
-    /// Whether the trained positives differ in time. Those of a file without times do not.
+    /// Returns true if the training positives have different timestamps. Data imported without timestamps does not.
     pub fn has_order(&self) -> bool {
         self.trained.first().zip(self.trained.last()).is_some_and(|(first, last)| first.last_ts_ms < last.last_ts_ms)
     }
 
-    /// Whether it tells more than which items the user likes.
+    /// Returns true if the user has side features or distinct timestamps.
     pub(crate) fn has_side_information(&self) -> bool {
         let mut times = self.trained.iter().chain(&self.held_out).map(|positive| positive.last_ts_ms);
         self.side_features.is_some() || times.next().is_some_and(|first| times.any(|time| time != first))
@@ -51,21 +53,17 @@ impl UserTimeline {
 }
 
 impl UserTimelines {
-    /// The id of a positive's item.
+    /// Returns the id of a positive's item.
     pub fn item_id(&self, positive: &Positive) -> &str {
         &self.items[positive.item as usize].1
     }
 
-    /// The same with nothing held out.
+    /// Returns a copy in which the held-out positives are merged back into the training positives.
     pub(crate) fn without_holdout(&self) -> Self {
-        let whole = |UserTimeline { id, trained, held_out, side_features: circumstances }: &UserTimeline| {
-            UserTimeline::new(
-                id.clone(),
-                [[&trained[..], held_out].concat(), Vec::new()],
-                circumstances.clone(),
-                &self.items,
-            )
-        };
-        Self { users: self.users.iter().map(whole).collect(), items: self.items.clone() }
+        let users = self.users.iter().map(|user| {
+            let all_positives = [&user.trained[..], &user.held_out[..]].concat();
+            UserTimeline::new(user.id.clone(), all_positives, Vec::new(), user.side_features.clone(), &self.items)
+        });
+        Self { users: users.collect(), items: self.items.clone() }
     }
 }

@@ -1,4 +1,4 @@
-//! Pure: a host's users, sorted, split and numbered.
+//! Builds a worker's user-item matrix from its users' histories and splits off the holdout. It does no I/O.
 use crate::{
     ItemInterner, Positive, SLOTS, SLOTS_PER_VIRTUAL_WORKER, TrainError, UserHistory, VIRTUAL_WORKERS, item_interner,
     plan::{DatasetCounts, HoldoutStrategy, WorkerAssignment},
@@ -7,47 +7,55 @@ use crate::{
 use docent_model::{AdjacencyMatrix, parallel};
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
 
-/// A key of an item in the order of everything: (slot, id bytes).
+/// An item's slot and id. Every worker orders items by this key.
 pub type ItemKey = (u16, Arc<str>);
 
-/// A host's users. Rows are numbered over its virtual workers in order, touched items in the order of their keys.
+/// A user worker's share of the user-item matrix.
+///
+/// Users are numbered by virtual worker, slot and id. Items are numbered by their index in `referenced_items`.
 pub struct UserSide {
-    /// (virtual worker, its rows).
+    /// The worker's user virtual workers, each with its range of rows.
     pub virtual_workers: Vec<(u16, Range<usize>)>,
-    /// Rows: users; columns: touched items.
+    /// The training positives, with one row per user and one column per referenced item.
     pub adjacency: AdjacencyMatrix,
-    /// Rows: touched items; columns: users.
+    /// The transpose of `adjacency`.
     pub by_item: AdjacencyMatrix,
-    /// Rows: users; columns: touched items that were held out.
+    /// The held-out positives, in the same shape as `adjacency`.
     pub held_out: AdjacencyMatrix,
-    /// Of those, the ones that came after the live version's cut.
+    /// The held-out positives that arrived after the live version's training snapshot.
     pub held_out_since_live: AdjacencyMatrix,
     pub timelines: Arc<UserTimelines>,
-    /// Users with too many items, and how many of those do not count.
-    truncated: [u64; 2],
-    /// Per user a hash, to draw those that are measured.
+    truncated: TruncationCounts,
+    /// A seeded hash of each user's id, used to sample the users to evaluate.
     pub user_hashes: Vec<u64>,
-    /// Keys of touched items (trained on or held out), sorted.
+    /// The sorted keys of all items that these users train on or hold out.
     pub referenced_items: Arc<Vec<ItemKey>>,
 }
 
-/// One thread's output: the users of some virtual workers, and the numbers of their items.
+/// Counts what was dropped from histories longer than `history_max`.
+#[derive(Clone, Copy, Default)]
+struct TruncationCounts {
+    users: u64,
+    positives: u64,
+}
+
+/// The output of one loading thread: the users of some virtual workers, and the interner that numbered their items.
 pub(crate) struct LoadedBatch {
     pub(crate) items: ItemInterner,
     pub(crate) loaded: Vec<VirtualWorkerUsers>,
 }
 
-/// One virtual worker's users, sorted.
+/// A virtual worker and its sorted users.
 pub(crate) struct VirtualWorkerUsers(pub(crate) u16, pub(crate) Vec<UserHistory>);
 
-/// Checks and sorts the users of `vworker`.
+/// Validates the users of one virtual worker, drops those without positives, and sorts the rest.
 pub(crate) fn validate_and_sort_users(
-    vworker: u16,
+    virtual_worker: u16,
     mut users: Vec<UserHistory>,
 ) -> Result<VirtualWorkerUsers, TrainError> {
     for user in &users {
-        if user.slot / SLOTS_PER_VIRTUAL_WORKER != vworker || user.slot >= SLOTS {
-            return Err(TrainError::Input(format!("a user of slot {} came for virtual worker {vworker}", user.slot)));
+        if user.slot / SLOTS_PER_VIRTUAL_WORKER != virtual_worker || user.slot >= SLOTS {
+            return Err(TrainError::Input(format!("slot {} is not in virtual worker {virtual_worker}", user.slot)));
         }
         let is_valid = |confidence: f32| confidence.is_finite() && confidence > 0.0;
         if !user.positives.iter().all(|positive| is_valid(positive.confidence)) {
@@ -57,31 +65,50 @@ pub(crate) fn validate_and_sort_users(
     users.retain(|user| !user.positives.is_empty());
     users.sort_unstable_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     if users.windows(2).any(|pair| pair[0].sort_key() == pair[1].sort_key()) {
-        return Err(TrainError::Input(format!("a user came twice for virtual worker {vworker}")));
+        return Err(TrainError::Input(format!("duplicate user in virtual worker {virtual_worker}")));
     }
-    Ok(VirtualWorkerUsers(vworker, users))
+    Ok(VirtualWorkerUsers(virtual_worker, users))
 }
 
 /// Parameters for splitting users' positives.
 #[derive(Clone, Copy)]
 pub(crate) struct SplitOptions<'a> {
     pub(crate) hold_out: Option<HoldoutStrategy>,
-    /// Draws among positives of equal time.
+    /// Seeds the random split and the tie-breaking between equal timestamps.
     pub(crate) seed: u64,
-    /// Most items of a user that count.
+    /// The maximum number of positives per user.
     pub(crate) history_max: usize,
-    /// By virtual worker, the cut of the live version; empty where there is none.
+    /// The log index of the live version's training snapshot per virtual worker. Empty if no version is live.
     pub(crate) live_snapshot_positions: &'a [u64],
-    /// Whether the order in time is kept, for 24 bytes a positive.
+    /// Whether to build timelines, which cost 24 bytes per positive.
     pub(crate) needs_event_order: bool,
-    /// Whether some users are neither trained on nor measured, and have a timeline alone.
+    /// Whether to hold out some users entirely. They get a timeline but are neither trained on nor evaluated.
     pub(crate) holds_out_cold_start_users: bool,
 }
 
-/// The items of some users: keys of all, and the place of each number among them.
+/// Translates the item numbers of one interner.
 struct ItemLookup<'a> {
+    /// All referenced items, sorted.
     keys: &'a [ItemKey],
+    /// The index in `keys` for each of the interner's numbers.
     indexes: &'a [u32],
+}
+
+impl ItemLookup<'_> {
+    /// Replaces interned item numbers by indexes into `keys`, and sorts the positives by them.
+    fn renumber(&self, positives: &mut [Positive]) -> Result<(), TrainError> {
+        for positive in &mut *positives {
+            let Some(index) = self.indexes.get(positive.item as usize) else {
+                return Err(TrainError::Input("a positive has an unknown item number".into()));
+            };
+            positive.item = *index;
+        }
+        positives.sort_unstable_by_key(|positive| positive.item);
+        if positives.windows(2).any(|pair| pair[0].item == pair[1].item) {
+            return Err(TrainError::Input("a user has two positives for the same item".into()));
+        }
+        Ok(())
+    }
 }
 
 /// One virtual worker's users after the split.
@@ -91,118 +118,142 @@ struct SplitUsers {
     held_out_since_live: AdjacencyMatrix,
     timelines: Vec<UserTimeline>,
     user_hashes: Vec<u64>,
-    truncated: [u64; 2],
+    truncated: TruncationCounts,
 }
 
 impl SplitUsers {
-    /// Items become their places in `users`.
+    /// Splits the users of one virtual worker. As a side effect, the items in `users` are renumbered.
     fn new(
-        vworker: u16,
+        virtual_worker: u16,
         users: &mut [UserHistory],
         items: &ItemLookup<'_>,
-        splitting: SplitOptions<'_>,
+        options: SplitOptions<'_>,
     ) -> Result<Self, TrainError> {
-        let entries = users.iter().map(|user| user.positives.len()).sum();
+        let entry_count = users.iter().map(|user| user.positives.len()).sum();
         let mut split = Self {
-            train: AdjacencyMatrix::with_capacity(users.len(), entries),
+            train: AdjacencyMatrix::with_capacity(users.len(), entry_count),
             held_out: AdjacencyMatrix::new(),
             held_out_since_live: AdjacencyMatrix::new(),
             timelines: Vec::new(),
             user_hashes: Vec::with_capacity(users.len()),
-            truncated: [0; 2],
+            truncated: TruncationCounts::default(),
         };
-        let lots = SeededHasher::new(splitting.seed);
-        let cut = splitting.live_snapshot_positions.get(usize::from(vworker)).copied();
-        // An eighth of the users, but no more than 256 in all. Their order is that of a hash.
-        let newcomers = if splitting.holds_out_cold_start_users { ((users.len() + 4) / 8).min(4) } else { 0 };
-        for (at, user) in users.iter_mut().enumerate() {
-            split.push_user(user, items, (splitting, cut, at < newcomers), &lots)?;
-            split.user_hashes.push(lots.hash(&[&user.id]));
+        let hasher = SeededHasher::new(options.seed);
+        let live_position = options.live_snapshot_positions.get(usize::from(virtual_worker)).copied();
+        // One user in eight is a cold-start user, up to 4 per virtual worker (256 in total). Users are ordered by slot,
+        // which is a hash, so the first ones are a random sample.
+        let has_cold_start_users = options.holds_out_cold_start_users && options.needs_event_order;
+        let cold_start_count = if has_cold_start_users { ((users.len() + 4) / 8).min(4) } else { 0 };
+
+        for (index, user) in users.iter_mut().enumerate() {
+            items.renumber(&mut user.positives)?;
+            let newest = newest_positives(&user.positives, options.history_max);
+            if let Some(newest) = &newest {
+                split.truncated.users += 1;
+                split.truncated.positives += (user.positives.len() - newest.len()) as u64;
+            }
+            let positives = newest.as_deref().unwrap_or(&user.positives);
+
+            if index < cold_start_count {
+                split.push_cold_start_user(user, positives, items.keys);
+            } else {
+                let held_out = choose_holdout(&user.id, positives, items.keys, options.hold_out, &hasher);
+                split.push_user(positives, &held_out, live_position);
+                if options.needs_event_order {
+                    split.push_timeline(user, positives, &held_out, items.keys);
+                }
+            }
+            split.user_hashes.push(hasher.hash(&[&user.id]));
         }
         Ok(split)
     }
 
-    /// Puts one user's positives into the order of their items and takes out what is held out.
-    fn push_user(
-        &mut self,
-        user: &mut UserHistory,
-        items: &ItemLookup<'_>,
-        (SplitOptions { hold_out, history_max, needs_event_order: is_ordered, .. }, cut, is_newcomer): (
-            SplitOptions<'_>,
-            Option<u64>,
-            bool,
-        ),
-        lots: &SeededHasher,
-    ) -> Result<(), TrainError> {
-        let positives = &mut user.positives;
-        for positive in &mut *positives {
-            let place = items.indexes.get(positive.item as usize);
-            positive.item =
-                *place.ok_or_else(|| TrainError::Input("a positive's item has a number of nobody's".into()))?;
-        }
-        positives.sort_unstable_by_key(|positive| positive.item);
-        if positives.windows(2).any(|pair| pair[0].item == pair[1].item) {
-            return Err(TrainError::Input("a user has two positives of one item".into()));
-        }
-        let newest = newest_positives(positives, history_max);
-        if let Some(newest) = &newest {
-            self.truncated[0] += 1;
-            self.truncated[1] += (positives.len() - newest.len()) as u64;
-        }
-        let positives = newest.as_ref().unwrap_or(&*positives);
-        let timeline = |parts| UserTimeline::new(user.id.clone(), parts, user.side_features.clone(), items.keys);
-        if is_ordered && is_newcomer {
-            self.timelines.push(timeline([Vec::new(), positives.clone()]));
-            [&mut self.train, &mut self.held_out, &mut self.held_out_since_live]
-                .into_iter()
-                .for_each(|rows| rows.push_row([]));
-            return Ok(());
-        }
-        let count = match hold_out {
-            None => 0,
-            Some(HoldoutStrategy::LastOne) => 1,
-            Some(HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction)) => {
-                (positives.len() as f64 * f64::from(fraction)).round() as usize
-            }
-        };
-        let count = count.min(positives.len().saturating_sub(1));
-        let mut newest: Vec<usize> = if count > 0 { (0..positives.len()).collect() } else { Vec::new() };
-        newest.sort_by_cached_key(|&at| {
-            let Positive { item, last_ts_ms, .. } = positives[at];
-            // Without times, the lots alone decide.
-            let time = if matches!(hold_out, Some(HoldoutStrategy::Random(_))) { 0 } else { last_ts_ms };
-            Reverse((time, lots.hash(&[&user.id, &items.keys[item as usize].1])))
-        });
-        newest.truncate(count);
-        newest.sort_unstable();
-        let of = |is_held_out: bool| {
-            let newest = &newest;
-            let is_wanted = move |at: &usize| newest.binary_search(at).is_ok() == is_held_out;
-            positives.iter().enumerate().filter(move |(at, _)| is_wanted(at)).map(|(_, of)| *of)
-        };
-        self.train.push_row(of(false).map(|of| (of.item, of.confidence)));
-        self.held_out.push_row(of(true).map(|of| (of.item, of.confidence)));
-        self.timelines.extend(is_ordered.then(|| timeline([of(false).collect(), of(true).collect()])));
-        let held_out = newest.iter().map(|at| &positives[*at]);
-        let newer = held_out.filter(|positive| cut.is_some_and(|cut| positive.first_log_index > cut));
-        self.held_out_since_live.push_row(newer.map(|positive| (positive.item, positive.confidence)));
-        Ok(())
+    /// Appends a user's matrix rows. `held_out` holds ascending indexes into `positives`.
+    fn push_user(&mut self, positives: &[Positive], held_out: &[usize], live_position: Option<u64>) {
+        self.train.push_row(training_positives(positives, held_out).map(matrix_entry));
+        let held_out = held_out.iter().map(|index| &positives[*index]);
+        self.held_out.push_row(held_out.clone().map(matrix_entry));
+        let since_live =
+            held_out.filter(|positive| live_position.is_some_and(|position| positive.first_log_index > position));
+        self.held_out_since_live.push_row(since_live.map(matrix_entry));
+    }
+
+    fn push_timeline(&mut self, user: &UserHistory, positives: &[Positive], held_out: &[usize], keys: &[ItemKey]) {
+        let trained = training_positives(positives, held_out).copied().collect();
+        let held_out = held_out.iter().map(|index| positives[*index]).collect();
+        self.timelines.push(UserTimeline::new(user.id.clone(), trained, held_out, user.side_features.clone(), keys));
+    }
+
+    /// Appends a user with empty matrix rows, whose positives are all in the held-out part of the timeline.
+    fn push_cold_start_user(&mut self, user: &UserHistory, positives: &[Positive], keys: &[ItemKey]) {
+        let side_features = user.side_features.clone();
+        self.timelines.push(UserTimeline::new(user.id.clone(), Vec::new(), positives.to_vec(), side_features, keys));
+        self.train.push_row([]);
+        self.held_out.push_row([]);
+        self.held_out_since_live.push_row([]);
     }
 }
 
-/// The `most` newest of a user's positives, which are sorted by item, and stay so; none where there are no more. Of equal times the first items count.
-fn newest_positives(positives: &[Positive], most: usize) -> Option<Vec<Positive>> {
-    if positives.len() <= most {
+fn matrix_entry(positive: &Positive) -> (u32, f32) {
+    (positive.item, positive.confidence)
+}
+
+/// Returns the positives whose indexes are not in the ascending list `held_out`.
+fn training_positives<'a>(positives: &'a [Positive], held_out: &'a [usize]) -> impl Iterator<Item = &'a Positive> {
+    positives
+        .iter()
+        .enumerate()
+        .filter(move |(index, _)| held_out.binary_search(index).is_err())
+        .map(|(_, positive)| positive)
+}
+
+/// Returns the ascending indexes of the positives to hold out. At least one positive always remains for training.
+fn choose_holdout(
+    user_id: &str,
+    positives: &[Positive],
+    keys: &[ItemKey],
+    strategy: Option<HoldoutStrategy>,
+    hasher: &SeededHasher,
+) -> Vec<usize> {
+    let count = match strategy {
+        None => 0,
+        Some(HoldoutStrategy::LastOne) => 1,
+        Some(HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction)) => {
+            (positives.len() as f64 * f64::from(fraction)).round() as usize
+        }
+    };
+    let count = count.min(positives.len().saturating_sub(1));
+    if count == 0 {
+        return Vec::new();
+    }
+
+    let is_random = matches!(strategy, Some(HoldoutStrategy::Random(_)));
+    let mut indexes: Vec<usize> = (0..positives.len()).collect();
+    indexes.sort_by_cached_key(|&index| {
+        let Positive { item, last_ts_ms, .. } = positives[index];
+        // A random split ignores the time, so that the hash alone decides.
+        let time = if is_random { 0 } else { last_ts_ms };
+        Reverse((time, hasher.hash(&[user_id, &keys[item as usize].1])))
+    });
+    indexes.truncate(count);
+    indexes.sort_unstable();
+    indexes
+}
+
+/// Returns the `limit` newest positives, or `None` if there are no more than that. Both input and output are sorted
+/// by item, and on equal timestamps the lower item wins.
+fn newest_positives(positives: &[Positive], limit: usize) -> Option<Vec<Positive>> {
+    if positives.len() <= limit {
         return None;
     }
     let mut newest = positives.to_vec();
     newest.sort_by_key(|positive| Reverse(positive.last_ts_ms));
-    newest.truncate(most);
+    newest.truncate(limit);
     newest.sort_unstable_by_key(|positive| positive.item);
     Some(newest)
 }
 
-/// Random numbers from a seed and names, the same everywhere.
+/// Derives pseudo-random numbers from a seed and ids, identically on every node.
 struct SeededHasher(blake3::Hasher);
 
 impl SeededHasher {
@@ -221,10 +272,10 @@ impl SeededHasher {
     }
 }
 
-/// Flags the `earlier` items that any user has, by item number.
-fn flag_used_items(earlier: usize, read: &[LoadedBatch]) -> Vec<bool> {
-    let mut is_used = vec![false; earlier];
-    let users = read.iter().flat_map(|read| &read.loaded).flat_map(|VirtualWorkerUsers(_, users)| users);
+/// Returns, for each cached item number, whether any loaded user still references the item.
+fn flag_used_items(cached_item_count: usize, batches: &[LoadedBatch]) -> Vec<bool> {
+    let mut is_used = vec![false; cached_item_count];
+    let users = batches.iter().flat_map(|batch| &batch.loaded).flat_map(|VirtualWorkerUsers(_, users)| users);
     for positive in users.flat_map(|user| &user.positives) {
         if let Some(is_used) = is_used.get_mut(positive.item as usize) {
             *is_used = true;
@@ -233,212 +284,240 @@ fn flag_used_items(earlier: usize, read: &[LoadedBatch]) -> Vec<bool> {
     is_used
 }
 
-/// The bytes that histories take.
-fn history_bytes(read: &[LoadedBatch]) -> u64 {
-    let of_user = |user: &UserHistory| {
-        let situations = user.side_features.iter().flat_map(|of| of.contexts.values());
-        let contexts: usize =
-            situations.map(|situation| 2 * size_of_val(situation) + size_of_val(&*situation.features)).sum();
-        size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives) + contexts
-    };
-    let users = read.iter().flat_map(|read| &read.loaded).flat_map(|VirtualWorkerUsers(_, users)| users);
-    users.map(|user| of_user(user) as u64).sum()
+/// Estimates the memory that a user's history takes in the history cache.
+fn history_bytes(user: &UserHistory) -> u64 {
+    let contexts = user.side_features.iter().flat_map(|features| features.contexts.values());
+    let context_bytes: usize = contexts.map(|context| 2 * size_of_val(context) + size_of_val(&*context.features)).sum();
+    (size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives) + context_bytes) as u64
 }
 
-/// Splits and joins a host's virtual workers. Gives back what was read, with the places of items among the touched ones as their numbers;
-/// nothing where that takes more than `kept_bytes_max`.
+/// Splits the loaded users and concatenates them into one [`UserSide`].
+///
+/// Also returns the histories for the history cache, renumbered to the referenced items, unless they take more than
+/// `history_cache_bytes_max`.
 pub(crate) fn build_user_side(
     threads: usize,
-    read: Vec<LoadedBatch>,
-    splitting: SplitOptions<'_>,
-    kept_bytes_max: u64,
+    batches: Vec<LoadedBatch>,
+    options: SplitOptions<'_>,
+    history_cache_bytes_max: u64,
 ) -> Result<(UserSide, Vec<VirtualWorkerUsers>), TrainError> {
-    let is_kept = history_bytes(&read) <= kept_bytes_max;
-    let is_used = flag_used_items(read.first().map_or(0, |read| read.items.cached_item_count()), &read);
-    let (numbers, loaded): (Vec<ItemInterner>, Vec<Vec<VirtualWorkerUsers>>) =
-        read.into_iter().map(|read| (read.items, read.loaded)).unzip();
-    let (touched, places) = item_interner::merge_sorted(numbers, &is_used)?;
-    let mut tasks: Vec<(VirtualWorkerUsers, &[u32])> = loaded
-        .into_iter()
-        .zip(&places)
-        .flat_map(|(loaded, places)| loaded.into_iter().zip(repeat(&**places)))
-        .collect();
-    tasks.sort_unstable_by_key(|(VirtualWorkerUsers(vworker, _), _)| *vworker);
-    let split = |(VirtualWorkerUsers(vworker, mut users), places): (VirtualWorkerUsers, &[u32])| {
-        let split = SplitUsers::new(vworker, &mut users, &ItemLookup { keys: &touched, indexes: places }, splitting)?;
-        Ok::<_, TrainError>((vworker, is_kept.then_some(users), split))
-    };
-    let (mut vworkers, mut lots, mut histories, mut timelines) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let (mut train, mut held_out, mut newer, mut shortened) = (Vec::new(), Vec::new(), Vec::new(), [0; 2]);
-    for split in parallel::map(threads, tasks, split) {
-        let (vworker, users, split) = split?;
-        let first = lots.len();
-        lots.extend(split.user_hashes);
-        vworkers.push((vworker, first..lots.len()));
-        histories.extend(users.map(|users| VirtualWorkerUsers(vworker, users)));
+    let all_users = batches.iter().flat_map(|batch| &batch.loaded).flat_map(|VirtualWorkerUsers(_, users)| users);
+    let should_cache = all_users.map(history_bytes).sum::<u64>() <= history_cache_bytes_max;
+
+    // Merge the threads' interners into one sorted list of referenced items.
+    let is_used = flag_used_items(batches.first().map_or(0, |batch| batch.items.cached_item_count()), &batches);
+    let (interners, loaded): (Vec<ItemInterner>, Vec<Vec<VirtualWorkerUsers>>) =
+        batches.into_iter().map(|batch| (batch.items, batch.loaded)).unzip();
+    let (referenced_items, index_tables) = item_interner::merge_sorted(interners, &is_used)?;
+
+    // Split the virtual workers in parallel.
+    let mut tasks: Vec<(VirtualWorkerUsers, &[u32])> = Vec::new();
+    for (batch_users, indexes) in loaded.into_iter().zip(&index_tables) {
+        tasks.extend(batch_users.into_iter().zip(repeat(indexes.as_slice())));
+    }
+    tasks.sort_unstable_by_key(|(VirtualWorkerUsers(virtual_worker, _), _)| *virtual_worker);
+    let splits = parallel::map(
+        threads,
+        tasks,
+        |(VirtualWorkerUsers(virtual_worker, mut users), indexes): (VirtualWorkerUsers, &[u32])| {
+            let split =
+                SplitUsers::new(virtual_worker, &mut users, &ItemLookup { keys: &referenced_items, indexes }, options)?;
+            Ok::<_, TrainError>((virtual_worker, should_cache.then_some(users), split))
+        },
+    );
+
+    // Concatenate the results in the order of the virtual workers.
+    let mut virtual_workers = Vec::new();
+    let mut user_hashes = Vec::new();
+    let mut histories = Vec::new();
+    let mut timelines = Vec::new();
+    let mut train = Vec::new();
+    let mut held_out = Vec::new();
+    let mut held_out_since_live = Vec::new();
+    let mut truncated = TruncationCounts::default();
+    for result in splits {
+        let (virtual_worker, users_to_cache, split) = result?;
+        let first_row = user_hashes.len();
+        user_hashes.extend(split.user_hashes);
+        virtual_workers.push((virtual_worker, first_row..user_hashes.len()));
+        if let Some(users) = users_to_cache {
+            histories.push(VirtualWorkerUsers(virtual_worker, users));
+        }
         train.push(split.train);
         held_out.push(split.held_out);
-        newer.push(split.held_out_since_live);
+        held_out_since_live.push(split.held_out_since_live);
         timelines.extend(split.timelines);
-        shortened.iter_mut().zip(split.truncated).for_each(|(sum, count)| *sum += count);
+        truncated.users += split.truncated.users;
+        truncated.positives += split.truncated.positives;
     }
-    let (adjacency, held_out) = (AdjacencyMatrix::concat(threads, &train), AdjacencyMatrix::concat(threads, &held_out));
-    let newer = AdjacencyMatrix::concat(threads, &newer);
+    let adjacency = AdjacencyMatrix::concat(threads, &train);
+    let held_out = AdjacencyMatrix::concat(threads, &held_out);
+    let held_out_since_live = AdjacencyMatrix::concat(threads, &held_out_since_live);
     if u32::try_from(adjacency.row_count()).is_err() {
-        return Err(TrainError::Input("this host has more than 2^32 users".into()));
+        return Err(TrainError::Input("this worker has more than 2^32 users".into()));
     }
-    let by_item = adjacency.transposed(touched.len());
-    let touched = Arc::new(touched);
-    let timelines = Arc::new(UserTimelines { users: timelines, items: touched.clone() });
-    Ok((
-        UserSide {
-            virtual_workers: vworkers,
-            adjacency,
-            by_item,
-            held_out,
-            held_out_since_live: newer,
-            timelines,
-            truncated: shortened,
-            user_hashes: lots,
-            referenced_items: touched,
-        },
-        histories,
-    ))
+
+    let by_item = adjacency.transposed(referenced_items.len());
+    let referenced_items = Arc::new(referenced_items);
+    let timelines = Arc::new(UserTimelines { users: timelines, items: referenced_items.clone() });
+    let side = UserSide {
+        virtual_workers,
+        adjacency,
+        by_item,
+        held_out,
+        held_out_since_live,
+        timelines,
+        truncated,
+        user_hashes,
+        referenced_items,
+    };
+    Ok((side, histories))
+}
+
+/// Returns the (item, confidence) pairs in a user's row.
+fn row_entries(matrix: &AdjacencyMatrix, user: usize) -> impl Iterator<Item = (u32, f32)> {
+    let (items, confidences) = matrix.row(user);
+    items.iter().copied().zip(confidences.iter().copied())
+}
+
+/// Returns a copy of `matrix` with every column mapped by `new_column`. Entries that map to `None` are dropped.
+fn map_columns(matrix: &AdjacencyMatrix, new_column: impl Fn(usize) -> Option<u32>) -> AdjacencyMatrix {
+    let mut mapped = AdjacencyMatrix::new();
+    for user in 0..matrix.row_count() {
+        mapped.push_row(
+            row_entries(matrix, user).filter_map(|(item, confidence)| Some((new_column(item as usize)?, confidence))),
+        );
+    }
+    mapped
 }
 
 impl UserSide {
-    /// The touched items that a user is trained on, oldest first. Empty unless a family of the job [asks for the order](crate::family::Trainable::is_ordered).
+    /// Returns a user's training items, oldest first, as indexes into `referenced_items`. Empty unless an algorithm of
+    /// the job [needs the event order](crate::algorithm::TrainableAlgorithm::needs_event_order).
     pub fn sequence(&self, user: usize) -> Vec<u32> {
-        let (UserTimelines { users, items }, (trained, _)) = (&*self.timelines, self.adjacency.row(user));
-        let admitted = |positive: &Positive| match Arc::ptr_eq(items, &self.referenced_items) {
-            true => Some(positive.item),
-            false => {
-                let key = &items[positive.item as usize];
-                trained.binary_search_by_key(&key, |at| &self.referenced_items[*at as usize]).ok().map(|at| trained[at])
+        let Some(timeline) = self.timelines.users.get(user) else { return Vec::new() };
+        if Arc::ptr_eq(&self.timelines.items, &self.referenced_items) {
+            return timeline.trained.iter().map(|positive| positive.item).collect();
+        }
+
+        // Item selection has renumbered the referenced items, so look each item up by its key.
+        let (selected, _) = self.adjacency.row(user);
+        let mut sequence = Vec::new();
+        for positive in &timeline.trained {
+            let key = &self.timelines.items[positive.item as usize];
+            if let Ok(index) = selected.binary_search_by_key(&key, |item| &self.referenced_items[*item as usize]) {
+                sequence.push(selected[index]);
             }
-        };
-        users.get(user).into_iter().flat_map(|timeline| &timeline.trained).filter_map(admitted).collect()
+        }
+        sequence
     }
 
-    /// All positives of a newcomer; none of anybody else.
+    /// Returns all positives of a cold-start user, and nothing for any other user.
     fn cold_start_positives(&self, user: usize) -> &[Positive] {
-        self.timelines.users.get(user).filter(|timeline| timeline.trained.is_empty()).map_or(&[], |of| &of.held_out)
+        match self.timelines.users.get(user) {
+            Some(timeline) if timeline.trained.is_empty() => &timeline.held_out,
+            _ => &[],
+        }
     }
 
-    /// The same users, with nothing held out.
+    /// Returns a copy in which the held-out positives are merged back into the training data.
     pub(crate) fn without_holdout(&self) -> Self {
         let mut adjacency = AdjacencyMatrix::new();
+        let mut empty_rows = AdjacencyMatrix::new();
         for user in 0..self.adjacency.row_count() {
-            let of = |rows: &AdjacencyMatrix| -> Vec<(u32, f32)> {
-                let (items, confidences) = rows.row(user);
-                items.iter().copied().zip(confidences.iter().copied()).collect()
-            };
-            let mut both = of(&self.adjacency);
-            both.extend(of(&self.held_out));
-            both.extend(self.cold_start_positives(user).iter().map(|positive| (positive.item, positive.confidence)));
-            both.sort_unstable_by_key(|(item, _)| *item);
-            adjacency.push_row(both);
+            let mut entries: Vec<(u32, f32)> = row_entries(&self.adjacency, user).collect();
+            entries.extend(row_entries(&self.held_out, user));
+            entries.extend(self.cold_start_positives(user).iter().map(matrix_entry));
+            entries.sort_unstable_by_key(|(item, _)| *item);
+            adjacency.push_row(entries);
+            empty_rows.push_row([]);
         }
-        let mut held_out = AdjacencyMatrix::new();
-        (0..adjacency.row_count()).for_each(|_| held_out.push_row([]));
-        let by_item = adjacency.transposed(self.referenced_items.len());
-        let (vworkers, lots, touched) =
-            (self.virtual_workers.clone(), self.user_hashes.clone(), self.referenced_items.clone());
-        let (newer, timelines, shortened) =
-            (held_out.clone(), Arc::new(self.timelines.without_holdout()), self.truncated);
         Self {
-            virtual_workers: vworkers,
+            virtual_workers: self.virtual_workers.clone(),
+            by_item: adjacency.transposed(self.referenced_items.len()),
             adjacency,
-            by_item,
-            held_out,
-            held_out_since_live: newer,
-            timelines,
-            truncated: shortened,
-            user_hashes: lots,
-            referenced_items: touched,
+            held_out: empty_rows.clone(),
+            held_out_since_live: empty_rows,
+            timelines: Arc::new(self.timelines.without_holdout()),
+            truncated: self.truncated,
+            user_hashes: self.user_hashes.clone(),
+            referenced_items: self.referenced_items.clone(),
         }
     }
 
-    /// The same users without their positives of items that are not admitted (by touched item). What was held out of those stays to be measured.
-    pub(crate) fn with_selected_items(&self, is_admitted: &[bool]) -> Self {
-        let is_held_out = self.held_out.transposed(self.referenced_items.len());
-        let mut touched = Vec::new();
-        let mut number = |(at, key): (usize, &ItemKey)| {
-            let is_known = is_admitted.get(at) == Some(&true) || !is_held_out.row(at).0.is_empty();
-            is_known.then(|| {
-                touched.push(key.clone());
-                touched.len() as u32 - 1
-            })
-        };
-        let numbers: Vec<Option<u32>> = self.referenced_items.iter().enumerate().map(&mut number).collect();
-        let numbered = |rows: &AdjacencyMatrix, is_wanted: &dyn Fn(usize) -> bool| {
-            let mut numbered = AdjacencyMatrix::new();
-            for user in 0..rows.row_count() {
-                let (items, confidences) = rows.row(user);
-                let wanted = items.iter().zip(confidences).filter(|(item, _)| is_wanted(**item as usize));
-                numbered.push_row(wanted.filter_map(|(item, c)| Some((numbers[*item as usize]?, *c))));
+    /// Returns a copy that trains only on the referenced items flagged in `is_selected`.
+    ///
+    /// Held-out positives of the other items remain, so that the evaluation counts them as misses.
+    pub(crate) fn with_selected_items(&self, is_selected: &[bool]) -> Self {
+        let is_selected = |item: usize| is_selected.get(item) == Some(&true);
+        let held_out_by_item = self.held_out.transposed(self.referenced_items.len());
+        let mut referenced_items = Vec::new();
+        let mut new_numbers: Vec<Option<u32>> = vec![None; self.referenced_items.len()];
+        for (item, key) in self.referenced_items.iter().enumerate() {
+            if is_selected(item) || !held_out_by_item.row(item).0.is_empty() {
+                new_numbers[item] = Some(referenced_items.len() as u32);
+                referenced_items.push(key.clone());
             }
-            numbered
-        };
-        let adjacency = numbered(&self.adjacency, &|item| is_admitted.get(item) == Some(&true));
-        let timelines = self.timelines.clone();
-        let [held_out, newer] = [&self.held_out, &self.held_out_since_live].map(|rows| numbered(rows, &|_| true));
-        let by_item = adjacency.transposed(touched.len());
-        let (vworkers, lots, shortened) = (self.virtual_workers.clone(), self.user_hashes.clone(), self.truncated);
+        }
+
+        let adjacency = map_columns(&self.adjacency, |item| if is_selected(item) { new_numbers[item] } else { None });
         Self {
-            virtual_workers: vworkers,
+            virtual_workers: self.virtual_workers.clone(),
+            by_item: adjacency.transposed(referenced_items.len()),
             adjacency,
-            by_item,
-            held_out,
-            held_out_since_live: newer,
-            timelines,
-            truncated: shortened,
-            user_hashes: lots,
-            referenced_items: Arc::new(touched),
+            held_out: map_columns(&self.held_out, |item| new_numbers[item]),
+            held_out_since_live: map_columns(&self.held_out_since_live, |item| new_numbers[item]),
+            timelines: self.timelines.clone(),
+            truncated: self.truncated,
+            user_hashes: self.user_hashes.clone(),
+            referenced_items: Arc::new(referenced_items),
         }
     }
 
     pub(crate) fn counts(&self) -> DatasetCounts {
-        let withheld: usize = (0..self.timelines.users.len()).map(|user| self.cold_start_positives(user).len()).sum();
+        let cold_start_positive_count: usize =
+            (0..self.timelines.users.len()).map(|user| self.cold_start_positives(user).len()).sum();
         DatasetCounts {
             users: self.adjacency.row_count() as u64,
             items: 0,
             positives: self.adjacency.entry_count() as u64,
-            held_out: (self.held_out.entry_count() + withheld) as u64,
-            truncated_users: self.truncated[0],
-            truncated_positives: self.truncated[1],
+            held_out: (self.held_out.entry_count() + cold_start_positive_count) as u64,
+            truncated_users: self.truncated.users,
+            truncated_positives: self.truncated.positives,
             has_side_information: self.timelines.users.iter().any(UserTimeline::has_side_information),
         }
     }
 
-    /// Touched items of an item virtual worker.
-    pub fn referenced_item_range(&self, vworker: u16) -> Range<usize> {
-        let from =
-            |vworker: u16| self.referenced_items.partition_point(|(slot, _)| slot / SLOTS_PER_VIRTUAL_WORKER < vworker);
-        from(vworker)..from(vworker + 1)
+    /// Returns the range of `referenced_items` that belongs to an item virtual worker.
+    pub fn referenced_item_range(&self, virtual_worker: u16) -> Range<usize> {
+        let first_item = |virtual_worker: u16| {
+            self.referenced_items.partition_point(|(slot, _)| slot / SLOTS_PER_VIRTUAL_WORKER < virtual_worker)
+        };
+        first_item(virtual_worker)..first_item(virtual_worker + 1)
     }
 
-    /// Per owner, the touched items that it owns, in order: the rows that it sends.
-    pub(crate) fn referenced_items_by_owner(&self, hosts: &WorkerAssignment) -> BTreeMap<u64, Vec<u32>> {
+    /// Groups the referenced items by owner, in the order in which each owner sends their rows.
+    pub(crate) fn referenced_items_by_owner(&self, assignment: &WorkerAssignment) -> BTreeMap<u64, Vec<u32>> {
         let mut lists: BTreeMap<u64, Vec<u32>> =
-            hosts.item_nodes().into_iter().map(|node| (node, Vec::new())).collect();
-        for vworker in 0..VIRTUAL_WORKERS {
-            if let Some(list) = lists.get_mut(&hosts.items[usize::from(vworker)]) {
-                list.extend(self.referenced_item_range(vworker).map(|at| at as u32));
+            assignment.item_nodes().into_iter().map(|node| (node, Vec::new())).collect();
+        for virtual_worker in 0..VIRTUAL_WORKERS {
+            if let Some(list) = lists.get_mut(&assignment.items[usize::from(virtual_worker)]) {
+                list.extend(self.referenced_item_range(virtual_worker).map(|item| item as u32));
             }
         }
         lists
     }
 
-    /// Per owner, the rows of users that trained on an item that it owns, sorted: the rows that it asks for.
-    pub(crate) fn user_rows_by_owner(&self, hosts: &WorkerAssignment) -> BTreeMap<u64, Vec<u32>> {
-        let nodes: Vec<u64> = hosts.item_nodes().into_iter().collect();
+    /// Returns, for each owner, the sorted rows of the users that train on one of its items. These are the user rows
+    /// that the owner pulls.
+    pub(crate) fn user_rows_by_owner(&self, assignment: &WorkerAssignment) -> BTreeMap<u64, Vec<u32>> {
+        let nodes = assignment.item_nodes();
         let mut lists: Vec<Vec<u32>> = vec![Vec::new(); nodes.len()];
-        // The place of each touched item's owner among the nodes.
+        // The index in `nodes` of each referenced item's owner.
         let owners: Vec<Option<usize>> = self
             .referenced_items
             .iter()
-            .map(|(slot, _)| nodes.binary_search(&hosts.items[usize::from(slot / SLOTS_PER_VIRTUAL_WORKER)]).ok())
+            .map(|(slot, _)| nodes.binary_search(&assignment.items[usize::from(slot / SLOTS_PER_VIRTUAL_WORKER)]).ok())
             .collect();
         for row in 0..self.adjacency.row_count() {
             for item in self.adjacency.row(row).0 {
@@ -457,11 +536,11 @@ impl UserSide {
 mod tests {
     use super::*;
 
-    /// A user of virtual worker 0 with an item for each time.
+    /// Returns a user of virtual worker 0 with one item per timestamp.
     fn user(items: &mut ItemInterner, times: &[i64]) -> UserHistory {
-        let mut number = |at: usize| items.intern(&format!("i{at}"), || at as u16).unwrap();
-        let positive = |(at, time): (usize, &i64)| Positive {
-            item: number(at),
+        let mut number = |index: usize| items.intern(&format!("i{index}"), || index as u16).unwrap();
+        let positive = |(index, time): (usize, &i64)| Positive {
+            item: number(index),
             confidence: 1.0,
             last_ts_ms: *time,
             first_log_index: 5,
@@ -474,7 +553,7 @@ mod tests {
         }
     }
 
-    fn splitting(hold_out: Option<HoldoutStrategy>, seed: u64) -> SplitOptions<'static> {
+    fn split_options(hold_out: Option<HoldoutStrategy>, seed: u64) -> SplitOptions<'static> {
         SplitOptions {
             hold_out,
             seed,
@@ -488,7 +567,7 @@ mod tests {
     fn side(times: &[i64], hold_out: HoldoutStrategy, seed: u64) -> UserSide {
         let mut items = ItemInterner::default();
         let loaded = vec![validate_and_sort_users(0, vec![user(&mut items, times)]).unwrap()];
-        build_user_side(2, vec![LoadedBatch { items, loaded }], splitting(Some(hold_out), seed), 0).unwrap().0
+        build_user_side(2, vec![LoadedBatch { items, loaded }], split_options(Some(hold_out), seed), 0).unwrap().0
     }
 
     fn held_out(times: &[i64], hold_out: HoldoutStrategy, seed: u64) -> Vec<Arc<str>> {
@@ -510,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_goes_by_time_and_has_only_what_is_trained_on() {
+    fn a_sequence_is_chronological_and_contains_only_training_items() {
         let side = side(&[5, 9, 5, 1], HoldoutStrategy::LastOne, 1);
         assert_eq!(side.sequence(0), [3, 2, 0]);
         assert_eq!(side.without_holdout().sequence(0), [3, 2, 0, 1]);
@@ -518,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_split_takes_as_many_whatever_their_times() {
+    fn a_random_split_ignores_timestamps() {
         let drawn = held_out(&[1, 2, 3, 4, 5], HoldoutStrategy::Random(0.4), 1);
         assert_eq!(drawn.len(), 2);
         assert_eq!(drawn, held_out(&[5, 4, 3, 2, 1], HoldoutStrategy::Random(0.4), 1));
@@ -528,10 +607,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_held_out_can_be_put_back() {
+    fn merging_the_holdout_back_equals_loading_without_a_holdout() {
         let mut items = ItemInterner::default();
         let loaded = vec![validate_and_sort_users(0, vec![user(&mut items, &[4, 2, 8, 1])]).unwrap()];
-        let whole = build_user_side(1, vec![LoadedBatch { items, loaded }], splitting(None, 1), 0).unwrap().0;
+        let whole = build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0).unwrap().0;
         let put_back = side(&[4, 2, 8, 1], HoldoutStrategy::Newest(0.5), 1).without_holdout();
         assert_eq!((&put_back.adjacency, &put_back.by_item), (&whole.adjacency, &whole.by_item));
         assert_eq!((&put_back.held_out, &put_back.user_hashes), (&whole.held_out, &whole.user_hashes));
@@ -542,58 +621,60 @@ mod tests {
     }
 
     #[test]
-    fn of_a_user_with_too_many_items_the_newest_count() {
-        let times: Vec<i64> = (0..25).map(|at| at / 2 % 11).collect();
+    fn a_long_history_is_truncated_to_its_newest_items() {
+        let times: Vec<i64> = (0..25).map(|index| index / 2 % 11).collect();
         let long = side(&times, HoldoutStrategy::Newest(0.2), 1);
         let counts = long.counts();
         assert_eq!(
             (counts.positives, counts.held_out, counts.truncated_users, counts.truncated_positives),
             (8, 2, 1, 15)
         );
-        let kept = |rows: &AdjacencyMatrix| -> Vec<i64> {
+        let timestamps = |rows: &AdjacencyMatrix| -> Vec<i64> {
             let id = |item: &u32| long.referenced_items[*item as usize].1[1..].parse::<usize>().unwrap();
             rows.row(0).0.iter().map(|item| times[id(item)]).collect()
         };
-        assert!(kept(&long.adjacency).iter().chain(&kept(&long.held_out)).all(|time| *time >= 6));
+        assert!(timestamps(&long.adjacency).iter().chain(&timestamps(&long.held_out)).all(|time| *time >= 6));
         assert_eq!(side(&times[..10], HoldoutStrategy::Newest(0.2), 1).counts().truncated_users, 0);
     }
 
     #[test]
-    fn what_the_live_version_was_trained_on_is_told_from_what_came_later() {
+    fn only_positives_after_the_live_snapshot_are_held_out_since_live() {
         let mut items = ItemInterner::default();
         let mut user = user(&mut items, &[1, 2, 3, 4]);
         user.positives[3].first_log_index = 9;
-        let of = |cut: u64| {
-            let cuts = [cut; 64];
+        let held_out_items = |position: u64| {
+            let positions = [position; 64];
             let mut items = ItemInterner::default();
-            (0..4).for_each(|at| _ = items.intern(&format!("i{at}"), || at).unwrap());
+            (0..4).for_each(|index| _ = items.intern(&format!("i{index}"), || index).unwrap());
             let loaded = vec![validate_and_sort_users(0, vec![user.clone()]).unwrap()];
-            let splitting =
-                SplitOptions { live_snapshot_positions: &cuts, ..splitting(Some(HoldoutStrategy::Newest(0.5)), 1) };
-            let side = build_user_side(1, vec![LoadedBatch { items, loaded }], splitting, 0).unwrap().0;
+            let split_options = SplitOptions {
+                live_snapshot_positions: &positions,
+                ..split_options(Some(HoldoutStrategy::Newest(0.5)), 1)
+            };
+            let side = build_user_side(1, vec![LoadedBatch { items, loaded }], split_options, 0).unwrap().0;
             (side.held_out.row(0).0.to_vec(), side.held_out_since_live.row(0).0.to_vec())
         };
-        assert_eq!(of(4), (vec![2, 3], vec![2, 3]));
-        assert_eq!(of(8), (vec![2, 3], vec![3]));
-        assert_eq!(of(9), (vec![2, 3], vec![]));
+        assert_eq!(held_out_items(4), (vec![2, 3], vec![2, 3]));
+        assert_eq!(held_out_items(8), (vec![2, 3], vec![3]));
+        assert_eq!(held_out_items(9), (vec![2, 3], vec![]));
     }
 
     #[test]
-    fn input_that_breaks_the_contract_is_refused() {
+    fn invalid_input_is_rejected() {
         let user = user(&mut ItemInterner::default(), &[1]);
         assert!(validate_and_sort_users(1, vec![user.clone()]).is_err(), "slot of another virtual worker");
         assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "the same user twice");
         let mut bad = user.clone();
         bad.positives[0].confidence = f32::NAN;
         assert!(validate_and_sort_users(0, vec![bad]).is_err());
-        let join_of = |positives: Vec<Positive>| {
+        let build_with = |positives: Vec<Positive>| {
             let mut items = ItemInterner::default();
             items.intern("i0", || 0).unwrap();
             let loaded = vec![validate_and_sort_users(0, vec![UserHistory { positives, ..user.clone() }]).unwrap()];
-            build_user_side(1, vec![LoadedBatch { items, loaded }], splitting(None, 1), 0)
+            build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0)
         };
-        assert!(join_of(vec![user.positives[0]]).is_ok());
-        assert!(join_of(vec![user.positives[0]; 2]).is_err(), "an item twice");
-        assert!(join_of(vec![Positive { item: 1, ..user.positives[0] }]).is_err(), "a number of nobody's");
+        assert!(build_with(vec![user.positives[0]]).is_ok());
+        assert!(build_with(vec![user.positives[0]; 2]).is_err(), "an item twice");
+        assert!(build_with(vec![Positive { item: 1, ..user.positives[0] }]).is_err(), "an unknown item number");
     }
 }

@@ -1,14 +1,14 @@
-//! Numbers as they lie in the bytes between hosts.
+//! The binary encoding of numbers and headers in blobs.
 use crate::TrainError;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use zerocopy::IntoBytes;
 
-/// A head's length, in front of it.
+/// The size of the length prefix in front of a blob's header.
 const LENGTH_BYTES: usize = size_of::<u64>();
 
-// What travels is little-endian, as every machine is that Docent is built for: numbers are copied as they lie in memory.
-const _: () = assert!(cfg!(target_endian = "little"), "rows travel as they lie in memory, which must be little-endian");
+// The wire format is little-endian, like every supported target, so numbers are copied straight from memory.
+const _: () = assert!(cfg!(target_endian = "little"), "the training wire format requires a little-endian target");
 
 pub fn push_floats(row: &[f32], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(row.as_bytes());
@@ -18,19 +18,19 @@ pub fn pack_floats(values: &[f32]) -> Bytes {
     Bytes::copy_from_slice(values.as_bytes())
 }
 
-/// Fills `row` from its bytes; where there are too few, the rest stays as it is.
+/// Copies `bytes` into `row`. If `bytes` is too short, the rest of `row` is left unchanged.
 pub fn read_floats(bytes: &[u8], row: &mut [f32]) {
     let row = row.as_mut_bytes();
     let len = row.len().min(bytes.len());
     row[..len].copy_from_slice(&bytes[..len]);
 }
 
-/// Appends all whole numbers in `bytes`.
+/// Decodes `bytes` as floats and appends them to `values`, ignoring an incomplete last value.
 pub fn extend_floats(bytes: &[u8], values: &mut Vec<f32>) {
     values.extend(bytes.as_chunks().0.iter().map(|four| f32::from_le_bytes(*four)));
 }
 
-/// All whole numbers in `bytes`.
+/// Decodes `bytes` as floats, ignoring an incomplete last value.
 pub fn unpack_floats(bytes: &[u8]) -> Vec<f32> {
     let mut values = Vec::with_capacity(bytes.len() / 4);
     extend_floats(bytes, &mut values);
@@ -49,29 +49,30 @@ pub fn unpack_doubles(bytes: &[u8]) -> Vec<f64> {
     bytes.as_chunks().0.iter().map(|eight| f64::from_le_bytes(*eight)).collect()
 }
 
-/// A blob that begins with `head`; there is room for so many bytes behind it, which begin at a multiple of four.
-pub fn blob_with_header<T: Serialize>(head: &T, room: usize) -> Result<Vec<u8>, TrainError> {
-    let head = postcard::to_stdvec(head).map_err(|error| TrainError::Internal(error.to_string()))?;
-    let mut blob = Vec::with_capacity((LENGTH_BYTES + head.len()).next_multiple_of(4) + room);
-    blob.extend((head.len() as u64).to_le_bytes());
-    blob.extend(head);
+/// Starts a blob with a length-prefixed `header`, padded to a multiple of four bytes, and reserves `body_bytes` for the
+/// body.
+pub fn blob_with_header<T: Serialize>(header: &T, body_bytes: usize) -> Result<Vec<u8>, TrainError> {
+    let header = postcard::to_stdvec(header).map_err(|error| TrainError::Internal(error.to_string()))?;
+    let mut blob = Vec::with_capacity((LENGTH_BYTES + header.len()).next_multiple_of(4) + body_bytes);
+    blob.extend((header.len() as u64).to_le_bytes());
+    blob.extend(header);
     blob.resize(blob.len().next_multiple_of(4), 0);
     Ok(blob)
 }
 
-/// The length of a blob's header in bytes; `None` until its length prefix has arrived.
+/// Returns the length of a blob's header, including prefix and padding, or `None` if the prefix is incomplete.
 pub fn header_len(blob: &[u8]) -> Option<usize> {
     let len = usize::try_from(ByteReader(blob).u64()?).unwrap_or(usize::MAX);
     Some(len.saturating_add(LENGTH_BYTES).checked_next_multiple_of(4).unwrap_or(usize::MAX))
 }
 
-/// The head of such a blob and what is behind it.
+/// Splits a blob made by [`blob_with_header`] into its decoded header and its body.
 pub fn split_header<T: DeserializeOwned>(blob: &Bytes) -> Option<(T, Bytes)> {
-    let (head, _) = blob.split_at_checked(header_len(blob)?)?;
-    Some((postcard::from_bytes(&head[LENGTH_BYTES..]).ok()?, blob.slice(head.len()..)))
+    let (header, _) = blob.split_at_checked(header_len(blob)?)?;
+    Some((postcard::from_bytes(&header[LENGTH_BYTES..]).ok()?, blob.slice(header.len()..)))
 }
 
-/// Takes fields off the front of bytes from outside; none when they are too few.
+/// Reads little-endian fields from untrusted bytes. Each method returns `None` if too few bytes remain.
 #[derive(Clone, Copy)]
 pub struct ByteReader<'a>(pub &'a [u8]);
 
@@ -105,7 +106,7 @@ impl<'a> ByteReader<'a> {
     }
 }
 
-/// The postcard bytes of a value.
+/// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("postcard writes any value of our types to a growing buffer")
 }

@@ -1,4 +1,5 @@
-//! Item admission: owners count each item's positives, then user hosts drop the rejected items before training.
+//! The driver's side of item selection. Owners count each item's positives, the driver derives a threshold, and user
+//! workers drop the items below it.
 use super::{JobContext, unexpected_response};
 use crate::{
     TrainError, TrainRequest, TrainResponse,
@@ -8,14 +9,14 @@ use crate::{
 };
 
 impl JobContext<'_> {
-    /// Has user hosts leave out what is not admitted; gives what is left of `counts`.
+    /// Runs item selection if it is configured. Returns the size of the dataset that remains.
     pub(super) async fn select_items(
         &mut self,
         key: SessionKey,
         counts: DatasetCounts,
     ) -> Result<DatasetCounts, TrainError> {
-        let admission = self.plan.settings.item_selection;
-        if admission == ItemSelection::default() {
+        let selection = self.plan.settings.item_selection;
+        if selection == ItemSelection::default() {
             return Ok(counts);
         }
         let (items, _) = self.shuffle(TrainRequest::CountPositives(key)).await?;
@@ -23,33 +24,33 @@ impl JobContext<'_> {
         for node in self.plan.assignment.item_nodes() {
             positives.extend(wire::unpack_u32s(&self.fetch_blob(node, key, BlobId::PositiveCounts).await?));
         }
-        let least = admission.positives_threshold(positives)?;
+        let min_positives = selection.positives_threshold(positives)?;
         let mut counts = DatasetCounts::default();
-        let request = TrainRequest::SelectItems { key, items, min_positives: least };
+        let request = TrainRequest::SelectItems { key, items, min_positives };
         for (node, response) in self.broadcast(&self.plan.assignment.user_nodes(), &request).await? {
-            let TrainResponse::Loaded(host) = response else { return Err(unexpected_response(node)) };
-            counts.add(host);
+            let TrainResponse::Loaded(worker_counts) = response else { return Err(unexpected_response(node)) };
+            counts.add(worker_counts);
         }
-        tracing::info!(job = self.plan.job, least, positives = counts.positives, "items are admitted");
+        tracing::info!(job = self.plan.job, min_positives, positives = counts.positives, "selected the model's items");
         Ok(counts)
     }
 }
 
 impl ItemSelection {
-    /// The least positives of an item that is in the model, given those of all.
+    /// Returns the smallest number of positives that an item needs to be in the model, given the counts of all items.
     fn positives_threshold(self, mut positives: Vec<u32>) -> Result<u32, TrainError> {
-        let most = positives.iter().max().copied().unwrap_or(0);
-        let items_max = self.items_max.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
-        let mut least = self.min_positives;
+        let max_positives = positives.iter().max().copied().unwrap_or(0);
+        let items_max = self.items_max.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        let mut threshold = self.min_positives;
         if items_max < positives.len() {
-            let (_, left_out, _) = positives.select_nth_unstable_by(items_max, |a, b| b.cmp(a));
-            least = least.max(left_out.saturating_add(1));
+            let (_, first_excluded, _) = positives.select_nth_unstable_by(items_max, |a, b| b.cmp(a));
+            threshold = threshold.max(first_excluded.saturating_add(1));
         }
-        if most >= least {
-            return Ok(least);
+        if max_positives >= threshold {
+            return Ok(threshold);
         }
         let reason = format!(
-            "no item is in the model: the most liked one has {most} positives, and min_positives and items_max ask for {least}"
+            "no item is in the model: the most popular item has {max_positives} positives, and min_positives and items_max require {threshold}"
         );
         Err(TrainError::Invalid(reason))
     }
@@ -62,19 +63,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn as_many_items_are_admitted_as_there_may_be_and_none_before_one_that_is_liked_more(
+        fn the_threshold_selects_as_many_of_the_most_popular_items_as_the_limits_allow(
             positives in prop::collection::vec(1u32..9, 1..40), min_positives in 1u32..9, items_max in 1u64..40,
         ) {
-            let admission = ItemSelection { min_positives, items_max: Some(items_max) };
-            let in_model = |least: u32| positives.iter().filter(|count| **count >= least).count() as u64;
-            match admission.positives_threshold(positives.clone()) {
-                Ok(least) => {
-                    prop_assert!((1..=items_max).contains(&in_model(least)) && least >= min_positives);
-                    // With one positive less it would be too many, or too little liked.
-                    prop_assert!(least == min_positives || in_model(least - 1) > items_max);
+            let selection = ItemSelection { min_positives, items_max: Some(items_max) };
+            let in_model = |threshold: u32| positives.iter().filter(|count| **count >= threshold).count() as u64;
+            match selection.positives_threshold(positives.clone()) {
+                Ok(threshold) => {
+                    prop_assert!((1..=items_max).contains(&in_model(threshold)) && threshold >= min_positives);
+                    // A threshold one lower would violate one of the two limits.
+                    prop_assert!(threshold == min_positives || in_model(threshold - 1) > items_max);
                 }
                 Err(error) => {
-                    let ties = positives.iter().max().map_or(0, |most| in_model(*most));
+                    let ties = positives.iter().max().map_or(0, |max_positives| in_model(*max_positives));
                     prop_assert!(in_model(min_positives) == 0 || ties > items_max, "{error}");
                 }
             }
@@ -82,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_bound_the_least_is_what_was_asked_for() {
-        let admission = ItemSelection { min_positives: 3, items_max: None };
-        assert_eq!(admission.positives_threshold(vec![1, 5, 3]).unwrap(), 3);
-        assert!(admission.positives_threshold(vec![2]).unwrap_err().to_string().contains("has 2 positives"));
+    fn without_items_max_the_threshold_is_min_positives() {
+        let selection = ItemSelection { min_positives: 3, items_max: None };
+        assert_eq!(selection.positives_threshold(vec![1, 5, 3]).unwrap(), 3);
+        assert!(selection.positives_threshold(vec![2]).unwrap_err().to_string().contains("has 2 positives"));
     }
 }

@@ -1,4 +1,6 @@
-//! Leads a job through the phases that all families share; holds no rows, only sums.
+//! The driver, which takes a job through the phases that all algorithms share.
+//!
+//! Each phase is a broadcast to the workers followed by a barrier. The driver never holds model rows, only aggregates.
 mod checkpoint;
 mod dataset_size;
 mod item_selection;
@@ -27,13 +29,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Time since some fixed moment; the node's clock.
+/// Returns the time elapsed since an arbitrary fixed point.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Longest wait for a host to free a finished or cancelled session.
+/// The timeout of the best-effort calls that close a session or list checkpoints.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Drives training jobs across their hosts.
+/// Runs training jobs by coordinating their workers.
 #[derive(Clone)]
 pub struct TrainingDriver {
     algorithms: TrainableAlgorithms,
@@ -41,38 +43,38 @@ pub struct TrainingDriver {
 }
 
 impl TrainingDriver {
-    /// A driver that tells time by `clock` (for progress alone).
+    /// Creates a driver. `clock` times progress reports and checkpoints, and never affects the model.
     #[must_use]
-    pub fn new(families: TrainableAlgorithms, clock: MonotonicClock) -> Self {
-        Self { algorithms: families, clock }
+    pub fn new(algorithms: TrainableAlgorithms, clock: MonotonicClock) -> Self {
+        Self { algorithms, clock }
     }
 
-    /// Runs a job to its end: parts are with their owners' sinks when this returns. Sessions on the hosts are closed
-    /// in any case.
+    /// Runs a job to completion. On success the owners have stored their parts. The workers' sessions are closed
+    /// whether or not the job succeeds.
     ///
     /// # Errors
-    /// Any [`TrainError`]; [`TrainError::Cancelled`] after `cancel`. A host that is lost fails the job: run it again with a raised
-    /// epoch and other hosts, for the same bytes.
+    /// Any [`TrainError`], including [`TrainError::Cancelled`] after `cancel`. Losing a worker fails the job. Running
+    /// it again with a higher job epoch, on any workers, produces the same model.
     pub async fn run(
         &self,
         plan: JobPlan,
-        peers: Arc<dyn WorkerTransport>,
+        transport: Arc<dyn WorkerTransport>,
         progress: impl Fn(TrainingProgress) + Send + Sync,
         cancel: CancellationToken,
     ) -> Result<JobResult, TrainError> {
         plan.validate()?;
-        let mut job = JobContext::new(self, &plan, &*peers, &progress, &cancel)?;
+        let mut job = JobContext::new(self, &plan, &*transport, &progress, &cancel)?;
         let outcome = tokio::select! {
             biased;
             () = cancel.cancelled() => Err(TrainError::Cancelled),
             outcome = job.algorithm.run_job(&mut job) => outcome,
         };
-        close_sessions(&plan, &*peers).await;
+        close_sessions(&plan, &*transport).await;
         outcome
     }
 }
 
-/// A job under way: the means by which a family leads its hosts.
+/// A running job. An algorithm's [`DriverTrainer`] uses it to call workers, save checkpoints and report progress.
 pub struct JobContext<'a> {
     pub plan: &'a JobPlan,
     pub evaluation_results: EvaluationResults,
@@ -81,8 +83,9 @@ pub struct JobContext<'a> {
     progress: &'a (dyn Fn(TrainingProgress) + Sync),
     clock: &'a MonotonicClock,
     started_at: Duration,
-    /// The run that is under way, and its passes.
+    /// The run in progress.
     run: u8,
+    /// The number of epochs in that run.
     epochs: u16,
     bytes_pulled: u64,
     /// See [`TrainingProgress::waited_seconds`], in microseconds.
@@ -92,28 +95,28 @@ pub struct JobContext<'a> {
     cancel: &'a CancellationToken,
 }
 
-/// Results of the measured runs. Every later checkpoint has them, so that nothing is measured twice.
+/// The results of the evaluation runs. They are stored in every later checkpoint, so no evaluation is repeated.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct EvaluationResults {
-    /// One for each cut-off.
+    /// One report per cutoff.
     pub reports: Vec<EvaluationReport>,
     comparison: Option<LiveComparison>,
     baseline: Option<PopularityBaseline>,
-    /// See [`JobResult::figures`].
+    /// See [`JobResult::metrics`].
     pub metrics: BTreeMap<String, f64>,
-    /// Whatever the family learned for its later runs, in its own encoding.
+    /// Parameters that the algorithm fitted on the holdout and needs for its final runs, in its own encoding.
     pub learned_parameters: Vec<u8>,
 }
 
-/// A model's input, read and linked on its hosts.
+/// Describes a run's input after the workers have loaded and shuffled it.
 pub struct ShuffledInput {
     pub key: SessionKey,
     pub counts: DatasetCounts,
-    /// Items of each virtual worker.
+    /// The number of items in each virtual worker.
     pub item_counts: Vec<u32>,
 }
 
-/// A trained model, still on its hosts.
+/// A trained model whose rows are still in the workers' memory.
 pub struct TrainedModel {
     pub input: ShuffledInput,
     pub trainer: Box<dyn DriverTrainer>,
@@ -124,38 +127,38 @@ impl<'a> JobContext<'a> {
     fn new(
         driver: &'a TrainingDriver,
         plan: &'a JobPlan,
-        peers: &'a dyn WorkerTransport,
+        transport: &'a dyn WorkerTransport,
         progress: &'a (dyn Fn(TrainingProgress) + Sync),
         cancel: &'a CancellationToken,
     ) -> Result<Self, TrainError> {
-        let started = (driver.clock)();
+        let started_at = (driver.clock)();
         Ok(JobContext {
             plan,
             evaluation_results: EvaluationResults::default(),
             algorithm: algorithm::find_algorithm(&driver.algorithms, &plan.settings.algorithm.name)?,
-            transport: peers,
+            transport,
             progress,
             clock: &driver.clock,
-            started_at: started,
+            started_at,
             run: EVALUATION_RUN,
             epochs: 0,
             bytes_pulled: 0,
             waited_us: AtomicU64::new(0),
-            last_checkpoint_at: started,
+            last_checkpoint_at: started_at,
             cancel,
         })
     }
 
-    /// Trains, measures and publishes one model.
+    /// Trains, evaluates and publishes one model.
     pub(crate) async fn run_single_model(&mut self) -> Result<JobResult, TrainError> {
         let mut saved = self.find_latest_checkpoint().await;
-        let is_measured = saved.as_ref().is_some_and(|saved| saved.run() == FINAL_RUN);
+        let is_evaluated = saved.as_ref().is_some_and(|saved| saved.run() == FINAL_RUN);
         let trained = match &self.plan.settings.evaluation {
-            Some(evaluate) if !is_measured => {
-                let measured = self.train(EVALUATION_RUN, saved.take()).await?;
-                measured.trainer.prepare_ranking(self, &measured.input).await?;
-                self.evaluate(&measured).await?;
-                if evaluate.retrain { self.train(FINAL_RUN, None).await? } else { measured }
+            Some(evaluation) if !is_evaluated => {
+                let evaluated = self.train(EVALUATION_RUN, saved.take()).await?;
+                evaluated.trainer.prepare_ranking(self, &evaluated.input).await?;
+                self.evaluate(&evaluated).await?;
+                if evaluation.retrain { self.train(FINAL_RUN, None).await? } else { evaluated }
             }
             _ => self.train(FINAL_RUN, saved).await?,
         };
@@ -164,176 +167,191 @@ impl<'a> JobContext<'a> {
         Ok(self.finish(parts, global, trained))
     }
 
-    /// Ends the job; its last model is `trained`.
+    /// Reports the last phase and assembles the job's result. `trained` is the job's last model.
     pub fn finish(&mut self, mut parts: Vec<PublishedPart>, global: Vec<u8>, trained: TrainedModel) -> JobResult {
         let TrainedModel { input: ShuffledInput { counts, .. }, losses, .. } = trained;
         parts.push(PublishedPart::from_bytes(&global, None, counts.items, 0));
         self.report_progress(TrainingPhase::Publish, self.epochs, losses.last().copied());
-        let EvaluationResults { reports, comparison, baseline: rivals, metrics: figures, .. } =
+        let EvaluationResults { reports, comparison, baseline, metrics, .. } =
             std::mem::take(&mut self.evaluation_results);
-        let (global, bytes_pulled) = (global.into(), self.bytes_pulled);
         JobResult {
             parts,
-            global,
+            global: global.into(),
             reports,
             comparison,
-            baseline: rivals,
-            metrics: figures,
+            baseline,
+            metrics,
             counts,
             losses,
-            bytes_pulled,
+            bytes_pulled: self.bytes_pulled,
         }
     }
 
-    /// Trains the model of a run ([`SessionKey::run`]) from the start, or from what an earlier attempt left.
+    /// Loads and shuffles the input of a run ([`SessionKey::run`]) and trains its model, resuming from `saved` if
+    /// given.
     pub async fn train(&mut self, run: u8, saved: Option<SavedCheckpoint>) -> Result<TrainedModel, TrainError> {
-        // Hosts that have their users already may answer before anybody looks whether the job is still wanted.
+        // Workers with cached users may respond without ever yielding, so cancellation might otherwise go unnoticed.
         if self.cancel.is_cancelled() {
             return Err(TrainError::Cancelled);
         }
-        let open = self.open_session_request(run);
-        let (key, mut fit) = (open.key, self.algorithm.driver_trainer(&open)?);
-        (self.run, self.epochs) = (run, fit.epochs());
-        let counts = self.load_users(open).await?;
+        let request = self.open_session_request(run);
+        let key = request.key;
+        let mut trainer = self.algorithm.driver_trainer(&request)?;
+        self.run = run;
+        self.epochs = trainer.epochs();
+
+        let counts = self.load_users(request).await?;
         self.report_progress(TrainingPhase::Load, 0, None);
+
         let mut counts = self.select_items(key, counts).await?;
-        let (items, sums) = self.shuffle(TrainRequest::Shuffle(key)).await?;
-        counts.items = items.iter().map(|count| u64::from(*count)).sum();
+        let (item_counts, sums) = self.shuffle(TrainRequest::Shuffle(key)).await?;
+        counts.items = item_counts.iter().map(|count| u64::from(*count)).sum();
         if counts.items == 0 {
-            return Err(TrainError::Diverged("there is not a single positive at the cut".into()));
+            return Err(TrainError::Diverged("there is not a single positive in the training snapshot".into()));
         }
         self.report_progress(TrainingPhase::Link, 0, None);
-        let linked = ShuffledInput { key, counts, item_counts: items };
-        let start = self.resume_or_start(&linked, sums, saved).await?;
-        let losses = fit.train(self, &linked, start).await?;
-        Ok(TrainedModel { input: linked, trainer: fit, losses })
+
+        let input = ShuffledInput { key, counts, item_counts };
+        let start = self.resume_or_start(&input, sums, saved).await?;
+        let losses = trainer.train(self, &input, start).await?;
+        Ok(TrainedModel { input, trainer, losses })
     }
 
-    /// Whether a run is trained without what is held out.
+    /// Returns true if `run` trains on the holdout split instead of all data.
     pub fn is_evaluation_run(&self, run: u8) -> bool {
         self.plan.settings.evaluation.is_some() && run < self.algorithm.model_count()
     }
 
     fn open_session_request(&self, run: u8) -> OpenSessionRequest {
-        let (plan, is_measuring) = (self.plan, self.is_evaluation_run(run));
+        let plan = self.plan;
+        let is_evaluation = self.is_evaluation_run(run);
         OpenSessionRequest {
             key: SessionKey { job: plan.job, job_epoch: plan.job_epoch, run },
             algorithm: plan.settings.algorithm.clone(),
             history_max: plan.settings.history_max,
             seed: plan.settings.seed,
             assignment: plan.assignment.clone(),
-            live_baseline: plan.live_baseline.clone().filter(|_| is_measuring),
-            hold_out: plan.settings.evaluation.as_ref().filter(|_| is_measuring).map(|evaluate| evaluate.hold_out),
-            warm_start_parts: plan.warm_start_parts.clone().filter(|_| !is_measuring),
+            live_baseline: plan.live_baseline.clone().filter(|_| is_evaluation),
+            hold_out: plan.settings.evaluation.as_ref().filter(|_| is_evaluation).map(|evaluation| evaluation.hold_out),
+            warm_start_parts: plan.warm_start_parts.clone().filter(|_| !is_evaluation),
             is_count_only: false,
             page_timeout_ms: u64::try_from(plan.page_timeout.as_millis()).unwrap_or(u64::MAX),
         }
     }
 
-    async fn load_users(&mut self, open: OpenSessionRequest) -> Result<DatasetCounts, TrainError> {
-        let key = open.key;
-        self.broadcast(&self.plan.nodes(), &TrainRequest::Open(Box::new(open))).await?;
+    async fn load_users(&mut self, request: OpenSessionRequest) -> Result<DatasetCounts, TrainError> {
+        let key = request.key;
+        self.broadcast(&self.plan.nodes(), &TrainRequest::Open(Box::new(request))).await?;
         let mut counts = DatasetCounts::default();
         for (node, response) in self.broadcast(&self.plan.assignment.user_nodes(), &TrainRequest::Load(key)).await? {
-            let TrainResponse::Loaded(host) = response else { return Err(unexpected_response(node)) };
-            counts.add(host);
+            let TrainResponse::Loaded(worker_counts) = response else { return Err(unexpected_response(node)) };
+            counts.add(worker_counts);
         }
         Ok(counts)
     }
 
-    /// Has owners build their side: items of each virtual worker, and sums of the first rows.
+    /// Asks the owners to build their item-user matrices. Returns the number of items in each virtual worker and the
+    /// partial sums over the initial rows.
     async fn shuffle(&mut self, request: TrainRequest) -> Result<(Vec<u32>, Vec<ReductionNode<Vec<f64>>>), TrainError> {
         let mut items = vec![0u32; usize::from(VIRTUAL_WORKERS)];
         let mut sums = Vec::new();
         for (node, response) in self.broadcast(&self.plan.assignment.item_nodes(), &request).await? {
-            let TrainResponse::Shuffled { items: of_host, sums: partial, bytes_pulled } = response else {
+            let TrainResponse::Shuffled { items: worker_item_counts, sums: worker_sums, bytes_pulled } = response
+            else {
                 return Err(unexpected_response(node));
             };
-            for (vworker, count) in of_host {
-                *items.get_mut(usize::from(vworker)).ok_or_else(|| unexpected_response(node))? = count;
+            for (virtual_worker, count) in worker_item_counts {
+                *items.get_mut(usize::from(virtual_worker)).ok_or_else(|| unexpected_response(node))? = count;
             }
-            sums.extend(partial);
+            sums.extend(worker_sums);
             self.bytes_pulled += bytes_pulled;
         }
         Ok((items, sums))
     }
 
-    /// Measures by the hosts' ranking; the figures go to [`JobContext::findings`].
+    /// Evaluates the model on the holdout and stores the reports in [`JobContext::evaluation_results`].
     pub async fn evaluate(&mut self, trained: &TrainedModel) -> Result<(), TrainError> {
-        let Some(evaluate) = &self.plan.settings.evaluation else { return Ok(()) };
+        let Some(evaluation) = &self.plan.settings.evaluation else { return Ok(()) };
         let request = TrainRequest::Evaluate {
             key: trained.input.key,
             items: trained.input.item_counts.clone(),
             users: trained.input.counts.users,
-            cutoffs: evaluate.cutoffs.clone(),
-            users_max: evaluate.users_max,
+            cutoffs: evaluation.cutoffs.clone(),
+            users_max: evaluation.users_max,
         };
-        self.evaluation_results.reports = self.collect_reports(trained, &request, &evaluate.cutoffs).await?;
+        self.evaluation_results.reports = self.collect_reports(trained, &request, &evaluation.cutoffs).await?;
         Ok(())
     }
 
-    /// Sends a request to measure; one report a cut-off.
+    /// Sends an evaluation request to the user workers and aggregates their sums into one report per cutoff.
     async fn collect_reports(
         &mut self,
         trained: &TrainedModel,
         request: &TrainRequest,
         cutoffs: &[u16],
     ) -> Result<Vec<EvaluationReport>, TrainError> {
-        let (mut sums, mut beside) = (Vec::new(), Vec::new());
+        let mut metric_sums = Vec::new();
+        let mut live_sums = Vec::new();
         for (node, response) in self.broadcast(&self.plan.assignment.user_nodes(), request).await? {
-            let TrainResponse::Evaluated { sums: partial, live_comparison: of_host, bytes_pulled } = response else {
+            let TrainResponse::Evaluated { sums, live_comparison, bytes_pulled } = response else {
                 return Err(unexpected_response(node));
             };
-            sums.extend(partial);
-            beside.extend(of_host);
+            metric_sums.extend(sums);
+            live_sums.extend(live_comparison);
             self.bytes_pulled += bytes_pulled;
         }
-        let sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?;
-        let another = || TrainError::Internal("a measurement of another length".into());
-        let (sums, popular) = sums.split_last_chunk().ok_or_else(another)?;
-        let sums: Option<Vec<MetricSums>> = sums.chunks(MetricSums::LEN).map(MetricSums::from_slice).collect();
-        let sums = sums.filter(|sums| sums.len() == cutoffs.len());
-        let sums = sums.ok_or_else(another)?;
-        self.evaluation_results.baseline = PopularityBaseline::new(*popular);
-        self.evaluation_results.comparison = self.compare_with_live(beside);
-        let items = usize::try_from(trained.input.counts.items).unwrap_or(usize::MAX);
-        let shown = self.fetch_exposure_counts(trained.input.key, items.saturating_mul(sums.len())).await?;
+
+        // The totals hold one `MetricSums` per cutoff, followed by the sums of the comparison with popularity.
+        let totals = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, metric_sums)?;
+        let wrong_length = || TrainError::Internal("the evaluation sums have an unexpected length".into());
+        let (totals, popularity_sums) = totals.split_last_chunk().ok_or_else(wrong_length)?;
+        let sums_by_cutoff: Option<Vec<MetricSums>> =
+            totals.chunks(MetricSums::LEN).map(MetricSums::from_slice).collect();
+        let sums_by_cutoff = sums_by_cutoff.filter(|sums| sums.len() == cutoffs.len()).ok_or_else(wrong_length)?;
+        self.evaluation_results.baseline = PopularityBaseline::new(*popularity_sums);
+        self.evaluation_results.comparison = self.compare_with_live(live_sums);
+
+        let item_count = usize::try_from(trained.input.counts.items).unwrap_or(usize::MAX);
+        let exposure_counts =
+            self.fetch_exposure_counts(trained.input.key, item_count.saturating_mul(cutoffs.len())).await?;
         self.report_progress(TrainingPhase::Evaluate, self.epochs, trained.losses.last().copied());
-        if sums.iter().all(MetricSums::is_empty) {
+        if sums_by_cutoff.iter().all(MetricSums::is_empty) {
             return Ok(Vec::new());
         }
-        let each = cutoffs.iter().zip(&sums).zip(shown.chunks_exact(items));
-        Ok(each.map(|((cutoff, sums), shown)| EvaluationReport::new(*cutoff, sums, shown)).collect())
+        let per_cutoff = cutoffs.iter().zip(&sums_by_cutoff).zip(exposure_counts.chunks_exact(item_count));
+        Ok(per_cutoff.map(|((cutoff, sums), exposure)| EvaluationReport::new(*cutoff, sums, exposure)).collect())
     }
 
-    /// The comparison with the live version, from the sums of all hosts; none where one of them could not read that version, and where nothing newer
-    /// was held out.
-    fn compare_with_live(&self, beside: Vec<ReductionNode<Vec<f64>>>) -> Option<LiveComparison> {
+    /// Aggregates the workers' comparison with the live version. Returns `None` if a worker could not load that
+    /// version, or if no held-out positive is newer than it.
+    fn compare_with_live(&self, partial_sums: Vec<ReductionNode<Vec<f64>>>) -> Option<LiveComparison> {
         let live = self.plan.live_baseline.as_ref()?;
-        let sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, beside).ok()?.try_into().ok()?;
+        let sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, partial_sums).ok()?.try_into().ok()?;
         Some(LiveComparison::new(live.version, sums)).filter(|comparison| comparison.users > 0.0)
     }
 
-    /// In how many lists each item is, over all hosts: `len` numbers.
+    /// Returns how many evaluated lists contain each item, summed over all workers. `len` is items times cutoffs.
     async fn fetch_exposure_counts(&self, key: SessionKey, len: usize) -> Result<Vec<u32>, TrainError> {
-        let mut shown = vec![0u32; len];
+        let mut totals = vec![0u32; len];
         for node in self.plan.assignment.user_nodes() {
             let blob = self.fetch_blob(node, key, BlobId::ExposureCounts).await?;
             if blob.len() != len * 4 {
-                return Err(TrainError::Malformed { node, reason: "lists over another number of items".into() });
+                return Err(TrainError::Malformed { node, reason: "wrong number of exposure counts".into() });
             }
-            shown.iter_mut().zip(wire::unpack_u32s(&blob)).for_each(|(sum, lists)| *sum = sum.saturating_add(lists));
+            for (total, count) in totals.iter_mut().zip(wire::unpack_u32s(&blob)) {
+                *total = total.saturating_add(count);
+            }
         }
-        Ok(shown)
+        Ok(totals)
     }
 
-    /// A blob of a host.
+    /// Reads a whole blob from a worker.
     pub async fn fetch_blob(&self, node: u64, key: SessionKey, blob: BlobId) -> Result<Bytes, TrainError> {
         let request = |offset| ReadBlobRequest { source: ReadSource::Blob { key, blob: blob.clone() }, offset };
         blob::fetch(node, |offset| self.transport.read(node, request(offset), self.plan.page_timeout)).await
     }
 
-    /// Has owners write their parts.
+    /// Asks the owners to write their model parts, and returns the parts sorted by slot.
     pub async fn publish(&mut self, request: TrainRequest) -> Result<Vec<PublishedPart>, TrainError> {
         let owners = self.plan.assignment.item_nodes();
         let mut parts = Vec::new();
@@ -351,44 +369,44 @@ impl<'a> JobContext<'a> {
         Ok(parts)
     }
 
-    /// The global part of a model whose owners have published.
+    /// Builds the global part of a model whose owners have published their parts.
     pub async fn build_global_part(&self, trained: &TrainedModel) -> Result<Vec<u8>, TrainError> {
-        trained
-            .trainer
-            .build_global_part(self, &trained.input, trained.losses.last().copied().unwrap_or_default())
-            .await
+        let last_loss = trained.losses.last().copied().unwrap_or_default();
+        trained.trainer.build_global_part(self, &trained.input, last_loss).await
     }
 
-    /// Has user hosts number their items in the order of all.
-    pub async fn locate_items(&mut self, linked: &ShuffledInput) -> Result<(), TrainError> {
-        let locate = TrainRequest::LocateItems { key: linked.key, items: linked.item_counts.clone() };
+    /// Asks the user workers to look up the global number and the owner of each of their referenced items.
+    pub async fn locate_items(&mut self, input: &ShuffledInput) -> Result<(), TrainError> {
+        let locate = TrainRequest::LocateItems { key: input.key, items: input.item_counts.clone() };
         self.exchange(&self.plan.assignment.user_nodes(), &locate).await
     }
 
-    /// The family's own answers of `nodes`, in their order.
+    /// Broadcasts `request` and decodes the algorithm-specific responses, in the order of `nodes`.
     pub async fn broadcast_and_decode<M: AlgorithmMessage>(
         &self,
         nodes: &[u64],
         request: &TrainRequest,
     ) -> Result<Vec<(u64, M)>, TrainError> {
-        let read = |(node, response)| match response {
-            TrainResponse::Algorithm(answer) => Ok((node, answer.decode().map_err(|_| unexpected_response(node))?)),
-            _ => Err(unexpected_response(node)),
-        };
-        self.broadcast(nodes, request).await?.into_iter().map(read).collect()
+        let mut messages = Vec::with_capacity(nodes.len());
+        for (node, response) in self.broadcast(nodes, request).await? {
+            let TrainResponse::Algorithm(encoded) = response else { return Err(unexpected_response(node)) };
+            messages.push((node, encoded.decode().map_err(|_| unexpected_response(node))?));
+        }
+        Ok(messages)
     }
 
-    /// Sends a request to one node, and again if it is lost on the way.
+    /// Sends a request to one worker, retrying after transport errors.
     pub async fn call_worker(&self, node: u64, request: &TrainRequest) -> Result<TrainResponse, TrainError> {
         blob::retry(|| self.transport.call(node, request.clone(), self.plan.phase_timeout)).await
     }
 
-    /// Time since some fixed moment, for progress alone.
+    /// Returns the monotonic time. It may be used for progress reports, but must not affect the model.
     pub fn now(&self) -> Duration {
         (self.clock)()
     }
 
-    /// Adds to the progress what hosts pulled and waited in requests that were sent by [`JobContext::ask`].
+    /// Adds bytes transferred and time spent waiting to the job's progress, for requests sent with
+    /// [`JobContext::call_worker`].
     pub fn record_transfer(&mut self, bytes_pulled: u64, waited: Duration) {
         self.bytes_pulled += bytes_pulled;
         self.add_waited(waited);
@@ -398,12 +416,12 @@ impl<'a> JobContext<'a> {
         self.waited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Sends `request` to `nodes` and sums the answers over all virtual workers.
+    /// Broadcasts `request` and reduces the workers' partial sums to the total over all virtual workers.
     pub async fn broadcast_and_sum(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<Vec<f64>, TrainError> {
         Ok(reduction_tree::reduce_to_root(VIRTUAL_WORKERS, self.collect_partial_sums(nodes, request).await?)?)
     }
 
-    /// The same before they are added up.
+    /// Broadcasts `request` and returns the workers' partial sums without reducing them.
     pub async fn collect_partial_sums(
         &mut self,
         nodes: &[u64],
@@ -411,16 +429,16 @@ impl<'a> JobContext<'a> {
     ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
         let mut sums = Vec::new();
         for (node, response) in self.broadcast(nodes, request).await? {
-            let TrainResponse::Summed { sums: partial, bytes_pulled } = response else {
+            let TrainResponse::Summed { sums: worker_sums, bytes_pulled } = response else {
                 return Err(unexpected_response(node));
             };
-            sums.extend(partial);
+            sums.extend(worker_sums);
             self.bytes_pulled += bytes_pulled;
         }
         Ok(sums)
     }
 
-    /// Sends a request that only moves data.
+    /// Broadcasts a request that only moves data between workers.
     pub async fn exchange(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<(), TrainError> {
         for (node, response) in self.broadcast(nodes, request).await? {
             let TrainResponse::Exchanged { bytes_pulled } = response else { return Err(unexpected_response(node)) };
@@ -429,25 +447,25 @@ impl<'a> JobContext<'a> {
         Ok(())
     }
 
-    /// Sends a request to all of `nodes` at once; answers in the order of the nodes.
+    /// Sends a request to all `nodes` concurrently and returns their responses in the order of `nodes`.
     pub async fn broadcast(
         &self,
         nodes: &[u64],
         request: &TrainRequest,
     ) -> Result<Vec<(u64, TrainResponse)>, TrainError> {
-        let one = |node: u64| async move {
+        let calls = nodes.iter().map(|&node| async move {
             let response = self.call_worker(node, request).await?;
-            Ok::<_, TrainError>(((node, response), (self.clock)()))
-        };
-        let answered = try_join_all(nodes.iter().map(|node| one(*node))).await?;
-        let (answers, moments): (Vec<_>, Vec<Duration>) = answered.into_iter().unzip();
-        let last = moments.iter().max().copied().unwrap_or_default();
-        let waited: Duration = moments.iter().map(|moment| last.saturating_sub(*moment)).sum();
-        self.add_waited(waited);
-        Ok(answers)
+            Ok::<_, TrainError>(((node, response), self.now()))
+        });
+        let (responses, finish_times): (Vec<_>, Vec<Duration>) = try_join_all(calls).await?.into_iter().unzip();
+
+        // Every worker is idle from its own response until the slowest worker's.
+        let slowest = finish_times.iter().max().copied().unwrap_or_default();
+        self.add_waited(finish_times.iter().map(|finished_at| slowest.saturating_sub(*finished_at)).sum());
+        Ok(responses)
     }
 
-    /// Tells that a phase, or a pass of it, is done.
+    /// Reports that a phase, or one epoch of it, is complete.
     pub fn report_progress(&self, phase: TrainingPhase, epoch: u16, loss: Option<f64>) {
         let seconds = (self.clock)().saturating_sub(self.started_at).as_secs_f64();
         tracing::info!(job = self.plan.job, ?phase, epoch, loss, seconds, bytes_pulled = self.bytes_pulled, "training");
@@ -465,13 +483,14 @@ impl<'a> JobContext<'a> {
     }
 }
 
-/// Has hosts end an attempt's sessions. One that does not answer drops them when it opens another, or when it restarts.
-async fn close_sessions(plan: &JobPlan, peers: &dyn WorkerTransport) {
+/// Closes an attempt's sessions, best effort. An unreachable worker drops its session when it needs the room or
+/// restarts.
+async fn close_sessions(plan: &JobPlan, transport: &dyn WorkerTransport) {
     let key = SessionKey { job: plan.job, job_epoch: plan.job_epoch, run: u8::MAX };
-    join_all(plan.nodes().into_iter().map(|node| peers.call(node, TrainRequest::Close(key), CLOSE_TIMEOUT))).await;
+    join_all(plan.nodes().into_iter().map(|node| transport.call(node, TrainRequest::Close(key), CLOSE_TIMEOUT))).await;
 }
 
-/// The error for a node's answer of the wrong kind.
+/// Returns the error for a response whose type does not match the request.
 pub fn unexpected_response(node: u64) -> TrainError {
-    TrainError::Malformed { node, reason: "an answer to another question".into() }
+    TrainError::Malformed { node, reason: "unexpected response type".into() }
 }

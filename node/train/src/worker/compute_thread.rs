@@ -1,4 +1,5 @@
-//! One thread for everything that computes for long, so that the async runtime never waits for it; none where a simulation has but one.
+//! A dedicated thread for long computations, so that they never block the async runtime. In a single-threaded
+//! simulation they run inline instead.
 use crate::TrainError;
 use docent_runtime::BlockingExecutor;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -6,51 +7,52 @@ use tokio::sync::oneshot;
 
 type ComputeTask = Box<dyn FnOnce() + Send>;
 
-/// Tasks that may wait; a session has at most a phase and a blob under way.
+/// The capacity of the queue. A session has only a phase and a blob in progress at a time.
 const MAX_QUEUED_TASKS: usize = 64;
 
 pub(super) struct ComputeThread {
-    /// `None` where work is done by who asks for it.
+    /// `None` if work runs inline on the caller's thread.
     queue: Option<SyncSender<ComputeTask>>,
 }
 
 impl ComputeThread {
-    /// `niceness` is that of the thread and of the kernels' threads, which it starts.
-    pub(super) fn start(threads: BlockingExecutor, niceness: u8) -> Result<Self, TrainError> {
-        if threads == BlockingExecutor::Inline {
+    /// Starts the thread. `niceness` also applies to the threads that it spawns for parallel kernels.
+    pub(super) fn start(executor: BlockingExecutor, niceness: u8) -> Result<Self, TrainError> {
+        if executor == BlockingExecutor::Inline {
             return Ok(Self { queue: None });
         }
         let (queue, tasks) = sync_channel::<ComputeTask>(MAX_QUEUED_TASKS);
         std::thread::Builder::new()
             .name("docent-train".to_owned())
             .spawn(move || {
-                if let Err(error) = threads.lower_priority(niceness) {
-                    tracing::warn!(%error, niceness, "training competes with serving for the processors");
+                if let Err(error) = executor.lower_priority(niceness) {
+                    tracing::warn!(%error, niceness, "cannot lower the priority of training; it will compete with serving");
                 }
-                // Ends when the worker drops the queue's other end. A panicking task drops its answer, which its waiter reports.
+                // The loop ends when the worker drops the sender. A task that panics drops its result channel, which
+                // its caller reports as an error.
                 for task in tasks {
                     let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
                 }
             })
-            .map_err(|error| TrainError::Internal(format!("no compute thread: {error}")))?;
+            .map_err(|error| TrainError::Internal(format!("cannot start the compute thread: {error}")))?;
         Ok(Self { queue: Some(queue) })
     }
 
-    /// Runs `work` after what is queued.
+    /// Queues `work` and waits for its result. Fails with [`TrainError::Overloaded`] if the queue is full.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, TrainError> {
         let Some(queue) = &self.queue else { return Ok(work()) };
-        let (answer, waiting) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         let task = Box::new(move || {
-            // Nobody waits any more when the request was dropped.
-            let _ = answer.send(work());
+            // Sending fails if the request was dropped in the meantime.
+            let _ = result_sender.send(work());
         });
         queue.try_send(task).map_err(|error| match error {
             TrySendError::Full(_) => TrainError::Overloaded,
             TrySendError::Disconnected(_) => TrainError::Internal("the compute thread has ended".into()),
         })?;
-        waiting.await.map_err(|_| TrainError::Internal("a compute task panicked".into()))
+        result_receiver.await.map_err(|_| TrainError::Internal("a compute task panicked".into()))
     }
 }

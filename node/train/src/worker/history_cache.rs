@@ -1,89 +1,83 @@
-//! Caches this host's user histories between jobs, so that only changed users are read again.
+//! Caches this worker's user histories between jobs, so that only changed users are read again.
 use crate::{ItemInterner, TrainError, UserHistory, UserInput, user_side::ItemKey};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Retention of cached histories: enough for consecutive jobs. It is kept short because the cache may include erased
 /// users.
 const CACHE_RETENTION: Duration = Duration::from_secs(3_600);
 
-/// One user in so many may have changed: finding one takes as long as going on to this many.
+/// The cost of a point read, in users scanned. If more than one user in this many has changed, a full scan is faster.
 const POINT_READ_COST: usize = 8;
 
-/// The histories that a worker keeps.
+/// A worker's cache of the histories that its last job read.
 #[derive(Default)]
 pub(super) struct TrainingHistoryCache(Mutex<CachedHistories>);
 
-/// Users as a job read them.
+/// The users that one job read.
 #[derive(Default)]
 pub(super) struct CachedHistories {
     /// The time of the read, on the monotonic clock.
     read_at: Duration,
-    /// The schema revision, from [`UserInput::schema`].
+    /// See [`UserInput::schema_revision`].
     schema_revision: u64,
-    /// Sorted; a positive's item is its place here.
+    /// The sorted keys that each positive's item number indexes.
     pub(super) items: Arc<Vec<ItemKey>>,
-    /// By virtual worker: its cut, and its users, sorted.
+    /// For each virtual worker, the log index at which it was read and its sorted users.
     pub(super) users: BTreeMap<u16, (u64, Vec<UserHistory>)>,
 }
 
 impl TrainingHistoryCache {
-    fn lock(&self) -> MutexGuard<'_, CachedHistories> {
-        // Replaced whole, so a panic elsewhere leaves them usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the last job's histories if the schema is unchanged. The caller puts the updated histories back.
-    pub(super) fn take(&self, schema: u64) -> CachedHistories {
-        let read = std::mem::take(&mut *self.lock());
-        if read.schema_revision == schema { read } else { CachedHistories::default() }
+    pub(super) fn take(&self, schema_revision: u64) -> CachedHistories {
+        let cached = std::mem::take(&mut *self.0.lock());
+        if cached.schema_revision == schema_revision { cached } else { CachedHistories::default() }
     }
 
-    /// Keeps what was read at `now`.
+    /// Replaces the cache with histories that were read at `now`.
     pub(super) fn put(
         &self,
-        (now, schema): (Duration, u64),
+        now: Duration,
+        schema_revision: u64,
         items: Arc<Vec<ItemKey>>,
         users: BTreeMap<u16, (u64, Vec<UserHistory>)>,
     ) {
-        *self.lock() = CachedHistories { read_at: now, schema_revision: schema, items, users };
+        *self.0.lock() = CachedHistories { read_at: now, schema_revision, items, users };
     }
 
-    /// Forgets what is too old at `now`.
+    /// Empties the cache if it is older than the retention time.
     pub(super) fn expire(&self, now: Duration) {
-        let mut read = self.lock();
-        if now.saturating_sub(read.read_at) > CACHE_RETENTION {
-            *read = CachedHistories::default();
+        let mut cached = self.0.lock();
+        if now.saturating_sub(cached.read_at) > CACHE_RETENTION {
+            *cached = CachedHistories::default();
         }
     }
 }
 
-/// The users of a virtual worker: those that are known from an earlier cut and did not change since, the others read anew.
+/// Returns the users of a virtual worker. If few users changed since `cached` was read, only those are read again.
 pub(super) fn refresh_users(
     input: &dyn UserInput,
-    vworker: u16,
-    known: Option<(u64, Vec<UserHistory>)>,
+    virtual_worker: u16,
+    cached: Option<(u64, Vec<UserHistory>)>,
     items: &mut ItemInterner,
 ) -> Result<Vec<UserHistory>, TrainError> {
-    let count = |users: usize| metrics::counter!("docent_train_users_read_total").increment(users as u64);
-    let few = match &known {
-        Some((cut, users)) => {
-            input.changed_users(vworker, *cut)?.filter(|few| few.len() <= users.len() / POINT_READ_COST)
+    if let Some((cached_position, mut users)) = cached
+        && let Some(changed) = input.changed_users(virtual_worker, cached_position)?
+        && changed.len() <= users.len() / POINT_READ_COST
+    {
+        users.retain(|user| changed.binary_search(&user.id).is_err());
+        for id in &changed {
+            users.extend(input.user(virtual_worker, id, items)?);
         }
-        None => None,
-    };
-    let Some(((_, mut users), few)) = known.zip(few) else {
-        let users = input.users(vworker, items)?;
-        count(users.len());
+        record_users_read(changed.len());
         return Ok(users);
-    };
-    users.retain(|user| few.binary_search(&user.id).is_err());
-    for id in &few {
-        users.extend(input.user(vworker, id, items)?);
     }
-    count(few.len());
+
+    let users = input.users(virtual_worker, items)?;
+    record_users_read(users.len());
     Ok(users)
+}
+
+fn record_users_read(count: usize) {
+    metrics::counter!("docent_train_users_read_total").increment(count as u64);
 }

@@ -1,28 +1,34 @@
-//! Item admission on a host: an owner counts positives before creating rows, and a user host drops the items not
-//! admitted.
+//! The worker's side of item selection: owners count positives, and user workers drop the items below the threshold.
 use super::{item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers};
 use crate::{TrainError, TrainResponse};
 use std::sync::Arc;
 
 impl TrainingSession {
-    /// Counts the positives of this owner's items, as [`crate::TrainRequest::Link`] does, but makes no rows.
+    /// Runs the shuffle only to count each item's positives, without initializing model rows.
     pub(super) async fn count_positives(&self) -> Result<TrainResponse, TrainError> {
         let side = self.build_item_side().await?;
-        let items = side.virtual_workers.iter().map(|(vworker, rows)| (*vworker, rows.len() as u32)).collect();
+        let items =
+            side.virtual_workers.iter().map(|(virtual_worker, rows)| (*virtual_worker, rows.len() as u32)).collect();
         self.state().items = Some(Arc::new(side));
         Ok(TrainResponse::Shuffled { items, sums: Vec::new(), bytes_pulled: self.take_bytes_pulled() })
     }
 
-    /// Leaves out items with less than `least` positives.
-    pub(super) async fn select_items(&self, order: &ItemNumbering, least: u32) -> Result<TrainResponse, TrainError> {
+    /// Drops the items with fewer than `min_positives` positives from this worker's users.
+    pub(super) async fn select_items(
+        &self,
+        numbering: &ItemNumbering,
+        min_positives: u32,
+    ) -> Result<TrainResponse, TrainError> {
         let users = self.users()?;
-        let (places, positives) =
-            (self.fetch_item_numbers(&users, order).await?, self.fetch_positive_counts(order).await?);
-        let open = self.request.clone();
+        let item_numbers = self.fetch_item_numbers(&users, numbering).await?;
+        let positives = self.fetch_positive_counts(numbering).await?;
+        let request = self.request.clone();
         let work = move || {
-            let is_liked = |place: &u32| positives.get(*place as usize).is_some_and(|count| *count >= least);
-            let is_admitted: Vec<bool> = places.iter().map(is_liked).collect();
-            WorkerUsers::new(users.side.with_selected_items(&is_admitted), &open.assignment)
+            let is_selected: Vec<bool> = item_numbers
+                .iter()
+                .map(|number| positives.get(*number as usize).is_some_and(|count| *count >= min_positives))
+                .collect();
+            WorkerUsers::new(users.side.with_selected_items(&is_selected), &request.assignment)
         };
         let users = self.context.compute.run(work).await?;
         let counts = users.side.counts();

@@ -1,7 +1,8 @@
-//! The live version beside the job's model, on what was held out and neither was trained on.
+//! Compares the new model with the live version on held-out positives that neither was trained on.
 //!
-//! Both rank for the same users from the same histories, those without anything held out. Held-out positives that the live version knows are neither
-//! found nor missed: they are passed by in both lists. An item that the live version lacks is one that it misses, as it does in serving.
+//! Both rank for the same users from the same training histories. Held-out positives that the live version was trained
+//! on are removed from both lists, so they count as neither hits nor misses. An item that the live version does not
+//! contain counts as a miss for it, as it would in serving.
 use super::{evaluation::EvaluationInput, session::TrainingSession};
 use crate::{
     LiveComparison, TrainError,
@@ -15,47 +16,46 @@ use docent_model::{
 use futures::future::try_join_all;
 use std::{ops::Range, sync::Arc};
 
-/// NDCG at this cut-off is compared.
+/// The cutoff at which NDCG is compared.
 const CUTOFF: usize = 20;
-/// Users of a virtual worker that are compared, at most: 4,096 in all tell differences of a hundredth of the figure, and solving their vectors takes a
-/// fraction of a second.
+/// The maximum number of users to compare per virtual worker. The total of 4,096 is enough to detect a relative
+/// difference of about 1 %, and folding them in takes a fraction of a second.
 const MAX_COMPARED_USERS: usize = 64;
 
-/// NDCG of the users of each virtual worker that are compared.
+/// The NDCG of each compared user, grouped by virtual worker.
 pub(super) type NdcgByVirtualWorker = Vec<(u16, Vec<f64>)>;
 
 /// The bytes of a published version.
 pub struct StoredModelParts {
     pub global: Vec<u8>,
-    /// By virtual worker of items.
+    /// One part per item virtual worker.
     pub parts: Vec<Vec<u8>>,
 }
 
 impl TrainingSession {
-    /// The sums of the comparison, for which the job's model has `ours`; nothing where the live version cannot be read. A measurement is no reason for a
-    /// job to fail.
+    /// Evaluates the live version and returns the partial sums of its comparison with `candidate_ndcg`.
+    ///
+    /// Returns no sums if the live version cannot be loaded, because that is no reason to fail the job.
     pub(super) async fn compare_with_live(
         &self,
-        measure: Arc<EvaluationInput>,
-        ours: NdcgByVirtualWorker,
+        evaluation: Arc<EvaluationInput>,
+        candidate_ndcg: NdcgByVirtualWorker,
     ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
         let Some(live) = &self.request.live_baseline else { return Ok(Vec::new()) };
         let compared = async {
-            let family = algorithm::find_algorithm(&self.context.dependencies.algorithms, &live.algorithm)?;
+            let algorithm = algorithm::find_algorithm(&self.context.dependencies.algorithms, &live.algorithm)?;
             let stored = self.fetch_live_parts(live).await?;
             let work = move || {
-                let (measure, ranking) = family.load_ranker(stored, &measure)?;
-                Ok::<_, TrainError>(reduction_tree::merge_siblings(comparison_leaves(
-                    ours,
-                    measure.ndcg_since_live(&*ranking)?,
-                )))
+                let (evaluation, ranker) = algorithm.load_ranker(stored, &evaluation)?;
+                let baseline_ndcg = evaluation.ndcg_since_live(&*ranker)?;
+                Ok::<_, TrainError>(reduction_tree::merge_siblings(comparison_leaves(candidate_ndcg, baseline_ndcg)))
             };
             self.context.compute.run(work).await?
         };
         match compared.await {
             Err(TrainError::Cancelled) => Err(TrainError::Cancelled),
             Err(error) => {
-                tracing::warn!(version = live.version, %error, "the live version was not measured beside the new one");
+                tracing::warn!(version = live.version, %error, "cannot compare the new model with the live version");
                 Ok(Vec::new())
             }
             sums => sums,
@@ -69,52 +69,57 @@ impl TrainingSession {
     }
 }
 
-/// By virtual worker: users, NDCG of both, squares of the differences.
-fn comparison_leaves(ours: NdcgByVirtualWorker, theirs: NdcgByVirtualWorker) -> Vec<ReductionNode<Vec<f64>>> {
-    let leaf = |((index, ours), (_, theirs)): ((u16, Vec<f64>), (u16, Vec<f64>))| {
-        let mut value = vec![0.0; LiveComparison::SUM_COUNT];
-        for (ours, theirs) in ours.into_iter().zip(theirs) {
-            let of_user = [1.0, ours, theirs, (ours - theirs) * (ours - theirs)];
-            value.iter_mut().zip(of_user).for_each(|(sum, number)| *sum += number);
+/// Returns the sums of the paired comparison as one leaf of the reduction tree per virtual worker.
+fn comparison_leaves(candidate: NdcgByVirtualWorker, baseline: NdcgByVirtualWorker) -> Vec<ReductionNode<Vec<f64>>> {
+    let mut leaves = Vec::with_capacity(candidate.len());
+    for ((virtual_worker, candidate), (_, baseline)) in candidate.into_iter().zip(baseline) {
+        let mut sums = [0.0; LiveComparison::SUM_COUNT];
+        for (candidate_ndcg, baseline_ndcg) in candidate.into_iter().zip(baseline) {
+            LiveComparison::add_user(&mut sums, candidate_ndcg, baseline_ndcg);
         }
-        ReductionNode { level: 0, index, value }
-    };
-    ours.into_iter().zip(theirs).map(leaf).collect()
+        leaves.push(ReductionNode { level: 0, index: virtual_worker, value: sums.to_vec() });
+    }
+    leaves
 }
 
 impl EvaluationInput {
-    /// NDCG of users with something newer than the live version held out, judged by that alone.
-    pub(super) fn ndcg_since_live(&self, ranking: &dyn EvaluationRanker) -> Result<NdcgByVirtualWorker, TrainError> {
+    /// Returns each compared user's NDCG on the held-out positives that are newer than the live version.
+    pub(super) fn ndcg_since_live(&self, ranker: &dyn EvaluationRanker) -> Result<NdcgByVirtualWorker, TrainError> {
         let side = &self.users.side;
         side.virtual_workers
             .iter()
-            .map(|(vworker, range)| Ok((*vworker, self.ndcg_since_live_for_users(ranking, range.clone())?)))
+            .map(|(virtual_worker, range)| {
+                Ok((*virtual_worker, self.ndcg_since_live_for_users(ranker, range.clone())?))
+            })
             .collect()
     }
 
     fn ndcg_since_live_for_users(
         &self,
-        ranking: &dyn EvaluationRanker,
+        ranker: &dyn EvaluationRanker,
         range: Range<usize>,
     ) -> Result<Vec<f64>, TrainError> {
         let side = &self.users.side;
         let users = self.compared_users(range);
         let seen: Vec<Vec<u32>> = users.iter().map(|user| self.to_item_numbers(side.adjacency.row(*user).0)).collect();
         let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
-        let held_out = |user: &usize| side.held_out.row(*user).0.len();
-        let deepest = CUTOFF + users.iter().map(held_out).max().unwrap_or(0);
-        let lists = ranking.top_items(self, &users, &seen, deepest)?;
-        let of_user = |(user, list): (&usize, Vec<u32>)| {
-            let newer = side.held_out_since_live.row(*user).0;
-            let (truth, known) = (self.to_item_numbers(newer), self.to_item_numbers(side.held_out.row(*user).0));
-            let is_hit = |item: &u32| truth.binary_search(item).is_ok();
-            let judged = list.iter().filter(|item| is_hit(item) || known.binary_search(item).is_err());
-            RankingMetrics::from_hits(judged.take(CUTOFF).map(is_hit), newer.len(), CUTOFF).ndcg
-        };
-        Ok(users.iter().zip(lists).map(of_user).collect())
+        // Fetch extra items, because older held-out positives are removed from the lists.
+        let max_held_out = users.iter().map(|user| side.held_out.row(*user).0.len()).max().unwrap_or(0);
+        let lists = ranker.top_items(self, &users, &seen, CUTOFF + max_held_out)?;
+
+        let mut ndcg = Vec::with_capacity(users.len());
+        for (user, list) in users.iter().zip(lists) {
+            let since_live = side.held_out_since_live.row(*user).0;
+            let relevant = self.to_item_numbers(since_live);
+            let held_out = self.to_item_numbers(side.held_out.row(*user).0);
+            let is_hit = |item: &u32| relevant.binary_search(item).is_ok();
+            let filtered = list.iter().filter(|item| is_hit(item) || held_out.binary_search(item).is_err());
+            ndcg.push(RankingMetrics::from_hits(filtered.take(CUTOFF).map(is_hit), since_live.len(), CUTOFF).ndcg);
+        }
+        Ok(ndcg)
     }
 
-    /// Users of a virtual worker that are compared.
+    /// Samples the users to compare from one virtual worker's rows.
     pub fn compared_users(&self, range: Range<usize>) -> Vec<usize> {
         let side = &self.users.side;
         let mut users: Vec<usize> = range.filter(|user| !side.held_out_since_live.row(*user).0.is_empty()).collect();

@@ -1,4 +1,4 @@
-//! One host's side of training: sessions by job, fenced by epoch.
+//! The worker, which executes training phases on one node. It has one session per job, fenced by the job epoch.
 mod checkpoint;
 mod compute_thread;
 mod evaluation;
@@ -32,15 +32,16 @@ use docent_model::TrainingKernel;
 use docent_runtime::cpu_share::SchedulerStats;
 use docent_runtime::{BlockingExecutor, Clock};
 use history_cache::TrainingHistoryCache;
+use parking_lot::Mutex;
 use registry::SessionRegistry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The dependencies that a node supplies to its worker.
 #[derive(Clone)]
 pub struct WorkerDependencies {
-    /// The families that it trains.
+    /// The algorithms that the worker can train.
     pub algorithms: TrainableAlgorithms,
-    /// Users and items at a job's cut.
+    /// Opens the users and items of a job's training snapshot.
     pub inputs: Arc<dyn TrainingInputs>,
     /// Receives finished parts.
     pub sink: Arc<dyn PartSink>,
@@ -48,7 +49,7 @@ pub struct WorkerDependencies {
     pub source: Arc<dyn PartSource>,
     pub checkpoints: Arc<dyn CheckpointStore>,
     pub transport: Arc<dyn WorkerTransport>,
-    /// For metrics, and for what is kept a while.
+    /// Times metrics and the expiry of the history cache.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -57,19 +58,19 @@ pub struct WorkerDependencies {
 pub struct WorkerOptions {
     /// This node's id.
     pub node: u64,
-    /// Threads of the kernels, at least 1. Results do not depend on it.
+    /// The number of threads for parallel computations, at least 1. It does not affect the model.
     pub threads: usize,
-    /// The threads that compute phases.
+    /// Selects whether phases run on a dedicated thread or inline.
     pub compute: BlockingExecutor,
-    /// Niceness of the training threads, 0 to 20 (`BlockingExecutor::step_back`).
+    /// The niceness of the training threads, from 0 to 20.
     pub niceness: u8,
-    /// Jobs held at a time; opening one more ends the oldest.
+    /// The maximum number of open sessions. Opening one more closes the oldest.
     pub sessions_max: usize,
-    /// Most bytes of users' histories that are kept for the next job; 0: every job reads everybody.
+    /// The maximum size of the user histories that are cached for the next job. 0 disables the cache.
     pub history_cache_bytes_max: u64,
 }
 
-/// A node's worker. Share it in an `Arc`.
+/// A node's training worker. Share it in an `Arc`.
 pub struct TrainingWorker {
     context: Arc<WorkerContext>,
     registry: Mutex<SessionRegistry>,
@@ -86,18 +87,18 @@ struct WorkerContext {
 }
 
 impl TrainingWorker {
-    /// Starts a worker and its compute thread, if it has one, which ends with it.
+    /// Creates a worker and starts its compute thread, which stops when the worker is dropped.
     ///
     /// # Errors
     /// [`TrainError::Internal`] when the thread cannot be started.
-    pub fn new(options: WorkerOptions, parts: WorkerDependencies) -> Result<Self, TrainError> {
+    pub fn new(options: WorkerOptions, dependencies: WorkerDependencies) -> Result<Self, TrainError> {
         let compute = ComputeThread::start(options.compute, options.niceness)?;
         let kernel = TrainingKernel::detect();
         tracing::info!(kernel = kernel.name(), threads = options.threads, "training worker is ready");
         let registry = Mutex::new(SessionRegistry::new(options.sessions_max));
         let context = WorkerContext {
             options,
-            dependencies: parts,
+            dependencies,
             kernel,
             compute,
             checkpoint_index: CheckpointIndex::default(),
@@ -112,10 +113,10 @@ impl TrainingWorker {
     /// [`TrainError::Internal`] when the kernel keeps no such statistics.
     pub async fn scheduler_stats(&self) -> Result<SchedulerStats, TrainError> {
         let opened = self.context.compute.run(SchedulerStats::for_current_thread).await?;
-        opened.map_err(|error| TrainError::Internal(format!("no scheduler statistics: {error}")))
+        opened.map_err(|error| TrainError::Internal(format!("cannot read scheduler statistics: {error}")))
     }
 
-    /// Answers a request. Any request may be repeated, also while its first copy is still being worked on.
+    /// Handles a request. Any request may be retried, even while its first copy is still in progress.
     ///
     /// # Errors
     /// Any [`TrainError`]; [`TrainError::Stale`] for a request of an older epoch or run.
@@ -123,7 +124,7 @@ impl TrainingWorker {
         match request {
             TrainRequest::Open(open) => self.open(*open),
             TrainRequest::Close(key) => {
-                self.registry().close(key);
+                self.registry.lock().close(key);
                 Ok(TrainResponse::Done)
             }
             TrainRequest::ListCheckpoints { job } => {
@@ -142,48 +143,46 @@ impl TrainingWorker {
         }
     }
 
-    /// Opens a stream of bytes. Any may be opened again, and from any offset.
+    /// Opens a blob stream. The same blob may be opened repeatedly and at any offset.
     ///
     /// # Errors
-    /// As [`TrainingWorker::handle`]; the stream itself ends with an error where its rows are gone.
+    /// The same as [`TrainingWorker::handle`]. The stream ends with an error if its rows have been replaced.
     pub async fn read(&self, ReadBlobRequest { source, offset }: ReadBlobRequest) -> Result<BlobStream, TrainError> {
         let content = match source {
             ReadSource::Blob { key, blob } => self.session(key)?.serve_blob(blob).await?,
-            ReadSource::Checkpoint { job, barrier, side, virtual_worker: vworker } => {
+            ReadSource::Checkpoint { job, barrier, side, virtual_worker } => {
                 let context = self.context.clone();
-                let work = move || context.read_checkpoint_state(job, &barrier, side, vworker);
+                let work = move || context.read_checkpoint_state(job, &barrier, side, virtual_worker);
                 BlobContent::from(self.context.compute.run(work).await??)
             }
         };
         content.into_stream(offset)
     }
 
-    /// Forgets the checkpoints of jobs that are not running any more, and users' histories after a while. Call it now and then.
+    /// Deletes the checkpoints of jobs that are no longer running, and expires cached histories. Call it periodically.
     pub fn evict_finished_jobs(&self, is_running: impl Fn(u64) -> bool) {
         self.context.history_cache.expire(self.context.dependencies.clock.monotonic());
         if self.context.checkpoint_index.retain(is_running)
             && let Err(error) = self.context.delete_unreferenced_states()
         {
-            tracing::warn!(%error, "checkpoints of a finished training job are still on the disk");
+            tracing::warn!(%error, "failed to delete the checkpoints of a finished training job");
         }
     }
 
-    fn open(&self, open: OpenSessionRequest) -> Result<TrainResponse, TrainError> {
-        open.assignment.validate()?;
-        if open.warm_start_parts.as_ref().is_some_and(|parts| parts.len() != usize::from(VIRTUAL_WORKERS)) {
-            return Err(TrainError::Invalid("a version has another number of parts".into()));
+    fn open(&self, request: OpenSessionRequest) -> Result<TrainResponse, TrainError> {
+        request.assignment.validate()?;
+        if request.warm_start_parts.as_ref().is_some_and(|parts| parts.len() != usize::from(VIRTUAL_WORKERS)) {
+            return Err(TrainError::Invalid(format!("a warm start needs {VIRTUAL_WORKERS} model parts")));
         }
-        let (key, stage) = (open.key, registry::SessionStage::from_request(&open));
-        let make = |shelf| TrainingSession::open(self.context.clone(), open, shelf);
-        self.registry().open(key, stage, make).map(|()| TrainResponse::Done)
+        let key = request.key;
+        let stage = registry::SessionStage::from_request(&request);
+        self.registry
+            .lock()
+            .open(key, stage, |job_state| TrainingSession::open(self.context.clone(), request, job_state))?;
+        Ok(TrainResponse::Done)
     }
 
     fn session(&self, key: SessionKey) -> Result<Arc<TrainingSession>, TrainError> {
-        self.registry().get(key)
-    }
-
-    fn registry(&self) -> std::sync::MutexGuard<'_, SessionRegistry> {
-        // Every change to the registry is whole after each statement, so a panic elsewhere leaves it usable.
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().get(key)
     }
 }

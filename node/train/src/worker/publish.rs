@@ -1,4 +1,4 @@
-//! Writing an owner's parts.
+//! Encodes and stores an owner's model parts.
 use super::session::TrainingSession;
 use crate::{PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, shuffle::ItemSide};
 use bytes::Bytes;
@@ -11,80 +11,109 @@ use std::{
     },
 };
 
-/// Parts that are on their way to the disk at a time: it makes several durable in little more time than one.
+/// The number of parts that are written concurrently. A disk syncs several files in little more time than one.
 const MAX_CONCURRENT_WRITES: usize = 8;
 
-/// Writes an owner's parts; for the compute thread.
+/// Writes an owner's model parts. It blocks, so it must be used on the compute thread.
 pub struct PartWriter {
     pub items: Arc<ItemSide>,
-    /// The node's own, unless a family puts another one here.
+    /// The node's part store, unless an algorithm replaces it to intercept the parts.
     pub sink: Arc<dyn PartSink>,
     node: u64,
     threads: usize,
     stop: Arc<AtomicBool>,
 }
 
-/// An owner's share of a model.
+/// The result of publishing on one owner.
 pub struct PublishedOutput {
     pub parts: Vec<PublishedPart>,
-    /// Anything that the global part needs of this owner; the driver reads it as [`crate::message::Blob::Summary`].
+    /// This owner's input to the global part. The driver reads it as [`crate::message::BlobId::Summary`].
     pub summary: Bytes,
 }
 
+/// A model part that is ready to be stored.
+struct EncodedPart<R> {
+    part: PublishedPart,
+    bytes: Vec<u8>,
+    extra: R,
+}
+
 impl TrainingSession {
-    /// Has the family write this owner's parts.
+    /// Asks the algorithm to write this owner's parts.
     pub async fn publish(&self, writer: PartWriter) -> Result<TrainResponse, TrainError> {
         let PublishedOutput { parts, summary } = self.trainer()?.publish(writer).await?;
         self.state().summary = Some(summary);
         Ok(TrainResponse::Published { parts })
     }
 
-    /// A writer to the node's sink.
+    /// Returns a writer to the node's part store.
     pub fn part_writer(&self) -> Result<PartWriter, TrainError> {
-        let (sink, stop) = (self.context.dependencies.sink.clone(), self.stop.clone());
-        Ok(PartWriter { items: self.items()?, sink, node: self.node(), threads: self.threads(), stop })
+        Ok(PartWriter {
+            items: self.items()?,
+            sink: self.context.dependencies.sink.clone(),
+            node: self.node(),
+            threads: self.threads(),
+            stop: self.stop.clone(),
+        })
     }
 }
 
 impl PartWriter {
-    /// The slots of a virtual worker, `[first, end)`.
-    pub fn slots(vworker: u16) -> (u16, u16) {
-        (vworker * SLOTS_PER_VIRTUAL_WORKER, (vworker + 1) * SLOTS_PER_VIRTUAL_WORKER)
+    /// Returns the slots of a virtual worker as `[first, end)`.
+    pub fn slots(virtual_worker: u16) -> (u16, u16) {
+        (virtual_worker * SLOTS_PER_VIRTUAL_WORKER, (virtual_worker + 1) * SLOTS_PER_VIRTUAL_WORKER)
     }
 
-    /// Stores the part that `make` makes of each of this owner's virtual workers and their rows, while it makes the next ones. Gives what else it
-    /// made, in their order.
+    /// Encodes and stores one part for each of this owner's virtual workers. Encoding and writing overlap.
+    ///
+    /// `encode(virtual_worker, rows)` returns the part's bytes and an extra value of the caller's choice. The parts are
+    /// returned with their extra values, sorted by slot.
     pub fn write_parts<R: Send>(
         &self,
-        make: impl Fn(u16, &Range<usize>) -> Result<(Vec<u8>, R), TrainError> + Sync,
+        encode: impl Fn(u16, &Range<usize>) -> Result<(Vec<u8>, R), TrainError> + Sync,
     ) -> Result<Vec<(PublishedPart, R)>, TrainError> {
-        let make = |(vworker, range): &(u16, Range<usize>)| {
-            if self.stop.load(Ordering::Relaxed) {
-                return Err(TrainError::Cancelled);
-            }
-            let (bytes, rest) = make(*vworker, range)?;
-            let info = PublishedPart::from_bytes(&bytes, Some(Self::slots(*vworker)), range.len() as u64, self.node);
-            Ok((info, bytes, rest))
-        };
-        let store = |made: &mut dyn Iterator<Item = Result<(PublishedPart, Vec<u8>, R), TrainError>>| {
-            let (mut stored, mut failed) = (Vec::new(), None);
-            let mut parts = made.map_while(|made| match made {
-                Ok((info, bytes, rest)) => {
-                    stored.push((info.clone(), rest));
-                    Some((info, bytes))
+        let batches = parallel::map_and_consume(
+            self.threads,
+            MAX_CONCURRENT_WRITES,
+            self.items.virtual_workers.iter().collect(),
+            |(virtual_worker, rows): &(u16, Range<usize>)| {
+                if self.stop.load(Ordering::Relaxed) {
+                    return Err(TrainError::Cancelled);
                 }
-                Err(error) => {
-                    failed = Some(error);
-                    None
-                }
-            });
-            self.sink.put(&mut parts)?;
-            failed.map_or(Ok(stored), Err)
-        };
-        let vworkers = self.items.virtual_workers.iter().collect();
-        let stored = parallel::map_and_consume(self.threads, MAX_CONCURRENT_WRITES, vworkers, make, store);
-        let mut stored = stored.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect::<Vec<_>>();
-        stored.sort_unstable_by_key(|(info, _)| info.slots);
+                let (bytes, extra) = encode(*virtual_worker, rows)?;
+                let part =
+                    PublishedPart::from_bytes(&bytes, Some(Self::slots(*virtual_worker)), rows.len() as u64, self.node);
+                Ok(EncodedPart { part, bytes, extra })
+            },
+            |encoded: &mut dyn Iterator<Item = Result<EncodedPart<R>, TrainError>>| self.store(encoded),
+        );
+
+        let mut stored = Vec::new();
+        for batch in batches {
+            stored.extend(batch?);
+        }
+        stored.sort_unstable_by_key(|(part, _)| part.slots);
         Ok(stored)
+    }
+
+    /// Passes parts to the sink as they are encoded, and stops at the first one that failed to encode.
+    fn store<R>(
+        &self,
+        encoded: &mut dyn Iterator<Item = Result<EncodedPart<R>, TrainError>>,
+    ) -> Result<Vec<(PublishedPart, R)>, TrainError> {
+        let mut stored = Vec::new();
+        let mut encode_error = None;
+        let mut parts = encoded.map_while(|result| match result {
+            Ok(EncodedPart { part, bytes, extra }) => {
+                stored.push((part.clone(), extra));
+                Some((part, bytes))
+            }
+            Err(error) => {
+                encode_error = Some(error);
+                None
+            }
+        });
+        self.sink.put(&mut parts)?;
+        encode_error.map_or(Ok(stored), Err)
     }
 }

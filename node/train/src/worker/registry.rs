@@ -1,4 +1,4 @@
-//! Tracks open sessions and finished epochs.
+//! Tracks a worker's open sessions, and fences off requests from older attempts and runs.
 use super::session::{JobScratchState, SessionHandle, TrainingSession};
 use crate::{
     TrainError,
@@ -6,10 +6,10 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Jobs whose newest epoch is remembered, open or not.
+/// The number of jobs whose newest epoch is remembered, whether or not they are still open.
 const MAX_FENCES: usize = 1024;
 
-/// The sessions that follow one another under one key.
+/// Distinguishes the sessions that replace one another under the same key, in the order in which they are opened.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SessionStage {
     ProvisionalCount,
@@ -40,33 +40,39 @@ impl SessionRegistry {
         Self { sessions_max: sessions_max.max(1), sessions: Vec::new(), fences: BTreeMap::new() }
     }
 
-    /// Opens a session, or finds it open; ends the job's older ones, and those of an earlier stage.
+    /// Opens a session unless it is already open. Closes the job's other sessions.
     pub(super) fn open(
         &mut self,
         key: SessionKey,
         stage: SessionStage,
-        make: impl FnOnce(Arc<JobScratchState>) -> Result<SessionHandle, TrainError>,
+        create_session: impl FnOnce(Arc<JobScratchState>) -> Result<SessionHandle, TrainError>,
     ) -> Result<(), TrainError> {
         self.check_fence(key)?;
         self.fences.insert(key.job, (key.job_epoch, key.run));
         if self.fences.len() > MAX_FENCES {
             self.fences.pop_first();
         }
-        // A late copy of the request to count must not end the run that came after it.
-        let is_open = |(open, SessionHandle { session, .. }): &(SessionKey, SessionHandle)| {
-            *open == key && SessionStage::from_request(&session.request) >= stage
-        };
-        if self.sessions.iter().any(is_open) {
+        // A delayed duplicate of a counting request must not close the run that followed it.
+        let is_open = self
+            .sessions
+            .iter()
+            .any(|(open_key, handle)| *open_key == key && SessionStage::from_request(&handle.session.request) >= stage);
+        if is_open {
             return Ok(());
         }
-        // What earlier runs of the attempt left for this one.
-        let same = self.sessions.iter().find(|(open, _)| (open.job, open.job_epoch) == (key.job, key.job_epoch));
-        let shelf = same.map(|(_, SessionHandle { session, .. })| session.job_state.clone()).unwrap_or_default();
-        let opened = make(shelf)?;
-        self.stop_sessions(|open| open.job == key.job);
+
+        // The runs of one attempt share their job state.
+        let previous_run =
+            self.sessions.iter().find(|(open_key, _)| open_key.job == key.job && open_key.job_epoch == key.job_epoch);
+        let job_state = previous_run.map(|(_, handle)| handle.session.job_state.clone()).unwrap_or_default();
+        let opened = create_session(job_state)?;
+        self.stop_sessions(|open_key| open_key.job == key.job);
         while self.sessions.len() >= self.sessions_max {
             let (oldest, SessionHandle { session, .. }) = self.sessions.remove(0);
-            tracing::warn!(job = oldest.job, "a training session is ended to make room for another");
+            tracing::warn!(
+                job = oldest.job,
+                "session limit reached: a training session is ended to make room for another"
+            );
             session.stop();
         }
         self.sessions.push((key, opened));
@@ -75,22 +81,22 @@ impl SessionRegistry {
 
     pub(super) fn get(&self, key: SessionKey) -> Result<Arc<TrainingSession>, TrainError> {
         self.check_fence(key)?;
-        let session = self.sessions.iter().find(|(open, _)| *open == key);
+        let session = self.sessions.iter().find(|(open_key, _)| *open_key == key);
         session.map(|(_, SessionHandle { session, .. })| session.clone()).ok_or(TrainError::NotOpen { job: key.job })
     }
 
-    /// Ends the job's sessions up to `key`; a zombie's close leaves newer ones alone.
+    /// Closes the job's sessions up to and including `key`, so a superseded driver cannot close newer ones.
     pub(super) fn close(&mut self, key: SessionKey) {
-        self.stop_sessions(|open| open.job == key.job && *open <= key);
+        self.stop_sessions(|open_key| open_key.job == key.job && *open_key <= key);
     }
 
-    fn stop_sessions(&mut self, is_over: impl Fn(&SessionKey) -> bool) {
-        self.sessions.retain(|(open, SessionHandle { session, .. })| {
-            let is_over = is_over(open);
-            if is_over {
+    fn stop_sessions(&mut self, should_stop: impl Fn(&SessionKey) -> bool) {
+        self.sessions.retain(|(open_key, SessionHandle { session, .. })| {
+            let should_stop = should_stop(open_key);
+            if should_stop {
                 session.stop();
             }
-            !is_over
+            !should_stop
         });
     }
 

@@ -1,4 +1,4 @@
-//! A job on one host: its input, tables and phases.
+//! A session, which holds one run's data on one worker, executes its phases and serves its blobs.
 use super::{
     WorkerContext,
     item_numbering::{ItemNumbering, ItemOwners},
@@ -16,36 +16,39 @@ use bytes::Bytes;
 use docent_model::{TrainingKernel, reduction_tree::ReductionNode};
 use docent_runtime::Clock;
 use futures::future::{BoxFuture, try_join_all};
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     any::Any,
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 use tokio::sync::OnceCell;
 
-/// A run on one host: the summary by which a family reads its input, computes and reaches other hosts.
+/// One run on one worker. An algorithm's [`WorkerTrainer`] uses it to read its input, run computations and pull data
+/// from other workers.
 pub struct TrainingSession {
     pub(super) context: Arc<WorkerContext>,
     pub request: Arc<OpenSessionRequest>,
     pub(super) algorithm: &'static dyn TrainableAlgorithm,
-    /// Weak, because the host holds its session.
+    /// A weak reference, because the trainer owns its session.
     trainer: OnceLock<Weak<dyn WorkerTrainer>>,
     /// Shared with the other runs of the attempt.
     pub(super) job_state: Arc<JobScratchState>,
-    /// Set when the session ends; long computations look at it.
+    /// Set when the session is closed. Long computations poll it.
     pub stop: Arc<AtomicBool>,
-    /// Runs phases one at a time. An owner's steps run alongside them, in `steps`.
+    /// Runs ordinary phases one at a time.
     phases: PhaseLock,
+    /// Runs concurrent phases, such as an owner's gradient steps, one at a time and alongside `phases`.
     steps: PhaseLock,
     state: Mutex<SessionState>,
     bytes_pulled: AtomicU64,
 }
 
-/// A session with its family's state, which lives as long as this does.
+/// Owns a session and keeps its trainer alive.
 pub(super) struct SessionHandle {
     pub(super) session: Arc<TrainingSession>,
     _trainer: Option<Arc<dyn WorkerTrainer>>,
@@ -54,19 +57,12 @@ pub(super) struct SessionHandle {
 /// State that the runs of an attempt share.
 #[derive(Default)]
 pub(super) struct JobScratchState {
-    /// As they were loaded last.
+    /// The users that were loaded most recently.
     users: Mutex<PreviousRunUsers>,
     algorithm_state: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
-impl JobScratchState {
-    fn users(&self) -> MutexGuard<'_, PreviousRunUsers> {
-        // Replaced whole, so a panic elsewhere leaves them usable.
-        self.users.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Serialises phases and remembers the last one's answer, for a driver that asks again.
+/// Serializes phases, and caches the last request with its response in case the driver retries.
 type PhaseLock = tokio::sync::Mutex<Option<(TrainRequest, TrainResponse)>>;
 
 /// Results of phases, kept for later phases and for peers.
@@ -76,118 +72,133 @@ pub(super) struct SessionState {
     pub(super) items: Option<Arc<ItemSide>>,
     pub(super) summary: Option<Bytes>,
     pub(super) exposure_counts: Option<Bytes>,
-    /// On a user host: the number of each touched item, and who owns which.
+    /// Set on a user worker by [`TrainRequest::LocateItems`]: the number of each referenced item, and the owners.
     item_locations: Option<(Arc<Vec<u32>>, Arc<ItemOwners>)>,
-    /// Blobs as they were written last, or are being written.
+    /// Recently requested blobs, newest first. A cell is empty while its blob is being encoded.
     cached_blobs: VecDeque<(BlobId, Arc<OnceCell<Bytes>>)>,
 }
 
-/// Blobs that are kept for others that ask for them.
+impl SessionState {
+    /// Returns the cache cell for `blob`. Creating a new cell evicts the oldest if the cache is full.
+    fn blob_cell(&mut self, blob: BlobId) -> Arc<OnceCell<Bytes>> {
+        if let Some((_, cell)) = self.cached_blobs.iter().find(|(id, _)| *id == blob) {
+            return cell.clone();
+        }
+        let cell = Arc::<OnceCell<Bytes>>::default();
+        self.cached_blobs.truncate(MAX_CACHED_BLOBS - 1);
+        self.cached_blobs.push_front((blob, cell.clone()));
+        cell
+    }
+}
+
+/// The number of encoded blobs that are cached for further readers.
 const MAX_CACHED_BLOBS: usize = 16;
 
 impl TrainingSession {
     pub(super) fn open(
         context: Arc<WorkerContext>,
-        open: OpenSessionRequest,
-        shelf: Arc<JobScratchState>,
+        request: OpenSessionRequest,
+        job_state: Arc<JobScratchState>,
     ) -> Result<SessionHandle, TrainError> {
-        let family = algorithm::find_algorithm(&context.dependencies.algorithms, &open.algorithm.name)?;
+        let algorithm = algorithm::find_algorithm(&context.dependencies.algorithms, &request.algorithm.name)?;
         let session = Arc::new(Self {
             context,
-            request: Arc::new(open),
-            algorithm: family,
+            request: Arc::new(request),
+            algorithm,
             trainer: OnceLock::new(),
-            job_state: shelf,
+            job_state,
             stop: Arc::default(),
             phases: PhaseLock::default(),
             steps: PhaseLock::default(),
             state: Mutex::default(),
             bytes_pulled: AtomicU64::new(0),
         });
-        // Settings may still be open while the input is counted.
-        let host = (!session.request.is_count_only).then(|| family.worker_trainer(session.clone())).transpose()?;
-        if let Some(host) = &host {
-            session.trainer.get_or_init(|| Arc::downgrade(host));
+        // A session that only counts has no trainer, because the settings may depend on the counts.
+        if session.request.is_count_only {
+            return Ok(SessionHandle { session, _trainer: None });
         }
-        Ok(SessionHandle { session, _trainer: host })
+        let trainer = algorithm.worker_trainer(session.clone())?;
+        session.trainer.get_or_init(|| Arc::downgrade(&trainer));
+        Ok(SessionHandle { session, _trainer: Some(trainer) })
     }
 
     pub(super) fn trainer(&self) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let host =
+        let trainer =
             self.trainer.get().ok_or_else(|| TrainError::out_of_order("for a model", "this session only counts"))?;
-        host.upgrade().ok_or(TrainError::Cancelled)
+        trainer.upgrade().ok_or(TrainError::Cancelled)
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     pub fn node(&self) -> u64 {
         self.context.options.node
     }
 
-    /// The arithmetic of this processor.
+    /// Returns the SIMD kernel for this processor.
     pub fn kernel(&self) -> TrainingKernel {
         self.context.kernel
     }
 
-    /// Threads that a computation may use.
+    /// Returns the number of threads that a computation may use.
     pub fn threads(&self) -> usize {
         self.context.options.threads
     }
 
-    /// For metrics alone.
+    /// Returns the clock. It may be used for metrics, but must not affect the model.
     pub fn clock(&self) -> Arc<dyn Clock> {
         self.context.dependencies.clock.clone()
     }
 
-    /// Runs `work` on the compute thread, after what is queued there.
+    /// Queues `work` on the compute thread and waits for its result.
     pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, TrainError> {
         self.context.compute.run(work).await
     }
 
-    /// This host's users at the cut.
+    /// Opens this worker's users in the training snapshot.
     pub fn user_input(&self) -> Result<Arc<dyn UserInput>, TrainError> {
         self.context.dependencies.inputs.users(self.request.key.job, self.request.key.job_epoch)
     }
 
-    /// Metadata of this owner's items at the cut.
+    /// Opens the metadata of this owner's items in the training snapshot.
     pub fn item_input(&self) -> Result<Arc<dyn ItemInput>, TrainError> {
         self.context.dependencies.inputs.items(self.request.key.job, self.request.key.job_epoch)
     }
 
-    /// The family's state that all runs of this attempt share.
+    /// Returns the algorithm's state that all runs of this attempt share, creating it on first use.
     pub fn shared_job_state<T: Any + Default + Send + Sync>(&self) -> Result<Arc<T>, TrainError> {
         let shared = self.job_state.algorithm_state.get_or_init(|| Arc::new(T::default())).clone();
-        shared.downcast().map_err(|_| TrainError::Invalid("the runs of an attempt are of different families".into()))
+        shared.downcast().map_err(|_| TrainError::Invalid("the runs of an attempt use different algorithms".into()))
     }
 
-    /// The answer to a phase that only moved data.
+    /// Builds the response to a phase that only moved data.
     pub fn exchanged_response(&self) -> TrainResponse {
         TrainResponse::Exchanged { bytes_pulled: self.take_bytes_pulled() }
     }
 
-    /// The answer to a phase that added something up.
+    /// Builds the response to a phase that computed a sum.
     pub fn summed_response(&self, sums: PartialSums) -> TrainResponse {
         TrainResponse::Summed { sums, bytes_pulled: self.take_bytes_pulled() }
     }
 
-    /// Ends whatever is computing.
+    /// Cancels the computations in progress.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Runs a phase, once however often it is asked for.
+    /// Runs a phase. A retry of the previous request returns the cached response instead.
     pub(super) async fn run_phase(&self, request: TrainRequest) -> Result<TrainResponse, TrainError> {
-        let is_step = matches!(request, TrainRequest::Algorithm { is_concurrent: true, .. });
-        let mut last = if is_step { &self.steps } else { &self.phases }.lock().await;
-        if let Some((asked, answer)) = &*last
-            && *asked == request
+        let is_concurrent = matches!(request, TrainRequest::Algorithm { is_concurrent: true, .. });
+        let queue = if is_concurrent { &self.steps } else { &self.phases };
+        let mut last = queue.lock().await;
+        if let Some((last_request, response)) = &*last
+            && *last_request == request
         {
-            return Ok(answer.clone());
+            return Ok(response.clone());
         }
-        let answer = match &request {
+        let response = match &request {
             TrainRequest::Load(_) => self.load_users().await,
             TrainRequest::CountPositives(_) => self.count_positives().await,
-            TrainRequest::SelectItems { items, min_positives: least, .. } => {
-                self.select_items(&ItemNumbering::new(items)?, *least).await
+            TrainRequest::SelectItems { items, min_positives, .. } => {
+                self.select_items(&ItemNumbering::new(items)?, *min_positives).await
             }
             TrainRequest::Shuffle(_) => self.shuffle().await,
             TrainRequest::Algorithm { phase, .. } => self.trainer()?.run_phase(phase).await,
@@ -196,8 +207,8 @@ impl TrainingSession {
                 self.evaluate(&ItemNumbering::new(items)?, *users, cutoffs, *users_max).await
             }
             TrainRequest::Publish(_) => self.publish(self.part_writer()?).await,
-            TrainRequest::SaveCheckpoint { barrier, checkpoint_replicas: keepers, driver_state: memo, .. } => {
-                self.save_checkpoint(*barrier, keepers, memo).await
+            TrainRequest::SaveCheckpoint { barrier, checkpoint_replicas, driver_state, .. } => {
+                self.save_checkpoint(*barrier, checkpoint_replicas, driver_state).await
             }
             TrainRequest::RestoreCheckpoint { barrier, holders, items, .. } => {
                 self.restore(*barrier, holders, ItemNumbering::new(items)?).await
@@ -209,85 +220,92 @@ impl TrainingSession {
         if self.stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
         }
-        *last = Some((request, answer.clone()));
-        Ok(answer)
+        *last = Some((request, response.clone()));
+        Ok(response)
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, SessionState> {
-        // Fields are replaced whole, so a panic elsewhere leaves the state usable.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
-    /// This host's users.
+    /// Returns this worker's users. Fails before [`TrainRequest::Load`].
     pub fn users(&self) -> Result<Arc<WorkerUsers>, TrainError> {
-        self.state().users.clone().ok_or_else(|| TrainError::out_of_order("of users", "load comes first"))
+        self.state().users.clone().ok_or_else(|| TrainError::out_of_order("for users", "the users are not loaded yet"))
     }
 
-    /// This owner's items.
+    /// Returns this owner's items. Fails before [`TrainRequest::Shuffle`].
     pub fn items(&self) -> Result<Arc<ItemSide>, TrainError> {
-        self.state().items.clone().ok_or_else(|| TrainError::out_of_order("of items", "link comes first"))
+        self.state().items.clone().ok_or_else(|| TrainError::out_of_order("for items", "the shuffle has not run yet"))
     }
 
-    /// Bytes pulled that no answer has told yet.
+    /// Returns the bytes pulled since the last response, and resets the count.
     pub(super) fn take_bytes_pulled(&self) -> u64 {
         self.bytes_pulled.swap(0, Ordering::Relaxed)
     }
 
     async fn load_users(&self) -> Result<TrainResponse, TrainError> {
-        let (context, open, stop) = (self.context.clone(), self.request.clone(), self.stop.clone());
-        let known = self.job_state.users().clone();
-        let users =
-            self.context.compute.run(move || WorkerUsers::load_or_reuse(known, &context, &open, &stop)).await??;
+        let context = self.context.clone();
+        let request = self.request.clone();
+        let stop = self.stop.clone();
+        let previous = self.job_state.users.lock().clone();
+        let users = self.compute(move || WorkerUsers::load_or_reuse(previous, &context, &request, &stop)).await??;
+
         let counts = users.side.counts();
-        *self.job_state.users() = Some((self.request.clone(), users.clone()));
+        *self.job_state.users.lock() = Some((self.request.clone(), users.clone()));
         *self.state() = SessionState { users: Some(users), ..SessionState::default() };
         Ok(TrainResponse::Loaded(counts))
     }
 
-    /// Goes on with these users. The items stay: other hosts ask for what is liked of them until theirs are admitted.
+    /// Replaces the users after item selection. The items are retained, because slower workers may still be reading
+    /// their positive counts.
     pub(super) fn replace_users(&self, users: Arc<WorkerUsers>) {
         let mut state = self.state();
         state.users = Some(users);
         state.cached_blobs.clear();
     }
 
-    /// This owner's items, from what each user host touched.
+    /// Pulls the shuffle data from every user worker and builds this owner's item-user matrix.
     pub(super) async fn build_item_side(&self) -> Result<ItemSide, TrainError> {
-        let own = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.context.options.node);
+        let owned = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.context.options.node);
         let nodes = self.request.assignment.user_nodes();
         let blobs = try_join_all(nodes.iter().map(|node| {
-            let own = &own;
+            let owned = &owned;
             async move {
-                let mut blobs = Vec::with_capacity(own.len());
-                for vworker in own {
-                    blobs.push(self.pull(*node, BlobId::ReferencedItems { virtual_worker: *vworker }).await?);
+                let mut blobs = Vec::with_capacity(owned.len());
+                for virtual_worker in owned {
+                    blobs.push(self.pull(*node, BlobId::ReferencedItems { virtual_worker: *virtual_worker }).await?);
                 }
                 Ok::<_, TrainError>((*node, blobs))
             }
         }))
         .await?;
-        let (open, threads) = (self.request.clone(), self.context.options.threads);
-        self.context.compute.run(move || shuffle::build_item_side(threads, &open.assignment, &own, &blobs)).await?
+        let request = self.request.clone();
+        let threads = self.threads();
+        self.compute(move || shuffle::build_item_side(threads, &request.assignment, &owned, &blobs)).await?
     }
 
     async fn shuffle(&self) -> Result<TrainResponse, TrainError> {
         let side = Arc::new(self.build_item_side().await?);
-        let sums = match self.request.is_count_only {
-            true if self.request.algorithm.is_provisional => self.count_items_with_content().await?,
-            true => PartialSums::new(),
-            false => self.trainer()?.initialize_items(side.clone()).await?,
+        let sums = if !self.request.is_count_only {
+            self.trainer()?.initialize_items(side.clone()).await?
+        } else if self.request.algorithm.is_provisional {
+            self.count_items_with_content().await?
+        } else {
+            PartialSums::new()
         };
-        let items = side.virtual_workers.iter().map(|(vworker, rows)| (*vworker, rows.len() as u32)).collect();
+        let items =
+            side.virtual_workers.iter().map(|(virtual_worker, rows)| (*virtual_worker, rows.len() as u32)).collect();
         self.state().items = Some(side);
         Ok(TrainResponse::Shuffled { items, sums, bytes_pulled: self.take_bytes_pulled() })
     }
 
-    /// Counts this owner's items that have content, up to the first virtual worker with any.
+    /// Counts this owner's items that have content. It stops after the first virtual worker with any, because the
+    /// driver only needs to know whether the count is zero.
     async fn count_items_with_content(&self) -> Result<PartialSums, TrainError> {
-        let (input, own) =
-            (self.item_input()?, WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.node()));
+        let input = self.item_input()?;
+        let owned = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.node());
         let work = move || {
-            for index in own {
+            for index in owned {
                 let mut items = 0.0;
                 input.visit_items(index, &mut |item| items += f64::from(item.has_content()))?;
                 if items > 0.0 {
@@ -299,32 +317,32 @@ impl TrainingSession {
         self.compute(work).await?
     }
 
-    /// The parts of the version that the job goes on from, of the virtual workers that this host owns; none where it trains from nothing.
+    /// Fetches the warm-start parts of this owner's virtual workers. Returns none if the run starts from scratch.
     pub async fn fetch_warm_start_parts(&self) -> Result<Vec<Vec<u8>>, TrainError> {
         let Some(parts) = &self.request.warm_start_parts else { return Ok(Vec::new()) };
-        let own = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.context.options.node);
-        let of_own = own.iter().filter_map(|vworker| parts.get(usize::from(*vworker)));
-        try_join_all(of_own.map(|part| self.context.dependencies.source.get(part))).await
+        let owned = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.context.options.node);
+        let owned_parts = owned.iter().filter_map(|virtual_worker| parts.get(usize::from(*virtual_worker)));
+        try_join_all(owned_parts.map(|part| self.context.dependencies.source.get(part))).await
     }
 
-    /// Numbers this host's touched items in the order of all.
-    async fn locate_items(&self, order: &ItemNumbering) -> Result<TrainResponse, TrainError> {
-        let places = self.fetch_item_numbers(&*self.users()?, order).await?;
-        let owners = ItemOwners::new(order, &self.request.assignment);
-        self.state().item_locations = Some((Arc::new(places), Arc::new(owners)));
+    /// Looks up the number and the owner of each referenced item.
+    async fn locate_items(&self, numbering: &ItemNumbering) -> Result<TrainResponse, TrainError> {
+        let item_numbers = self.fetch_item_numbers(&*self.users()?, numbering).await?;
+        let owners = ItemOwners::new(numbering, &self.request.assignment);
+        self.state().item_locations = Some((Arc::new(item_numbers), Arc::new(owners)));
         Ok(self.exchanged_response())
     }
 
-    /// The number of each touched item, `u32::MAX` for one that is not in the model.
+    /// Returns the item number of each referenced item, or `u32::MAX` if it is not in the model.
     pub fn item_numbers(&self) -> Result<Arc<Vec<u32>>, TrainError> {
-        let located = self.state().item_locations.as_ref().map(|(places, _)| places.clone());
-        located.ok_or_else(|| TrainError::out_of_order("for numbers of items", "locate comes first"))
+        let located = self.state().item_locations.as_ref().map(|(item_numbers, _)| item_numbers.clone());
+        located.ok_or_else(|| TrainError::out_of_order("for item numbers", "the items are not located yet"))
     }
 
-    /// The owner of every item, on a user host.
+    /// Returns the mapping from items to their owners. Fails before [`TrainRequest::LocateItems`].
     pub fn item_owners(&self) -> Result<Arc<ItemOwners>, TrainError> {
         let located = self.state().item_locations.as_ref().map(|(_, owners)| owners.clone());
-        located.ok_or_else(|| TrainError::out_of_order("for owners of items", "locate comes first"))
+        located.ok_or_else(|| TrainError::out_of_order("for item owners", "the items are not located yet"))
     }
 
     fn record_bytes_pulled(&self, bytes: usize) {
@@ -332,7 +350,7 @@ impl TrainingSession {
         metrics::counter!("docent_train_pulled_bytes_total").increment(bytes as u64);
     }
 
-    /// A blob of any host; of this one without the network.
+    /// Reads a whole blob from any worker. A local blob bypasses the network.
     pub async fn pull(&self, node: u64, blob: impl Into<BlobId>) -> Result<Bytes, TrainError> {
         let blob = blob.into();
         if node == self.context.options.node {
@@ -341,23 +359,25 @@ impl TrainingSession {
         self.fetch_remote(node, ReadSource::Blob { key: self.request.key, blob }).await
     }
 
-    /// All bytes of another host's blob.
+    /// Reads a whole blob from another worker.
     pub(super) async fn fetch_remote(&self, node: u64, source: ReadSource) -> Result<Bytes, TrainError> {
         let bytes = blob::fetch(node, |offset| self.open_stream(node, &source, offset)).await?;
         self.record_bytes_pulled(bytes.len());
         Ok(bytes)
     }
 
-    /// Another host's blob of units of `unit` bytes, as it comes (`blob::fetch_each`); gives its length.
+    /// Streams a blob of fixed-size records from another worker and returns its length in bytes. `consume(offset,
+    /// total_bytes, chunk)` receives whole records, in order.
     pub async fn fetch_chunks(
         &self,
         node: u64,
-        unit: usize,
+        record_bytes: usize,
         blob: impl Into<BlobId>,
-        take: impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
+        consume: impl FnMut(u64, u64, Bytes) -> Result<(), TrainError>,
     ) -> Result<u64, TrainError> {
         let source = ReadSource::Blob { key: self.request.key, blob: blob.into() };
-        let total = blob::fetch_chunks(node, unit, |offset| self.open_stream(node, &source, offset), take).await?;
+        let total =
+            blob::fetch_chunks(node, record_bytes, |offset| self.open_stream(node, &source, offset), consume).await?;
         self.record_bytes_pulled(total as usize);
         Ok(total)
     }
@@ -368,75 +388,67 @@ impl TrainingSession {
         source: &ReadSource,
         offset: u64,
     ) -> BoxFuture<'_, Result<BlobStream, TrainError>> {
-        let deadline = Duration::from_millis(self.request.page_timeout_ms);
-        self.context.dependencies.transport.read(node, ReadBlobRequest { source: source.clone(), offset }, deadline)
+        let timeout = Duration::from_millis(self.request.page_timeout_ms);
+        self.context.dependencies.transport.read(node, ReadBlobRequest { source: source.clone(), offset }, timeout)
     }
 
-    /// Returns the content of one of this host's blobs.
+    /// Returns the content of one of this worker's blobs.
     pub(super) async fn serve_blob(&self, blob: BlobId) -> Result<BlobContent, TrainError> {
         match blob {
-            BlobId::ReferencedItems { virtual_worker: vworker } | BlobId::State { virtual_worker: vworker, .. }
-                if vworker >= VIRTUAL_WORKERS =>
+            BlobId::ReferencedItems { virtual_worker } | BlobId::State { virtual_worker, .. }
+                if virtual_worker >= VIRTUAL_WORKERS =>
             {
-                Err(TrainError::Invalid(format!("there is no virtual worker {vworker}")))
+                Err(TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")))
             }
-            BlobId::ReferencedItems { virtual_worker: vworker } => {
+            BlobId::ReferencedItems { virtual_worker } => {
                 let users = self.users()?;
-                self.cached_blob(blob, move || Ok(shuffle::encode(&users.side, vworker))).await.map(BlobContent::from)
+                self.cached_blob(blob, move || Ok(shuffle::encode(&users.side, virtual_worker)))
+                    .await
+                    .map(BlobContent::from)
             }
             BlobId::RowIndexes { reader } => {
                 let items = self.items()?;
                 let list = items.row_indexes.get(&reader).ok_or_else(|| unknown_worker(reader))?.clone();
-                Ok(BlobContent::from_rows(list.len(), 4, move |n, bytes| bytes.extend(list[n].to_le_bytes())))
+                Ok(BlobContent::from_rows(list.len(), 4, move |row, bytes| bytes.extend(list[row].to_le_bytes())))
             }
             BlobId::Summary => {
                 let summary = self.state().summary.clone();
                 summary
                     .map(BlobContent::from)
-                    .ok_or_else(|| TrainError::out_of_order("for summary", "publish comes first"))
+                    .ok_or_else(|| TrainError::out_of_order("for the summary", "the parts are not published yet"))
             }
             BlobId::PositiveCounts => {
                 let items = self.items()?;
                 let count = items.items.len();
-                let positives = move |n| u32::try_from(items.adjacency.row(n).0.len()).unwrap_or(u32::MAX);
-                Ok(BlobContent::from_rows(count, 4, move |n, bytes| bytes.extend(positives(n).to_le_bytes())))
+                let positives = move |row| u32::try_from(items.adjacency.row(row).0.len()).unwrap_or(u32::MAX);
+                Ok(BlobContent::from_rows(count, 4, move |row, bytes| bytes.extend(positives(row).to_le_bytes())))
             }
             BlobId::ExposureCounts => {
-                let shown = self.state().exposure_counts.clone();
-                shown
+                let counts = self.state().exposure_counts.clone();
+                counts
                     .map(BlobContent::from)
-                    .ok_or_else(|| TrainError::out_of_order("for lists", "evaluation comes first"))
+                    .ok_or_else(|| TrainError::out_of_order("for exposure counts", "the evaluation has not run yet"))
             }
             BlobId::Algorithm(blob) => self.trainer()?.serve_blob(&blob).await,
-            BlobId::State { side, virtual_worker: vworker, step } => {
-                self.trainer()?.checkpoint(side, vworker, step).map(BlobContent::from)
+            BlobId::State { side, virtual_worker, step } => {
+                self.trainer()?.checkpoint(side, virtual_worker, step).map(BlobContent::from)
             }
         }
     }
 
-    /// A blob that is written whole, once for all that ask for it in this phase (and for who asks again where a stream broke).
+    /// Encodes a blob on the compute thread and caches it, so that further readers and resumed streams share one copy.
     pub async fn cached_blob(
         &self,
         blob: impl Into<BlobId>,
-        write: impl FnOnce() -> Result<Vec<u8>, TrainError> + Send + 'static,
+        encode: impl FnOnce() -> Result<Vec<u8>, TrainError> + Send + 'static,
     ) -> Result<Bytes, TrainError> {
-        let cell = {
-            let blob = blob.into();
-            let mut state = self.state();
-            let known = state.cached_blobs.iter().find(|(known, _)| *known == blob).map(|(_, cell)| cell.clone());
-            known.unwrap_or_else(|| {
-                let cell = Arc::<OnceCell<Bytes>>::default();
-                state.cached_blobs.truncate(MAX_CACHED_BLOBS - 1);
-                state.cached_blobs.push_front((blob, cell.clone()));
-                cell
-            })
-        };
-        let bytes = cell.get_or_try_init(|| async { Ok(self.context.compute.run(write).await??.into()) }).await;
+        let cell = self.state().blob_cell(blob.into());
+        let bytes = cell.get_or_try_init(|| async { Ok(self.context.compute.run(encode).await??.into()) }).await;
         bytes.cloned()
     }
 }
 
-/// The refusal of a reader that has no part in the job.
+/// Returns the error for a request from a node that is not a worker of the job.
 pub fn unknown_worker(reader: u64) -> TrainError {
-    TrainError::Invalid(format!("node {reader} is no host of this job"))
+    TrainError::Invalid(format!("node {reader} is not a worker of this job"))
 }

@@ -1,4 +1,4 @@
-//! A host's users: read from its shards, or taken over from an earlier run of the attempt.
+//! Loads a worker's users from its shards, or reuses those of an earlier run of the same attempt.
 use super::{WorkerContext, history_cache};
 use crate::{
     ItemInterner, TrainError, algorithm,
@@ -16,93 +16,103 @@ use std::{
     },
 };
 
-/// This host's users and what it exchanges with each owner.
+/// A worker's users, with the lists of rows that it exchanges with each owner.
 pub struct WorkerUsers {
     pub side: UserSide,
-    /// Per owner, touched items in the order of its rows.
+    /// For each owner, the referenced items whose rows it sends, in the order of its rows.
     pub referenced_items_by_owner: BTreeMap<u64, Arc<Vec<u32>>>,
-    /// Per owner, the user rows that it reads.
+    /// For each owner, the user rows that it pulls.
     pub user_rows_by_owner: BTreeMap<u64, Arc<Vec<u32>>>,
 }
 
-/// An earlier run and its users.
+/// The request and the users of the previous run, if there was one.
 pub(super) type PreviousRunUsers = Option<(Arc<OpenSessionRequest>, Arc<WorkerUsers>)>;
 
 impl WorkerUsers {
-    /// The users of a run. All runs of an attempt read the same cut with the same seed, so what one read serves those that come after it.
+    /// Returns the users for a run. All runs of an attempt share a training snapshot and a seed, so the previous run's
+    /// users can usually be reused.
     pub(super) fn load_or_reuse(
-        known: PreviousRunUsers,
+        previous: PreviousRunUsers,
         context: &WorkerContext,
-        open: &OpenSessionRequest,
+        request: &OpenSessionRequest,
         stop: &AtomicBool,
     ) -> Result<Arc<Self>, TrainError> {
-        // A provisional family may have split them in its own way.
-        let side = match known.filter(|(earlier, _)| earlier.algorithm.name == open.algorithm.name) {
-            Some((earlier, users)) if earlier.hold_out == open.hold_out => return Ok(users),
-            Some((_, users)) if open.hold_out.is_none() => users.side.without_holdout(),
-            _ => read_user_side(context, open, stop)?,
+        // A provisional algorithm may have split the users differently from the one that was finally chosen.
+        let side = match previous.filter(|(earlier, _)| earlier.algorithm.name == request.algorithm.name) {
+            Some((earlier, users)) if earlier.hold_out == request.hold_out => return Ok(users),
+            Some((_, users)) if request.hold_out.is_none() => users.side.without_holdout(),
+            _ => read_user_side(context, request, stop)?,
         };
-        Ok(Arc::new(Self::new(side, &open.assignment)))
+        Ok(Arc::new(Self::new(side, &request.assignment)))
     }
 
-    pub(super) fn new(side: UserSide, hosts: &WorkerAssignment) -> Self {
-        let shared =
-            |lists: BTreeMap<u64, Vec<u32>>| lists.into_iter().map(|(node, list)| (node, Arc::new(list))).collect();
-        let (touched, readers) =
-            (shared(side.referenced_items_by_owner(hosts)), shared(side.user_rows_by_owner(hosts)));
-        Self { side, referenced_items_by_owner: touched, user_rows_by_owner: readers }
+    pub(super) fn new(side: UserSide, assignment: &WorkerAssignment) -> Self {
+        let referenced_items_by_owner = share_lists(side.referenced_items_by_owner(assignment));
+        let user_rows_by_owner = share_lists(side.user_rows_by_owner(assignment));
+        Self { side, referenced_items_by_owner, user_rows_by_owner }
     }
 }
 
-/// Reads and sorts every user virtual worker of this host, as far as no earlier job did: each thread takes one after the other.
+fn share_lists(lists: BTreeMap<u64, Vec<u32>>) -> BTreeMap<u64, Arc<Vec<u32>>> {
+    lists.into_iter().map(|(node, list)| (node, Arc::new(list))).collect()
+}
+
+/// Reads this worker's users, using the history cache where possible, and builds their matrix.
 fn read_user_side(
     context: &WorkerContext,
-    open: &OpenSessionRequest,
+    request: &OpenSessionRequest,
     stop: &AtomicBool,
 ) -> Result<UserSide, TrainError> {
-    let input = context.dependencies.inputs.users(open.key.job, open.key.job_epoch)?;
-    let own = WorkerAssignment::virtual_workers_on(&open.assignment.users, context.options.node);
-    let mut earlier = context.history_cache.take(input.schema_revision());
-    let (threads, queue) = (context.options.threads, ArrayQueue::new(own.len().max(1)));
-    for vworker in &own {
-        // The queue holds exactly as many as there are.
-        let _ = queue.push((*vworker, earlier.users.remove(vworker)));
+    let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
+    let assigned = WorkerAssignment::virtual_workers_on(&request.assignment.users, context.options.node);
+    let mut cache = context.history_cache.take(input.schema_revision());
+
+    // The threads take virtual workers from a shared queue.
+    let queue = ArrayQueue::new(assigned.len().max(1));
+    for virtual_worker in &assigned {
+        // This cannot fail, because the queue has room for all of them.
+        let _ = queue.push((*virtual_worker, cache.users.remove(virtual_worker)));
     }
-    let read = |_| {
-        let (mut items, mut loaded) = (ItemInterner::with_cached_items(earlier.items.clone()), Vec::new());
-        while let Some((vworker, known)) = queue.pop() {
+    let threads = context.options.threads;
+    let batches = parallel::map(threads, (0..threads).collect(), |_| {
+        let mut items = ItemInterner::with_cached_items(cache.items.clone());
+        let mut loaded = Vec::new();
+        while let Some((virtual_worker, cached_users)) = queue.pop() {
             if stop.load(Ordering::Relaxed) {
                 return Err(TrainError::Cancelled);
             }
-            loaded.push(user_side::validate_and_sort_users(
-                vworker,
-                history_cache::refresh_users(&*input, vworker, known, &mut items)?,
-            )?);
+            let users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
+            loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
         Ok(user_side::LoadedBatch { items, loaded })
-    };
-    let read = parallel::map(threads, (0..threads).collect(), read).into_iter().collect::<Result<_, _>>()?;
-    let live = open.live_baseline.as_ref().map(|live| &live.algorithm);
-    let is_ordered = |name: &String| {
-        algorithm::find_algorithm(&context.dependencies.algorithms, name).is_ok_and(|family| family.needs_event_order())
-    };
-    let splitting = SplitOptions {
-        needs_event_order: is_ordered(&open.algorithm.name) || live.is_some_and(is_ordered),
-        holds_out_cold_start_users: open.hold_out.is_some()
-            && algorithm::find_algorithm(&context.dependencies.algorithms, &open.algorithm.name)?
-                .holds_out_cold_start_users(open),
-        hold_out: open.hold_out,
-        seed: open.seed,
-        history_max: open.history_max as usize,
-        live_snapshot_positions: open.live_baseline.as_ref().map_or(&[], |live| &live.snapshot_positions),
-    };
-    let (side, loaded) = user_side::build_user_side(threads, read, splitting, context.options.history_cache_bytes_max)?;
-    let with_cut = |VirtualWorkerUsers(vworker, users)| Ok((vworker, (input.snapshot_position(vworker)?, users)));
-    let users = loaded.into_iter().map(with_cut).collect::<Result<_, TrainError>>()?;
-    context.history_cache.put(
-        (context.dependencies.clock.monotonic(), input.schema_revision()),
-        side.referenced_items.clone(),
-        users,
-    );
+    });
+    let batches = batches.into_iter().collect::<Result<_, _>>()?;
+
+    let options = split_options(context, request)?;
+    let (side, histories) =
+        user_side::build_user_side(threads, batches, options, context.options.history_cache_bytes_max)?;
+
+    let mut cached_users = BTreeMap::new();
+    for VirtualWorkerUsers(virtual_worker, users) in histories {
+        cached_users.insert(virtual_worker, (input.snapshot_position(virtual_worker)?, users));
+    }
+    let now = context.dependencies.clock.monotonic();
+    context.history_cache.put(now, input.schema_revision(), side.referenced_items.clone(), cached_users);
     Ok(side)
+}
+
+/// Returns the split that the run needs. Timelines are also built if only the live version needs them.
+fn split_options<'a>(context: &WorkerContext, request: &'a OpenSessionRequest) -> Result<SplitOptions<'a>, TrainError> {
+    let algorithms = &context.dependencies.algorithms;
+    let algorithm = algorithm::find_algorithm(algorithms, &request.algorithm.name)?;
+    let live = request.live_baseline.as_ref();
+    let live_algorithm = live.and_then(|live| algorithm::find_algorithm(algorithms, &live.algorithm).ok());
+    Ok(SplitOptions {
+        needs_event_order: algorithm.needs_event_order() || live_algorithm.is_some_and(|live| live.needs_event_order()),
+        holds_out_cold_start_users: request.hold_out.is_some() && algorithm.holds_out_cold_start_users(request),
+        hold_out: request.hold_out,
+        seed: request.seed,
+        history_max: request.history_max as usize,
+        live_snapshot_positions: live.map_or(&[], |live| &live.snapshot_positions),
+    })
 }

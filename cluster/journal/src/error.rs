@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use crate::GroupId;
 
-/// A failure of the journal. Cheap to clone: one failed sync answers many callers.
+/// A failure of the journal. It is cheap to clone, because one failed sync is reported to many callers.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
-    /// Another process, or another handle in this one, has the directory.
+    /// Another process, or another journal in this process, has locked the directory.
     #[error("journal directory {} is in use by another process: stop that one or choose another data directory", dir.display())]
     Locked { dir: PathBuf },
     /// The file was written by a newer version.
     #[error("journal file {} has format {found}, this binary reads up to {supported}: start the newer version", file.display())]
     UnsupportedFormat { file: PathBuf, found: u8, supported: u8 },
-    /// No room left; nothing more was accepted, what is there stays readable.
+    /// The disk is full. The journal accepts no more writes, but existing entries can still be read.
     #[error("no disk space for the journal at {}: free space and start the node again", path.display())]
     DiskFull { path: PathBuf },
-    /// An operation of the operating system failed.
+    /// A file operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
         action: &'static str,
@@ -27,23 +27,23 @@ pub enum JournalError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// An earlier write or sync failed, so that what the disk holds is unknown; the process must end.
-    #[error("the journal stopped after a failure ({reason}): end the process, the next start recovers")]
+    /// An earlier write or sync failed, so the contents of the disk are unknown. The process must restart.
+    #[error("the journal stopped after an earlier failure ({reason}): restart the process to recover")]
     Poisoned { reason: String },
     /// The journal was closed.
     #[error("the journal is closed")]
     Closed,
-    /// Synced records of the group are damaged or gone: re-create the replica under a new id, then remove the group.
+    /// Synced records of the group are corrupt or missing. Recreate the replica under a new id, then remove the group.
     #[error("journal group {group} is quarantined: {reason}; re-create the replica under a new id")]
     Quarantined { group: GroupId, reason: String },
     /// The entry was never written, was truncated, or was purged.
     #[error("journal group {group} has no entry {index}")]
     MissingEntry { group: GroupId, index: u64 },
-    /// The call breaks the log's rules; nothing was changed.
-    #[error("journal group {group} refuses the call: {reason}")]
+    /// The call would violate an invariant of the log, such as consecutive indexes. Nothing was changed.
+    #[error("journal group {group} rejected a write: {reason}")]
     Rejected { group: GroupId, reason: String },
     /// A setting is out of range.
-    #[error("journal setting {name} is out of range: need {need}")]
+    #[error("journal setting {name} is out of range: it must be {need}")]
     InvalidSetting { name: &'static str, need: &'static str },
 }
 
@@ -51,13 +51,13 @@ pub enum JournalError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JournalErrorKind {
-    /// The caller's mistake.
+    /// The call or a setting was invalid.
     Invalid,
-    /// Not now: no room, or somebody else has it.
+    /// The journal is closed, locked by another process, or needs a newer binary.
     Unavailable,
-    /// Data is damaged; the replica must be re-created.
+    /// Data is corrupt, and the replica must be recreated.
     Corrupt,
-    /// The process must end.
+    /// The process must exit.
     Fatal,
 }
 

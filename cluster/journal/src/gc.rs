@@ -1,7 +1,8 @@
 //! Garbage collection: segments are deleted oldest first, once they hold no live record.
 //!
-//! A group that writes little would keep its few records in an old segment for ever, and with it all segments behind.
-//! So when more than half of the log is dead, what is live in the oldest segment is written again at the end.
+//! A group that rarely writes would keep its few records in an old segment forever, and so prevent the deletion of all
+//! later segments. Therefore, when more than half of the journal is dead, the oldest segment's live records are
+//! relocated: they are written again at the end of the journal.
 
 use std::collections::VecDeque;
 
@@ -11,11 +12,11 @@ use crate::memory_index::{EntryKey, WrittenEntry};
 use crate::record::{JournalRecordKind, RecordHeader};
 use crate::writer::JournalWriter;
 
-/// Bytes moved between two batches: bounds what moving adds to a caller's wait (a few ms).
+/// The bytes relocated between two batches of writes. This limits the delay for callers to a few milliseconds.
 const MAX_RELOCATION_STEP_BYTES: usize = 512 * 1024;
 
 impl JournalWriter {
-    /// Unlinks dead segments and, if that is due, moves a step's worth of live records out of the oldest.
+    /// Relocates one batch of live records if that is due, and deletes the oldest segments that have no live records.
     pub(crate) fn collect_garbage(&mut self) -> Result<(), JournalError> {
         if self.sealed_segments.is_empty() {
             return Ok(());
@@ -32,14 +33,15 @@ impl JournalWriter {
             if self.disk_index.live_bytes(oldest) > 0 {
                 break;
             }
-            // What made its records dead must be durable before they go.
+            // The records that superseded this segment's must be durable before it is deleted.
             self.sync()?;
             let segment = self.memory_index.lock().segment(oldest);
             self.memory_index.lock().remove_segment(oldest);
             if let Some(segment) = segment {
                 self.disk.remove(&segment.path).map_err(|error| JournalError::io("remove", &segment.path, error))?;
             }
-            // One by one: were a later name to vanish before an earlier one, that would look like a lost segment.
+            // Sync after each deletion. If a crash undid an earlier deletion but not a later one, recovery would see a
+            // missing segment.
             self.disk
                 .sync_dir(&self.options.dir)
                 .map_err(|error| JournalError::io("sync", &self.options.dir, error))?;
@@ -50,61 +52,61 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Starts to move the oldest segment's live records when dead bytes outweigh live ones, and two segments' worth at
-    /// least: then each byte moved frees more than one.
+    /// Queues the oldest segment's live records for relocation once the dead bytes exceed both the live bytes and the
+    /// size of two segments. At that point each relocated byte frees more than one byte.
     fn plan_relocation(&mut self) {
         if !self.relocation_queue.is_empty() {
             return;
         }
         let Some((&oldest, _)) = self.sealed_segments.first_key_value() else { return };
-        let live = self.disk_index.total_live_bytes();
-        let dead = (self.sealed_segments.values().sum::<u64>() + self.active_segment.end).saturating_sub(live);
-        if self.pinned_segment == Some(oldest)
-            || dead < live.max(2 * self.options.segment_bytes_max)
-            || self.disk_index.live_bytes(oldest) == 0
-        {
+        let live_bytes = self.disk_index.total_live_bytes();
+        let total_bytes = self.sealed_segments.values().sum::<u64>() + self.active_segment.end;
+        let dead_bytes = total_bytes.saturating_sub(live_bytes);
+        let is_worthwhile = dead_bytes >= live_bytes.max(2 * self.options.segment_bytes_max);
+        if self.pinned_segment == Some(oldest) || !is_worthwhile || self.disk_index.live_bytes(oldest) == 0 {
             return;
         }
-        let live: VecDeque<LiveRecord> = self.disk_index.live_records(oldest).collect();
-        if live.iter().any(|live| self.pinned_groups.contains(&live.group)) {
+
+        let records: VecDeque<LiveRecord> = self.disk_index.live_records(oldest).collect();
+        if records.iter().any(|record| self.pinned_groups.contains(&record.group)) {
             self.pinned_segment = Some(oldest);
             return;
         }
-        self.relocation_queue = live;
+        self.relocation_queue = records;
     }
 
     fn relocate_batch(&mut self) -> Result<(), JournalError> {
         self.prepare_for_write()?;
         while self.buffer.len() < MAX_RELOCATION_STEP_BYTES {
-            let Some(live) = self.relocation_queue.pop_front() else { break };
-            if self.disk_index.is_live(&live) {
-                self.relocate_record(&live)?;
+            let Some(record) = self.relocation_queue.pop_front() else { break };
+            if self.disk_index.is_live(&record) {
+                self.relocate_record(&record)?;
             }
         }
         self.flush()?;
         self.sync()
     }
 
-    fn relocate_record(&mut self, live: &LiveRecord) -> Result<(), JournalError> {
-        let Some(segment) = self.memory_index.lock().segment(live.location.start.segment) else { return Ok(()) };
-        match segment.read_record(live.location)? {
-            Some((head, value)) if head.group == live.group && head.index == live.index => {
-                let head = RecordHeader { kind: live.kind, ..head };
-                let loc = self.buffer_record(&head, &value);
-                if live.kind == JournalRecordKind::RelocatedEntry {
-                    let whose = EntryKey::RelocatedFrom(live.location);
+    /// Copies a record into the write buffer. If it is corrupt, quarantines its group instead.
+    fn relocate_record(&mut self, record: &LiveRecord) -> Result<(), JournalError> {
+        let Some(segment) = self.memory_index.lock().segment(record.location.start.segment) else { return Ok(()) };
+        match segment.read_record(record.location)? {
+            Some((header, payload)) if header.group == record.group && header.index == record.index => {
+                let header = RecordHeader { kind: record.kind, ..header };
+                let location = self.buffer_record(&header, &payload);
+                if record.kind == JournalRecordKind::RelocatedEntry {
                     self.written_entries.push(WrittenEntry {
-                        group: live.group,
-                        index: live.index,
-                        location: loc,
-                        key: whose,
+                        group: record.group,
+                        index: record.index,
+                        location,
+                        key: EntryKey::RelocatedFrom(record.location),
                     });
                 }
             }
             _ => {
                 let reason = format!("a record in {} is damaged", segment.path.display());
-                self.memory_index.lock().quarantine(live.group, &reason);
-                self.pinned_groups.insert(live.group);
+                self.memory_index.lock().quarantine(record.group, &reason);
+                self.pinned_groups.insert(record.group);
             }
         }
         Ok(())

@@ -1,75 +1,78 @@
-//! The handles: [`Journal`] for the node, [`GroupLog`] for one raft group.
+//! The public handles: [`Journal`] for the whole node, and [`GroupLog`] for one Raft group.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use crossbeam::channel;
 use docent_runtime::disk::Disk;
+use parking_lot::Mutex;
 
-use crate::memory_index::{MemoryIndex, MemoryIndexState};
+use crate::memory_index::{MemoryIndex, MemoryIndexState, TicketedEntry};
 use crate::queue::WriterQueue;
 use crate::record::{MAX_PAYLOAD_BYTES, record_size};
-use crate::recovery::{self, RecoveredJournal};
+use crate::recovery;
 use crate::segment::ActiveSegment;
 use crate::stepped_writer::SteppedWriter;
 use crate::writer::{JournalOp, JournalWriter, PendingCompletion, QueuedWrite};
 use crate::{JournalError, JournalOptions};
 
-/// A raft group's number on this node. Never reused by the owner; the journal itself would allow it after a removal.
+/// Identifies a Raft group on this node. Docent never reuses an id, although the journal allows it after a removal.
 pub type GroupId = u64;
 
-/// Called once: `Ok` after the record and all before it in its group are durable, `Err` when that is not known.
+/// Called exactly once with the result of a write. `Ok` means that the write and all earlier writes of its group are
+/// durable. After `Err`, the write may or may not be durable.
 ///
-/// Runs where the writer does (at once, on the caller's, when the call is refused), so it must be quick, must not block
-/// and must not call the journal.
+/// It runs on the writer's thread, or on the caller's if the write is rejected immediately. It must therefore be quick,
+/// must not block and must not call the journal.
 pub type CompletionCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send + 'static>;
 
-/// Largest run of entries that one queue element carries; a longer append is split.
+/// The maximum size of the entries in one queued write. A larger append is split into several.
 const MAX_APPEND_RUN_BYTES: usize = 4 * 1024 * 1024;
 
 /// One raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalEntry {
-    /// Position in the group's log, below `u64::MAX`.
+    /// The entry's index in its group's log. It must be less than `u64::MAX`.
     pub index: u64,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// Opaque; at most 16 MiB.
+    /// Opaque data of at most 16 MiB.
     pub payload: Bytes,
 }
 
 /// The point through which a group's log was purged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PurgePoint {
-    /// The last index that is gone.
+    /// The highest purged index.
     pub index: u64,
     /// Opaque data supplied by the owner (a serialised log id).
     pub marker: Bytes,
 }
 
-/// A group as of its newest call; after [`Journal::open`], as of what is durable.
+/// The state of a group's log, including writes that are not yet durable. Right after [`Journal::open`], all of it is
+/// durable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupLogState {
-    /// Newest vote.
+    /// The latest vote.
     pub vote: Option<Bytes>,
-    /// Newest committed log id.
+    /// The latest committed log id.
     pub committed: Option<Bytes>,
-    /// Newest purge.
+    /// The latest purge point.
     pub purged: Option<PurgePoint>,
-    /// Index and term of the last entry; `None` without entries, even where some were purged.
+    /// The index and term of the last entry, or `None` if the log has no entries, for example because all were purged.
     pub last_entry: Option<(u64, u64)>,
-    /// Index of the first entry that is still there.
+    /// The index of the first entry that has not been purged.
     pub first_index: Option<u64>,
     /// The reason that the group is unusable: synced records are damaged or missing. Only [`Journal::remove_group`]
     /// still works.
     pub quarantine_reason: Option<String>,
 }
 
-/// The node's journal. Clones are handles to one; it closes with the last of them, [`GroupLog`]s included.
+/// A node's journal. Clones share it. It closes when the last clone and the last [`GroupLog`] have been dropped.
 #[derive(Clone)]
 pub struct Journal {
     inner: Arc<JournalInner>,
@@ -78,88 +81,93 @@ pub struct Journal {
 struct JournalInner {
     memory_index: Arc<MemoryIndex>,
     queue: WriterQueue,
-    /// One lock per group, held from the visible change until the command is queued: both see one order.
+    /// One lock per group, held from updating the memory index until the write is queued, so that memory and disk see
+    /// the group's writes in the same order.
     group_locks: Mutex<BTreeMap<GroupId, Arc<Mutex<()>>>>,
-    /// The writer's, unless it is driven in [`SteppedWriter`].
+    /// `None` once the journal is closed, or if a [`SteppedWriter`] does the writing.
     writer_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Journal {
-    /// Opens or creates the journal in `options.dir`: scans the segments and rebuilds every group's index. When it
-    /// returns, all that is reported is durable. Blocks (about a second per GiB).
+    /// Opens or creates the journal in `options.dir`, rebuilds every group's index from the segments, and starts the
+    /// writer thread. Everything that was recovered is durable when this returns. It blocks for about a second per GiB.
     ///
     /// # Errors
-    /// [`JournalError::Locked`] if somebody has the directory, [`JournalError::UnsupportedFormat`] for a file of a newer version,
-    /// [`JournalError::InvalidSetting`], [`JournalError::DiskFull`], [`JournalError::Io`]. Damage is not an error here: it quarantines its groups.
+    /// Returns [`JournalError::Locked`] if the directory is in use, [`JournalError::UnsupportedFormat`] if a newer
+    /// version wrote it, or [`JournalError::InvalidSetting`], [`JournalError::DiskFull`] or [`JournalError::Io`].
+    /// Corruption is not an error here: the affected groups are quarantined.
     pub fn open(options: JournalOptions, disk: Arc<dyn Disk>) -> Result<Self, JournalError> {
         let dir = options.dir.clone();
-        let (visible, queue, writer) = recover_and_build_writer(options, disk)?;
+        let (memory_index, queue, writer) = recover_and_build_writer(options, disk)?;
         let thread = thread::Builder::new()
             .name("journal-writer".to_owned())
             .spawn(move || writer.run())
             .map_err(|error| JournalError::io("start the writer thread for", &dir, error))?;
-        Ok(Journal::from_parts(visible, WriterQueue::for_thread(queue), Some(thread)))
+        Ok(Journal::from_parts(memory_index, WriterQueue::for_thread(queue), Some(thread)))
     }
 
-    /// As [`Journal::open`], without a thread: what is queued is written when the [`SteppedWriter`] are taken. Where the queue is full, the journal
-    /// refuses instead of blocking its only thread for ever.
+    /// Opens the journal like [`Journal::open`], but without a writer thread. The caller drives the returned
+    /// [`SteppedWriter`] instead. When the queue is full, writes fail, because blocking the only thread would deadlock.
     ///
     /// # Errors
-    /// As [`Journal::open`].
+    /// The same as for [`Journal::open`].
     pub fn open_stepped(options: JournalOptions, disk: Arc<dyn Disk>) -> Result<(Self, SteppedWriter), JournalError> {
-        let (visible, queue, writer) = recover_and_build_writer(options, disk)?;
-        let (queue, steps) = SteppedWriter::with_queue(queue, writer);
-        Ok((Journal::from_parts(visible, queue, None), steps))
+        let (memory_index, queue, writer) = recover_and_build_writer(options, disk)?;
+        let (queue, stepped_writer) = SteppedWriter::with_queue(queue, writer);
+        Ok((Journal::from_parts(memory_index, queue, None), stepped_writer))
     }
 
-    fn from_parts(visible: Arc<MemoryIndex>, queue: WriterQueue, thread: Option<JoinHandle<()>>) -> Journal {
-        let inner = JournalInner {
-            memory_index: visible,
-            queue,
-            group_locks: Mutex::default(),
-            writer_thread: Mutex::new(thread),
-        };
+    fn from_parts(memory_index: Arc<MemoryIndex>, queue: WriterQueue, thread: Option<JoinHandle<()>>) -> Journal {
+        let inner =
+            JournalInner { memory_index, queue, group_locks: Mutex::default(), writer_thread: Mutex::new(thread) };
         Journal { inner: Arc::new(inner) }
     }
 
-    /// The log of a group, new or not. No I/O.
+    /// Returns a handle to the log of a new or existing group. It does no I/O.
     #[must_use]
     pub fn group(&self, id: GroupId) -> GroupLog {
         GroupLog { id, group_lock: self.inner.group_lock(id), inner: Arc::clone(&self.inner) }
     }
 
-    /// Groups that have anything in the journal, quarantined ones included, in ascending order.
+    /// Returns the ids of all groups that have state in the journal, including quarantined ones, in ascending order.
     #[must_use]
     pub fn group_ids(&self) -> Vec<GroupId> {
         self.inner.memory_index.lock().group_ids()
     }
 
-    /// Forgets everything of the group, a quarantined one's too. Durable when `done` fires.
-    pub fn remove_group(&self, id: GroupId, done: CompletionCallback) {
-        let order = self.inner.group_lock(id);
-        self.inner.submit(id, &order, Some(done), |state| state.remove_group(id).map(|()| vec![JournalOp::Remove]));
+    /// Removes all state of a group, even a quarantined one. The removal is durable when `on_complete` is called with
+    /// `Ok`.
+    pub fn remove_group(&self, id: GroupId, on_complete: CompletionCallback) {
+        let group_lock = self.inner.group_lock(id);
+        self.inner.submit(id, &group_lock, Some(on_complete), |state| {
+            state.remove_group(id)?;
+            Ok(vec![JournalOp::Remove])
+        });
     }
 
-    /// Whether the disk has no room beyond what is set aside (an eighth of a segment, at most 4 MiB): refuse new
-    /// proposals now, so that votes and the like still fit. It turns false again by itself when there is room.
+    /// Returns true if the disk is full apart from the journal's preallocated space (an eighth of a segment, at most 4
+    /// MiB). Callers should then reject new proposals, so that votes and other small records still fit. It becomes
+    /// false again when a later write finds free space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.inner.memory_index.lock().is_full
     }
 
-    /// The error that stopped the journal, if any; the process should then exit.
+    /// Returns the error that stopped the journal, if any. The process should then exit.
     #[must_use]
     pub fn failure(&self) -> Option<JournalError> {
         self.inner.memory_index.lock().stop_error.clone().filter(|error| !matches!(error, JournalError::Closed))
     }
 
-    /// Takes no more calls, answers those queued, syncs, lets go of the directory. Blocks; a second call does nothing.
+    /// Stops accepting writes, completes and syncs the queued ones, and unlocks the directory. It blocks until the
+    /// writer thread has finished. A second call does nothing.
     pub fn close(&self) {
         self.inner.close();
     }
 }
 
-/// Recovers what is on disk; the writer that goes on from there, and the queue to it.
+/// Locks the directory and runs recovery. Returns the memory index, the sending end of the write queue, and a writer
+/// that continues after the last recovered record.
 fn recover_and_build_writer(
     options: JournalOptions,
     disk: Arc<dyn Disk>,
@@ -170,26 +178,31 @@ fn recover_and_build_writer(
         io::ErrorKind::WouldBlock => JournalError::Locked { dir: options.dir.clone() },
         _ => JournalError::io("lock", &options.dir, error),
     })?;
-    let RecoveredJournal { disk_index: written, mut segments, tail, quarantined } =
-        recovery::recover(disk.as_ref(), &options.dir)?;
-    let tail = match tail {
-        Some(tail) => tail,
+
+    let mut recovered = recovery::recover(disk.as_ref(), &options.dir)?;
+    let active_segment = match recovered.tail.take() {
+        Some(segment) => segment,
         None => {
-            let tail = ActiveSegment::create(disk.as_ref(), &options, 1, 0)?;
-            segments.insert(1, (Arc::clone(&tail.segment), tail.end));
-            tail
+            let first = ActiveSegment::create(disk.as_ref(), &options, 1, 0)?;
+            recovered.segments.insert(1, (Arc::clone(&first.segment), first.end));
+            first
         }
     };
-    let recovered = RecoveredJournal { disk_index: written, segments, tail: None, quarantined };
-    let visible = Arc::new(MemoryIndex::new(&recovered, options.cache_bytes_max));
+    let sealed_segments = recovered
+        .segments
+        .iter()
+        .filter(|(id, _)| **id != active_segment.segment.id)
+        .map(|(id, (_, end))| (*id, *end))
+        .collect();
+
+    let memory_index = Arc::new(MemoryIndex::new(&recovered, options.cache_bytes_max));
     let (sender, queue) = channel::bounded(options.queue_records_max);
-    let before_tail = |(id, (_, end)): (&u64, &(_, u64))| (*id != tail.segment.id).then_some((*id, *end));
     let writer = JournalWriter {
-        sealed_segments: recovered.segments.iter().filter_map(before_tail).collect(),
+        sealed_segments,
         pinned_groups: recovered.quarantined.keys().copied().collect(),
         disk_index: recovered.disk_index,
-        active_segment: tail,
-        memory_index: Arc::clone(&visible),
+        active_segment,
+        memory_index: Arc::clone(&memory_index),
         queue,
         disk,
         options,
@@ -202,60 +215,64 @@ fn recover_and_build_writer(
         is_sync_floor_due: true,
         _lock: lock,
     };
-    Ok((visible, sender, writer))
+    Ok((memory_index, sender, writer))
 }
 
 impl JournalInner {
     fn group_lock(&self, id: GroupId) -> Arc<Mutex<()>> {
-        Arc::clone(lock(&self.group_locks).entry(id).or_default())
+        Arc::clone(self.group_locks.lock().entry(id).or_default())
     }
 
-    /// Changes what is visible and queues what makes it durable, in one order per group. The last of the commands
-    /// carries `done`; a refused change answers it at once.
+    /// Applies `change` to the memory index and queues the operations that it returns, which make the change durable.
+    /// `on_complete` is attached to the last operation, or called immediately if the change is rejected.
     fn submit(
         &self,
         group: GroupId,
-        order: &Mutex<()>,
-        done: Option<CompletionCallback>,
+        group_lock: &Mutex<()>,
+        on_complete: Option<CompletionCallback>,
         change: impl FnOnce(&mut MemoryIndexState) -> Result<Vec<JournalOp>, JournalError>,
     ) {
-        let waiting = PendingCompletion::new(done);
-        let ordered = lock(order);
+        let completion = PendingCompletion::new(on_complete);
+        let group_guard = group_lock.lock();
         let ops = change(&mut self.memory_index.lock());
-        let unsent = match ops {
-            Ok(ops) => self.enqueue(group, ops, waiting),
-            Err(error) => Err((error, waiting)),
+        let queued = match ops {
+            Ok(ops) => self.enqueue(group, ops, completion),
+            Err(error) => Err((error, completion)),
         };
-        // The callback runs without our locks.
-        drop(ordered);
-        if let Err((error, waiting)) = unsent {
-            waiting.complete(Err(error));
+
+        // The callback must run without any of the journal's locks held.
+        drop(group_guard);
+        if let Err((error, completion)) = queued {
+            completion.complete(Err(error));
         }
     }
 
+    /// Queues `ops` for the writer. On failure it returns the completion, so that the caller can run it after
+    /// unlocking.
     fn enqueue(
         &self,
         group: GroupId,
         mut ops: Vec<JournalOp>,
-        waiting: PendingCompletion,
+        completion: PendingCompletion,
     ) -> Result<(), (JournalError, PendingCompletion)> {
-        let last = ops.pop().unwrap_or(JournalOp::Append(Vec::new()));
+        // Even without operations, the completion goes through the queue so that it follows the group's earlier writes.
+        let last_op = ops.pop().unwrap_or(JournalOp::Append(Vec::new()));
         for op in ops {
-            let command = QueuedWrite { group, op, completion: PendingCompletion::new(None) };
-            if self.queue.send(command).is_err() {
-                return Err((JournalError::Closed, waiting));
+            let write = QueuedWrite { group, op, completion: PendingCompletion::new(None) };
+            if self.queue.send(write).is_err() {
+                return Err((JournalError::Closed, completion));
             }
         }
         self.queue
-            .send(QueuedWrite { group, op: last, completion: waiting })
+            .send(QueuedWrite { group, op: last_op, completion })
             .map_err(|unsent| (JournalError::Closed, unsent.completion))
     }
 
     fn close(&self) {
         self.memory_index.lock().stop_error.get_or_insert(JournalError::Closed);
-        let thread = lock(&self.writer_thread).take();
+        let thread = self.writer_thread.lock().take();
         if thread.is_some() || self.queue.is_task_driven() {
-            // Fails only if the writer is gone, which is what we want.
+            // This fails only if the writer has already stopped.
             let _ = self.queue.send(QueuedWrite {
                 group: 0,
                 op: JournalOp::Close,
@@ -263,7 +280,8 @@ impl JournalInner {
             });
         }
         let Some(thread) = thread else { return };
-        // A last handle dropped by a callback, on the writer thread itself: it ends after this batch, nobody waits.
+        // A callback on the writer thread may drop the last handle. That thread cannot join itself, and exits after its
+        // current batch.
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the journal's writer thread panicked");
         }
@@ -276,15 +294,13 @@ impl Drop for JournalInner {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// One group's log. Clones are handles to one. Calls of one group take effect in the order they are made; a full queue
-/// blocks the caller until the writer has caught up.
+/// The log of one Raft group. Clones share it.
 ///
-/// Every call's `done` may get [`JournalError::Poisoned`] (an earlier write or sync failed), [`JournalError::DiskFull`], [`JournalError::Io`],
-/// [`JournalError::Closed`], [`JournalError::Quarantined`]; [`JournalError::Rejected`] when the call breaks the log's rules.
+/// A group's writes take effect in the order of the calls. They are visible to reads immediately, and durable when
+/// their callback is called with `Ok`. If the queue is full, a call blocks until the writer catches up.
+///
+/// Any callback can receive [`JournalError::Poisoned`], [`JournalError::DiskFull`], [`JournalError::Io`],
+/// [`JournalError::Closed`] or [`JournalError::Quarantined`], and [`JournalError::Rejected`] if the call is invalid.
 #[derive(Clone)]
 pub struct GroupLog {
     id: GroupId,
@@ -293,86 +309,77 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
-    /// The group's number.
+    /// Returns the group's id.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.id
     }
 
-    /// The group as of the newest call, durable or not.
+    /// Returns the group's state, including writes that are not yet durable.
     #[must_use]
     pub fn state(&self) -> GroupLogState {
         self.inner.memory_index.lock().log_state(self.id)
     }
 
-    /// The first of the entries up to and including `through` that together take at most `bytes` on disk. No I/O.
+    /// Returns the lowest index such that the entries from it up to and including `through` take at most `bytes` on
+    /// disk. It does no I/O.
     #[must_use]
     pub fn first_index_within_bytes(&self, through: u64, bytes: u64) -> u64 {
         self.inner.memory_index.lock().first_index_within_bytes(self.id, through, bytes)
     }
 
-    /// Adds entries; their indexes run on from the last entry, or from the purge, or from anywhere in an empty log.
-    /// [`GroupLog::read`] sees them at once.
-    pub fn append(&self, entries: Vec<JournalEntry>, done: CompletionCallback) {
-        let oversize = entries.iter().map(|entry| entry.payload.len()).find(|bytes| *bytes > MAX_PAYLOAD_BYTES);
+    /// Appends entries with consecutive indexes. The first must follow the last entry, or the purge point if there are
+    /// no entries. In a new log it can have any index.
+    pub fn append(&self, entries: Vec<JournalEntry>, on_complete: CompletionCallback) {
+        let largest_payload_bytes = entries.iter().map(|entry| entry.payload.len()).max().unwrap_or(0);
         let id = self.id;
-        self.submit(Some(done), |state| {
-            check_payload_size(id, oversize.unwrap_or(0))?;
-            let mut runs = vec![JournalOp::Append(Vec::new())];
-            let mut bytes = 0;
-            for ticketed in state.append(id, entries)? {
-                bytes += record_size(ticketed.entry.payload.len());
-                match runs.last_mut() {
-                    Some(JournalOp::Append(run)) if run.is_empty() || bytes <= MAX_APPEND_RUN_BYTES => {
-                        run.push(ticketed)
-                    }
-                    _ => {
-                        bytes = record_size(ticketed.entry.payload.len());
-                        runs.push(JournalOp::Append(vec![ticketed]));
-                    }
-                }
-            }
-            Ok(runs)
+        self.submit(Some(on_complete), |state| {
+            check_payload_size(id, largest_payload_bytes)?;
+            let appended = state.append(id, entries)?;
+            Ok(split_into_runs(appended))
         });
     }
 
     /// Replaces the vote.
-    pub fn save_vote(&self, vote: Bytes, done: CompletionCallback) {
+    pub fn save_vote(&self, vote: Bytes, on_complete: CompletionCallback) {
         let id = self.id;
-        self.submit(Some(done), |state| {
+        self.submit(Some(on_complete), |state| {
             check_payload_size(id, vote.len())?;
             state.writable_group(id)?.vote = Some(vote.clone());
             Ok(vec![JournalOp::Vote(vote)])
         });
     }
 
-    /// Replaces the committed log id. Without `done` it is written in its turn and rides on the next sync.
-    pub fn save_committed(&self, committed: Bytes, done: Option<CompletionCallback>) {
+    /// Replaces the committed log id. Without a callback, the write causes no sync and becomes durable with the next
+    /// one.
+    pub fn save_committed(&self, committed: Bytes, on_complete: Option<CompletionCallback>) {
         let id = self.id;
-        self.submit(done, |state| {
+        self.submit(on_complete, |state| {
             check_payload_size(id, committed.len())?;
             state.writable_group(id)?.committed = Some(committed.clone());
             Ok(vec![JournalOp::Committed(committed)])
         });
     }
 
-    /// Keeps `keep_through` and removes everything above. Below the purge it is refused.
-    pub fn truncate_after(&self, keep_through: u64, done: CompletionCallback) {
-        self.truncate_from(keep_through.saturating_add(1), done);
+    /// Removes all entries after `keep_through`. It is rejected if `keep_through` is below the purge point.
+    pub fn truncate_after(&self, keep_through: u64, on_complete: CompletionCallback) {
+        self.truncate_from(keep_through.saturating_add(1), on_complete);
     }
 
-    /// Removes every entry that is there; the purge mark, vote and committed log id stay.
-    pub fn truncate_all(&self, done: CompletionCallback) {
+    /// Removes all entries, but keeps the purge point, the vote and the committed log id.
+    pub fn truncate_all(&self, on_complete: CompletionCallback) {
         let from = self.state().purged.map_or(0, |purged| purged.index.saturating_add(1));
-        self.truncate_from(from, done);
+        self.truncate_from(from, on_complete);
     }
 
-    fn truncate_from(&self, from: u64, done: CompletionCallback) {
+    fn truncate_from(&self, from: u64, on_complete: CompletionCallback) {
         let id = self.id;
-        self.submit(Some(done), |state| {
+        self.submit(Some(on_complete), |state| {
             let group = state.writable_group(id)?;
-            if let Some(purged) = group.purged.as_ref().filter(|purged| from <= purged.index) {
-                let reason = format!("truncation from {from} on, where {} is purged", purged.index);
+            if let Some(purged) = &group.purged
+                && from <= purged.index
+            {
+                let reason = format!("cannot truncate from index {from}: the log is purged through {}", purged.index);
                 return Err(JournalError::Rejected { group: id, reason });
             }
             group.truncate_from(from);
@@ -380,15 +387,18 @@ impl GroupLog {
         });
     }
 
-    /// Removes everything up to and including `through`, which may lie above the last entry (a snapshot was installed).
-    /// `marker` comes back in [`PurgePoint`]. Below an earlier purge it changes nothing.
-    pub fn purge_to(&self, through: u64, marker: Bytes, done: CompletionCallback) {
+    /// Removes all entries up to and including `through`, which can be beyond the last entry after a snapshot was
+    /// installed. `marker` is stored in the [`PurgePoint`]. A purge below the current purge point does nothing.
+    pub fn purge_to(&self, through: u64, marker: Bytes, on_complete: CompletionCallback) {
         let id = self.id;
-        self.submit(Some(done), |state| {
+        self.submit(Some(on_complete), |state| {
             check_payload_size(id, marker.len())?;
             let group = state.writable_group(id)?;
             if through == u64::MAX {
-                return Err(JournalError::Rejected { group: id, reason: "purge of the largest index".to_owned() });
+                return Err(JournalError::Rejected {
+                    group: id,
+                    reason: "cannot purge through index u64::MAX".to_owned(),
+                });
             }
             if group.purged.as_ref().is_some_and(|purged| through < purged.index) {
                 return Ok(Vec::new());
@@ -398,26 +408,47 @@ impl GroupLog {
         });
     }
 
-    /// The entries of `range`, all of them, from memory or disk (checksums verified). Works also after a failure.
+    /// Reads all entries in `range`, from the cache or from disk, where their checksums are verified. Reading still
+    /// works after a write has failed.
     ///
     /// # Errors
-    /// [`JournalError::MissingEntry`] if one is not there, [`JournalError::Quarantined`] if one is damaged, [`JournalError::Io`].
+    /// Returns [`JournalError::MissingEntry`] if an entry does not exist, [`JournalError::Quarantined`] if one is
+    /// corrupt, or [`JournalError::Io`].
     pub fn read(&self, range: Range<u64>) -> Result<Vec<JournalEntry>, JournalError> {
         self.inner.memory_index.read(self.id, range)
     }
 
     fn submit(
         &self,
-        done: Option<CompletionCallback>,
+        on_complete: Option<CompletionCallback>,
         change: impl FnOnce(&mut MemoryIndexState) -> Result<Vec<JournalOp>, JournalError>,
     ) {
-        self.inner.submit(self.id, &self.group_lock, done, change);
+        self.inner.submit(self.id, &self.group_lock, on_complete, change);
     }
+}
+
+/// Splits entries into append operations of at most [`MAX_APPEND_RUN_BYTES`]. A larger entry gets an operation of its
+/// own.
+fn split_into_runs(entries: Vec<TicketedEntry>) -> Vec<JournalOp> {
+    let mut ops = Vec::with_capacity(1);
+    let mut run = Vec::new();
+    let mut run_bytes = 0;
+    for ticketed in entries {
+        let entry_bytes = record_size(ticketed.entry.payload.len());
+        if !run.is_empty() && run_bytes + entry_bytes > MAX_APPEND_RUN_BYTES {
+            ops.push(JournalOp::Append(std::mem::take(&mut run)));
+            run_bytes = 0;
+        }
+        run_bytes += entry_bytes;
+        run.push(ticketed);
+    }
+    ops.push(JournalOp::Append(run));
+    ops
 }
 
 fn check_payload_size(group: GroupId, bytes: usize) -> Result<(), JournalError> {
     if bytes > MAX_PAYLOAD_BYTES {
-        let reason = format!("{bytes} bytes in one record, {MAX_PAYLOAD_BYTES} are the most");
+        let reason = format!("a record of {bytes} bytes exceeds the limit of {MAX_PAYLOAD_BYTES}");
         return Err(JournalError::Rejected { group, reason });
     }
     Ok(())

@@ -1,18 +1,21 @@
-//! One segmented, checksummed, group-commit log per node, shared by all raft groups of that node.
+//! The write-ahead log that all Raft groups of a node share. It is segmented and checksummed, and uses group commit.
 //!
-//! Promise: when a [`CompletionCallback`] fires `Ok`, the record and everything given to the same group before it survive `kill -9`
-//! and power loss. A batch of the queue costs one write and one `fdatasync`, whatever the number of groups in it.
+//! When a [`CompletionCallback`] is called with `Ok`, its write and all earlier writes of the same group survive `kill
+//! -9` and power loss. Each batch costs one write and one `fdatasync`, however many groups contribute to it.
 //!
-//! The rooms:
-//! - `options`, `error`: what can be set, what can go wrong.
-//! - `record`: the bytes of a record and of a segment's header; pure.
-//! - `written`: what the log holds, as written: where each live record lies; pure. Recovery and the writer share it.
-//! - `segment`: the files: names, room ahead of the writer, checked reads.
-//! - `recover`: from segments back to `written`; decides between a torn tail and corruption.
-//! - `visible`: what callers see, ahead of the disk, and the cache of recent entries.
-//! - `writer`, `collect`: the thread that writes, and how old segments go away.
-//! - `queue`, `steps`: the way to the writer; the writer driven from a task instead of a thread.
-//! - `journal`: the handles, [`Journal`] and [`GroupLog`].
+//! | module | contents |
+//! |---|---|
+//! | `journal` | the public handles, [`Journal`] and [`GroupLog`] |
+//! | `options`, `error` | settings and errors |
+//! | `memory_index` | each group's log as callers see it, including unwritten entries, and the entry cache |
+//! | `queue` | the bounded queue from callers to the writer |
+//! | `writer` | the thread that writes and syncs batches |
+//! | `stepped_writer` | the same writer driven by a task, for simulations |
+//! | `record` | the encoding of records |
+//! | `segment` | segment files: names, headers, preallocation and verified reads |
+//! | `disk_index` | the location of every live record, shared by the writer and recovery |
+//! | `recovery` | rebuilding the disk index at startup, and distinguishing a torn tail from corruption |
+//! | `gc` | deleting old segments and relocating their live records |
 
 mod disk_index;
 mod error;

@@ -1,27 +1,30 @@
-//! The callers' view: each group's log as of its latest call, ahead of the disk, and the cache of recent entries.
+//! Each group's log as callers see it, including writes that have not reached the disk, and the cache of recent
+//! entries.
 //!
-//! An entry can be read from the moment it is appended. Until it is written its bytes are held here; afterwards they
-//! are a cache, dropped oldest first.
+//! An entry can be read as soon as it is appended. Its payload stays in memory at least until it has been written.
+//! After that it is only cached, and the oldest payloads are evicted first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
-use crate::disk_index::{LatestValue, RecordLocation};
+use crate::disk_index::{DiskEntry, GroupDiskIndex, RecordLocation};
 use crate::record::record_size;
 use crate::recovery::RecoveredJournal;
 use crate::segment::SegmentFile;
 use crate::{GroupId, GroupLogState, JournalEntry, JournalError, PurgePoint};
 
-/// Memory an entry costs here besides its payload (measured by `size_of`, rounded up).
+/// The memory that a cached entry uses in addition to its payload: the size of its structs, rounded up.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// One entry of a group's visible log.
+/// A log entry's term, and where to find its payload.
 struct IndexedEntry {
     term: u64,
-    /// Tells this entry from an earlier one at the same index that was truncated.
+    /// A unique number that distinguishes this entry from a truncated one with the same index. It is 0 for recovered
+    /// entries.
     ticket: u64,
     cached_payload: Option<Bytes>,
     /// The location on disk; `None` until written.
@@ -29,14 +32,21 @@ struct IndexedEntry {
 }
 
 impl IndexedEntry {
-    /// The entry's size on disk, whether or not it has been written yet.
+    fn from_disk(entry: &DiskEntry) -> Self {
+        IndexedEntry { term: entry.term, ticket: 0, cached_payload: None, location: Some(entry.location) }
+    }
+
+    /// Returns the entry's size on disk, whether or not it has been written yet.
     fn disk_bytes(&self) -> u64 {
-        let waiting = || record_size(self.cached_payload.as_ref().map_or(0, Bytes::len));
-        self.location.map_or_else(waiting, |loc| loc.size_bytes) as u64
+        let size_bytes = match self.location {
+            Some(location) => location.size_bytes,
+            None => record_size(self.cached_payload.as_ref().map_or(0, Bytes::len)),
+        };
+        size_bytes as u64
     }
 }
 
-/// One group as its owner sees it.
+/// One group's log as callers see it.
 #[derive(Default)]
 pub(crate) struct GroupMemoryIndex {
     first_index: u64,
@@ -47,13 +57,13 @@ pub(crate) struct GroupMemoryIndex {
     quarantine_reason: Option<String>,
 }
 
-/// An entry on its way to the disk.
+/// An appended entry that is queued for the writer, with the ticket of its [`IndexedEntry`].
 pub(crate) struct TicketedEntry {
     pub(crate) entry: JournalEntry,
     pub(crate) ticket: u64,
 }
 
-/// An entry that reached its place: what the writer reports back.
+/// The writer's report of where it has written an entry.
 pub(crate) struct WrittenEntry {
     pub(crate) group: GroupId,
     pub(crate) index: u64,
@@ -61,14 +71,16 @@ pub(crate) struct WrittenEntry {
     pub(crate) key: EntryKey,
 }
 
-/// Identifies the slot that a disk location belongs to.
+/// Identifies the entry that was written. Its index is not enough, because the entry may have been truncated and
+/// replaced in the meantime.
 pub(crate) enum EntryKey {
     /// The entry appended with this ticket.
     Ticket(u64),
-    /// The entry that was there.
+    /// The entry that was stored at this location before it was relocated.
     RelocatedFrom(RecordLocation),
 }
 
+/// An element of the cache's eviction queue.
 struct CachedEntry {
     group: GroupId,
     index: u64,
@@ -76,7 +88,7 @@ struct CachedEntry {
     cost_bytes: u64,
 }
 
-/// Everything behind the lock. Held for memory operations only, never over I/O or a callback.
+/// The state of the [`MemoryIndex`]. Its lock is never held during I/O or a callback.
 #[derive(Default)]
 pub(crate) struct MemoryIndexState {
     groups: BTreeMap<GroupId, GroupMemoryIndex>,
@@ -85,35 +97,19 @@ pub(crate) struct MemoryIndexState {
     cache_bytes: u64,
     cache_bytes_max: u64,
     next_ticket: u64,
+    /// The error that all further writes fail with, once the journal has failed or been closed.
     pub(crate) stop_error: Option<JournalError>,
     pub(crate) is_full: bool,
 }
 
-/// The callers' view, behind a single mutex.
+/// The logs of all groups as callers see them, behind a single mutex.
 pub(crate) struct MemoryIndex(Mutex<MemoryIndexState>);
 
 impl MemoryIndex {
     pub(crate) fn new(recovered: &RecoveredJournal, cache_bytes_max: u64) -> Self {
         let mut state = MemoryIndexState { cache_bytes_max, next_ticket: 1, ..MemoryIndexState::default() };
-        for (&id, written) in &recovered.disk_index.groups {
-            let value = |held: &Option<LatestValue>| held.as_ref().map(|held| held.value.clone());
-            let slot = |entry: &crate::disk_index::DiskEntry| IndexedEntry {
-                term: entry.term,
-                ticket: 0,
-                cached_payload: None,
-                location: Some(entry.location),
-            };
-            // Slots are consecutive by position; a log with a hole is quarantined and shows none.
-            let is_whole = written.first_missing_index().is_none();
-            let group = GroupMemoryIndex {
-                first_index: written.entries.keys().next().copied().unwrap_or(0),
-                entries: written.entries.values().filter(|_| is_whole).map(slot).collect(),
-                vote: value(&written.vote),
-                committed: value(&written.committed),
-                purged: written.purge.as_ref().map(|held| PurgePoint { index: held.index, marker: held.value.clone() }),
-                quarantine_reason: None,
-            };
-            state.groups.insert(id, group);
+        for (&id, disk_group) in &recovered.disk_index.groups {
+            state.groups.insert(id, GroupMemoryIndex::from_disk(disk_group));
         }
         for (&id, reason) in &recovered.quarantined {
             state.groups.entry(id).or_default().quarantine_reason = Some(reason.clone());
@@ -123,38 +119,68 @@ impl MemoryIndex {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, MemoryIndexState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
-    /// Reads entries, from memory where they are, else from disk without holding the lock.
+    /// Reads entries from the cache, or else from disk. The lock is released before any disk read.
     pub(crate) fn read(&self, id: GroupId, range: Range<u64>) -> Result<Vec<JournalEntry>, JournalError> {
-        let sources = self.lock().locate_entries(id, range)?;
-        sources
-            .into_iter()
-            .map(|(index, term, source)| match source {
-                PayloadSource::Memory(payload) => Ok(JournalEntry { index, term, payload }),
-                PayloadSource::Disk(segment, loc) => match segment.read_record(loc)? {
-                    Some((head, payload)) if head.group == id && head.index == index && head.term == term => {
-                        Ok(JournalEntry { index, term, payload })
-                    }
-                    _ => {
-                        let reason = format!("entry {index} in {} is damaged", segment.path.display());
-                        self.lock().quarantine(id, &reason);
-                        Err(JournalError::Quarantined { group: id, reason })
-                    }
-                },
-            })
-            .collect()
+        let located = self.lock().locate_entries(id, range)?;
+        located.into_iter().map(|entry| self.load_entry(id, entry)).collect()
     }
+
+    /// Fetches an entry's payload. If its record on disk is corrupt, quarantines the group.
+    fn load_entry(&self, id: GroupId, entry: LocatedEntry) -> Result<JournalEntry, JournalError> {
+        let LocatedEntry { index, term, source } = entry;
+        let (segment, location) = match source {
+            PayloadSource::Memory(payload) => return Ok(JournalEntry { index, term, payload }),
+            PayloadSource::Disk(segment, location) => (segment, location),
+        };
+
+        match segment.read_record(location)? {
+            Some((header, payload)) if header.group == id && header.index == index && header.term == term => {
+                Ok(JournalEntry { index, term, payload })
+            }
+            _ => {
+                let reason = format!("entry {index} in {} is damaged", segment.path.display());
+                self.lock().quarantine(id, &reason);
+                Err(JournalError::Quarantined { group: id, reason })
+            }
+        }
+    }
+}
+
+/// An entry that has been looked up, with everything needed to read it without the lock.
+struct LocatedEntry {
+    index: u64,
+    term: u64,
+    source: PayloadSource,
 }
 
 enum PayloadSource {
     Memory(Bytes),
-    /// The handle keeps a collected segment readable until the read is over.
+    /// The open file keeps the segment readable even if garbage collection deletes it during the read.
     Disk(Arc<SegmentFile>, RecordLocation),
 }
 
 impl GroupMemoryIndex {
+    fn from_disk(group: &GroupDiskIndex) -> Self {
+        // Entries are looked up by position, so they must be consecutive. A log with a gap is quarantined anyway.
+        let entries = if group.first_missing_index().is_none() {
+            group.entries.values().map(IndexedEntry::from_disk).collect()
+        } else {
+            VecDeque::new()
+        };
+        GroupMemoryIndex {
+            first_index: group.entries.keys().next().copied().unwrap_or(0),
+            entries,
+            vote: group.vote.as_ref().map(|vote| vote.value.clone()),
+            committed: group.committed.as_ref().map(|committed| committed.value.clone()),
+            purged: group.purge.as_ref().map(|purge| PurgePoint { index: purge.index, marker: purge.value.clone() }),
+            quarantine_reason: None,
+        }
+    }
+
+    /// Returns the index after the last entry.
     fn end_index(&self) -> u64 {
         self.first_index + self.entries.len() as u64
     }
@@ -167,7 +193,7 @@ impl GroupMemoryIndex {
         self.entries.get_mut(usize::try_from(index.checked_sub(self.first_index)?).ok()?)
     }
 
-    /// The index the next entry must have; `None` if any will do.
+    /// Returns the index that the next appended entry must have, or `None` if any index is allowed.
     pub(crate) fn next_index(&self) -> Option<u64> {
         if self.entries.is_empty() {
             self.purged.as_ref().map(|purged| purged.index.saturating_add(1))
@@ -176,28 +202,32 @@ impl GroupMemoryIndex {
         }
     }
 
-    /// See [`crate::GroupLog::first_within`].
+    /// See [`crate::GroupLog::first_index_within_bytes`].
     pub(crate) fn first_index_within_bytes(&self, through: u64, bytes: u64) -> u64 {
         let mut first = through.saturating_add(1).min(self.end_index());
-        let mut left = bytes;
-        while let Some(slot) = first.checked_sub(1).and_then(|before| self.entry(before)) {
-            let Some(rest) = left.checked_sub(slot.disk_bytes()) else { break };
-            (first, left) = (first - 1, rest);
+        let mut remaining_bytes = bytes;
+        while let Some(previous) = first.checked_sub(1).and_then(|index| self.entry(index)) {
+            let entry_bytes = previous.disk_bytes();
+            if entry_bytes > remaining_bytes {
+                break;
+            }
+            remaining_bytes -= entry_bytes;
+            first -= 1;
         }
         first
     }
 
     /// Removes entries from `index` on.
     pub(crate) fn truncate_from(&mut self, index: u64) {
-        let keep = usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
-        self.entries.truncate(keep);
+        let retained_count = usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
+        self.entries.truncate(retained_count);
     }
 
     /// Removes entries up to and including `through`.
     pub(crate) fn purge(&mut self, through: u64, marker: Bytes) {
-        let gone = through.saturating_add(1).saturating_sub(self.first_index).min(self.entries.len() as u64);
-        self.entries.drain(..usize::try_from(gone).unwrap_or(usize::MAX));
-        self.first_index += gone;
+        let purged_count = through.saturating_add(1).saturating_sub(self.first_index).min(self.entries.len() as u64);
+        self.entries.drain(..usize::try_from(purged_count).unwrap_or(usize::MAX));
+        self.first_index += purged_count;
         self.purged = Some(PurgePoint { index: through, marker });
     }
 
@@ -206,7 +236,7 @@ impl GroupMemoryIndex {
             vote: self.vote.clone(),
             committed: self.committed.clone(),
             purged: self.purged.clone(),
-            last_entry: self.entries.back().map(|slot| (self.end_index() - 1, slot.term)),
+            last_entry: self.entries.back().map(|entry| (self.end_index() - 1, entry.term)),
             first_index: (!self.entries.is_empty()).then_some(self.first_index),
             quarantine_reason: self.quarantine_reason.clone(),
         }
@@ -214,7 +244,7 @@ impl GroupMemoryIndex {
 }
 
 impl MemoryIndexState {
-    /// The group, created if new, if the journal still takes calls for it.
+    /// Returns the group, creating it if necessary. Fails if the journal has stopped or the group is quarantined.
     pub(crate) fn writable_group(&mut self, id: GroupId) -> Result<&mut GroupMemoryIndex, JournalError> {
         if let Some(error) = &self.stop_error {
             return Err(error.clone());
@@ -226,7 +256,7 @@ impl MemoryIndexState {
         }
     }
 
-    /// Adds entries behind the last one. They must be consecutive.
+    /// Appends entries, which must continue the log without a gap, and returns them with their tickets.
     pub(crate) fn append(
         &mut self,
         id: GroupId,
@@ -234,16 +264,17 @@ impl MemoryIndexState {
     ) -> Result<Vec<TicketedEntry>, JournalError> {
         let group = self.writable_group(id)?;
         let Some(start) = entries.first().map(|entry| entry.index) else { return Ok(Vec::new()) };
-        let wanted = group.next_index().unwrap_or(start);
-        if wanted.checked_add(entries.len() as u64).is_none() {
-            return Err(JournalError::Rejected { group: id, reason: "entry at the largest index".to_owned() });
+        let next_index = group.next_index().unwrap_or(start);
+        if next_index.checked_add(entries.len() as u64).is_none() {
+            return Err(JournalError::Rejected { group: id, reason: "cannot append at index u64::MAX".to_owned() });
         }
-        if let Some((entry, wanted)) =
-            entries.iter().zip(wanted..u64::MAX).find(|(entry, wanted)| entry.index != *wanted)
-        {
-            let reason = format!("append of entry {}, where {wanted} is next", entry.index);
-            return Err(JournalError::Rejected { group: id, reason });
+        for (entry, expected) in entries.iter().zip(next_index..u64::MAX) {
+            if entry.index != expected {
+                let reason = format!("cannot append entry {}: the next index is {expected}", entry.index);
+                return Err(JournalError::Rejected { group: id, reason });
+            }
         }
+
         if group.entries.is_empty() {
             group.first_index = start;
         }
@@ -255,13 +286,8 @@ impl MemoryIndexState {
             self.cache_queue.push_back(CachedEntry { group: id, index: entry.index, ticket, cost_bytes });
             self.cache_bytes += cost_bytes;
             if let Some(group) = self.groups.get_mut(&id) {
-                let cached = Some(entry.payload.clone());
-                group.entries.push_back(IndexedEntry {
-                    term: entry.term,
-                    ticket,
-                    cached_payload: cached,
-                    location: None,
-                });
+                let cached_payload = Some(entry.payload.clone());
+                group.entries.push_back(IndexedEntry { term: entry.term, ticket, cached_payload, location: None });
             }
             ticketed.push(TicketedEntry { entry, ticket });
         }
@@ -284,7 +310,7 @@ impl MemoryIndexState {
         self.groups.get(&id).map_or(0, |group| group.first_index_within_bytes(through, bytes))
     }
 
-    /// Groups with any state.
+    /// Returns the ids of the groups that have any state.
     pub(crate) fn group_ids(&self) -> Vec<GroupId> {
         let used = self.groups.iter().filter(|(_, group)| group.log_state() != GroupLogState::default());
         used.map(|(&id, _)| id).collect()
@@ -297,30 +323,32 @@ impl MemoryIndexState {
         }
     }
 
-    /// Entries were written: they have a place now and may leave memory.
-    pub(crate) fn record_locations(&mut self, placed: &[WrittenEntry]) {
-        for placed in placed {
-            let slot = self.groups.get_mut(&placed.group).and_then(|group| group.entry_mut(placed.index));
-            let Some(slot) = slot else { continue };
-            let is_it = match placed.key {
-                EntryKey::Ticket(ticket) => slot.ticket == ticket && slot.location.is_none(),
-                EntryKey::RelocatedFrom(old) => slot.location == Some(old),
+    /// Records where the writer has stored entries, which allows their payloads to be evicted from the cache.
+    pub(crate) fn record_locations(&mut self, written_entries: &[WrittenEntry]) {
+        for written in written_entries {
+            let entry = self.groups.get_mut(&written.group).and_then(|group| group.entry_mut(written.index));
+            let Some(entry) = entry else { continue };
+            let is_same_entry = match written.key {
+                EntryKey::Ticket(ticket) => entry.ticket == ticket && entry.location.is_none(),
+                EntryKey::RelocatedFrom(old_location) => entry.location == Some(old_location),
             };
-            if is_it {
-                slot.location = Some(placed.location);
+            if is_same_entry {
+                entry.location = Some(written.location);
             }
         }
         self.evict();
         metrics::gauge!("docent_journal_cache_bytes").set(self.cache_bytes as f64);
     }
 
+    /// Evicts the oldest payloads until the cache is within its limit. It stops at an entry that has not been written
+    /// yet, because memory holds the only copy.
     fn evict(&mut self) {
         while self.cache_bytes > self.cache_bytes_max {
             let Some(oldest) = self.cache_queue.front() else { return };
-            let slot = self.groups.get_mut(&oldest.group).and_then(|group| group.entry_mut(oldest.index));
-            match slot.filter(|slot| slot.ticket == oldest.ticket) {
-                Some(slot) if slot.location.is_none() => return,
-                Some(slot) => slot.cached_payload = None,
+            let entry = self.groups.get_mut(&oldest.group).and_then(|group| group.entry_mut(oldest.index));
+            match entry.filter(|entry| entry.ticket == oldest.ticket) {
+                Some(entry) if entry.location.is_none() => return,
+                Some(entry) => entry.cached_payload = None,
                 None => {}
             }
             self.cache_bytes -= oldest.cost_bytes;
@@ -340,7 +368,7 @@ impl MemoryIndexState {
         self.segments.get(&id).cloned()
     }
 
-    fn locate_entries(&self, id: GroupId, range: Range<u64>) -> Result<Vec<(u64, u64, PayloadSource)>, JournalError> {
+    fn locate_entries(&self, id: GroupId, range: Range<u64>) -> Result<Vec<LocatedEntry>, JournalError> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
@@ -349,27 +377,29 @@ impl MemoryIndexState {
         if let Some(reason) = &group.quarantine_reason {
             return Err(JournalError::Quarantined { group: id, reason: reason.clone() });
         }
-        // The bound first, so that an absurd range costs nothing.
-        if range.start < group.first_index || range.end > group.end_index() {
-            return Err(missing(if range.start < group.first_index {
-                range.start
-            } else {
-                group.end_index().max(range.start)
-            }));
+
+        // Check the bounds first, so that a huge range fails without allocating.
+        if range.start < group.first_index {
+            return Err(missing(range.start));
         }
-        range
-            .map(|index| {
-                let slot = group.entry(index).ok_or_else(|| missing(index))?;
-                let source = match (&slot.cached_payload, slot.location) {
-                    (Some(payload), _) => PayloadSource::Memory(payload.clone()),
-                    (None, Some(loc)) => {
-                        PayloadSource::Disk(self.segment(loc.start.segment).ok_or_else(|| missing(index))?, loc)
-                    }
-                    (None, None) => return Err(missing(index)),
-                };
-                Ok((index, slot.term, source))
-            })
-            .collect()
+        if range.end > group.end_index() {
+            return Err(missing(group.end_index().max(range.start)));
+        }
+
+        let mut located = Vec::with_capacity((range.end - range.start) as usize);
+        for index in range {
+            let entry = group.entry(index).ok_or_else(|| missing(index))?;
+            let source = match (&entry.cached_payload, entry.location) {
+                (Some(payload), _) => PayloadSource::Memory(payload.clone()),
+                (None, Some(location)) => {
+                    let segment = self.segment(location.start.segment).ok_or_else(|| missing(index))?;
+                    PayloadSource::Disk(segment, location)
+                }
+                (None, None) => return Err(missing(index)),
+            };
+            located.push(LocatedEntry { index, term: entry.term, source });
+        }
+        Ok(located)
     }
 }
 
@@ -379,9 +409,9 @@ mod tests {
     use crate::record::RecordOffset;
 
     #[test]
-    fn the_place_of_a_truncated_entry_is_not_given_to_its_successor() {
+    fn the_location_of_a_truncated_entry_is_not_assigned_to_its_replacement() {
         let entry = |term| vec![JournalEntry { index: 1, term, payload: Bytes::from_static(b"x") }];
-        let placed = |ticketed: &TicketedEntry, offset| WrittenEntry {
+        let written = |ticketed: &TicketedEntry, offset| WrittenEntry {
             group: 1,
             index: 1,
             location: RecordLocation { start: RecordOffset { segment: 1, offset }, size_bytes: 56 },
@@ -391,11 +421,14 @@ mod tests {
         let old = state.append(1, entry(1)).unwrap().remove(0);
         state.writable_group(1).unwrap().truncate_from(1);
         let new = state.append(1, entry(2)).unwrap().remove(0);
-        // The cache has no room: whatever has a place leaves memory.
-        state.record_locations(&[placed(&old, 64)]);
-        assert!(matches!(state.locate_entries(1, 1..2).unwrap()[0], (1, 2, PayloadSource::Memory(_))));
-        state.record_locations(&[placed(&new, 128)]);
+        // The cache limit is 0, so every payload is evicted as soon as its entry has a location.
+        state.record_locations(&[written(&old, 64)]);
+        assert!(matches!(
+            state.locate_entries(1, 1..2).unwrap()[0],
+            LocatedEntry { index: 1, term: 2, source: PayloadSource::Memory(_) }
+        ));
+        state.record_locations(&[written(&new, 128)]);
         assert!(state.groups[&1].entries[0].cached_payload.is_none());
-        assert_eq!(state.groups[&1].entries[0].location.map(|loc| loc.start.offset), Some(128));
+        assert_eq!(state.groups[&1].entries[0].location.map(|location| location.start.offset), Some(128));
     }
 }

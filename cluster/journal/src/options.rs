@@ -8,22 +8,22 @@ use crate::JournalError;
 
 /// Below this a segment cannot hold its header and a useful record.
 const MIN_SEGMENT_BYTES: u64 = 4 * 1024;
-/// Recovery reads a segment at once.
+/// Recovery reads each segment into memory in full, which limits its size.
 const MAX_SEGMENT_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Settings of one node's journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JournalOptions {
-    /// Directory of the segments; created if missing; one process at a time.
+    /// The directory of the segments. It is created if missing, and only one process can use it at a time.
     pub dir: PathBuf,
-    /// A segment is closed once it is this long (soft: the last batch may pass it). 4 KiB to 512 MiB.
+    /// The size at which a new segment is started, from 4 KiB to 512 MiB. A segment's last batch may exceed it.
     #[serde(default = "segment_bytes_max")]
     pub segment_bytes_max: u64,
-    /// Calls that may wait for the writer; a caller beyond that blocks. At least 1.
+    /// The number of writes that can be queued for the writer, at least 1. Further callers block.
     #[serde(default = "queue_records_max")]
     pub queue_records_max: usize,
-    /// Payload bytes of recent entries kept in memory, all groups together. Entries still queued are kept beyond it.
+    /// The size of the cache of recent entries, shared by all groups. Unwritten entries stay in memory even beyond it.
     #[serde(default = "cache_bytes_max")]
     pub cache_bytes_max: u64,
 }
@@ -41,7 +41,7 @@ fn cache_bytes_max() -> u64 {
 }
 
 impl JournalOptions {
-    /// The defaults, in `dir`.
+    /// Returns the default settings for a journal in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),

@@ -1,4 +1,5 @@
-//! The way to the writer: a bounded queue that blocks where a thread empties it, and calls where a task does.
+//! The bounded queue from callers to the writer. With a writer thread, sending blocks while the queue is full. With a
+//! writer task, sending never blocks, and wakes the task.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use crate::writer::QueuedWrite;
 
 pub(crate) struct WriterQueue {
     sender: Sender<QueuedWrite>,
-    /// Told of every command, if a task waits for them instead of a thread.
+    /// Notified of every write if the writer is a task rather than a thread.
     task_notify: Option<Arc<Notify>>,
 }
 
@@ -18,27 +19,28 @@ impl WriterQueue {
         Self { sender, task_notify: None }
     }
 
-    pub(crate) fn for_task(sender: Sender<QueuedWrite>, queued: Arc<Notify>) -> Self {
-        Self { sender, task_notify: Some(queued) }
+    pub(crate) fn for_task(sender: Sender<QueuedWrite>, task_notify: Arc<Notify>) -> Self {
+        Self { sender, task_notify: Some(task_notify) }
     }
 
     pub(crate) fn is_task_driven(&self) -> bool {
         self.task_notify.is_some()
     }
 
-    /// Gives the command back if the writer is gone, or if it could not take it before this thread goes on.
-    pub(crate) fn send(&self, command: QueuedWrite) -> Result<(), Box<QueuedWrite>> {
-        let Some(queued) = &self.task_notify else {
-            return self.sender.send(command).map_err(|unsent| Box::new(unsent.0));
+    /// Queues a write. Returns it as the error if the writer has stopped, or if the writer is a task and the queue is
+    /// full.
+    pub(crate) fn send(&self, write: QueuedWrite) -> Result<(), Box<QueuedWrite>> {
+        let Some(task_notify) = &self.task_notify else {
+            return self.sender.send(write).map_err(|unsent| Box::new(unsent.0));
         };
-        let sent = self.sender.try_send(command);
-        queued.notify_one();
+        let sent = self.sender.try_send(write);
+        task_notify.notify_one();
         sent.map_err(|error| match error {
-            TrySendError::Full(command) => {
+            TrySendError::Full(write) => {
                 tracing::error!("the journal's queue is full and its writer has no thread: raise queue_records_max");
-                Box::new(command)
+                Box::new(write)
             }
-            TrySendError::Disconnected(command) => Box::new(command),
+            TrySendError::Disconnected(write) => Box::new(write),
         })
     }
 }

@@ -1,31 +1,32 @@
-//! The bytes of a record, format 1. Pure.
+//! The encoding of journal records, format version 1. This module does no I/O.
 //!
-//! A record is a head of 48 bytes, the payload, and zeros up to a multiple of 8. Integers are little-endian:
+//! A record is a 48-byte header, the payload, and zero padding to a multiple of 8 bytes. Integers are little-endian.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 0 | format version |
 //! | 1 | kind |
-//! | 2..4 | mark, tells a record from zeros and text |
+//! | 2..4 | magic, which distinguishes a record from zeros and text |
 //! | 4..8 | payload length |
 //! | 8..16 | group |
-//! | 16..24 | sequence: 1, 2, 3, ... within the group, so that a lost record shows |
-//! | 24..32 | index (what it means depends on the kind) |
+//! | 16..24 | sequence number: 1, 2, 3, ... within the group, so that recovery detects a lost record |
+//! | 24..32 | index, whose meaning depends on the kind |
 //! | 32..40 | term |
 //! | 40..44 | crc32c of the payload |
-//! | 44..48 | crc32c of bytes 0..44 and of the place (segment, offset) |
+//! | 44..48 | crc32c of bytes 0..44 and of the record's segment id and offset |
 //!
-//! The place is in the checksum so that bytes a client chose (a payload that looks like a record) or a block that
-//! came back at the wrong place are never taken for a record. Head and payload have a checksum each: when only the
-//! payload is damaged, the head still says whose it was.
+//! Because the checksum covers the record's position, neither a client's payload that imitates a record nor a
+//! misdirected disk block can be mistaken for one. The header and payload have separate checksums, so that a record
+//! with a corrupt payload can still be attributed to its group.
 
-/// Newest format this code writes and reads.
+/// The format version that this code writes, and the newest that it reads.
 pub(crate) const FORMAT_VERSION: u8 = 1;
-/// Bytes of a record's head.
+/// The size of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 48;
 /// Records start at multiples of this.
 pub(crate) const ALIGN_BYTES: usize = 8;
-/// Largest payload: twice the largest request (8 MiB), so that framing never makes a legal one too large.
+/// The maximum payload size. It is twice the largest request (8 MiB), so that encoding overhead never makes a valid
+/// request too large.
 pub(crate) const MAX_PAYLOAD_BYTES: usize = 16 * 1024 * 1024;
 
 const RECORD_MAGIC: [u8; 2] = *b"dJ";
@@ -35,19 +36,20 @@ const RECORD_MAGIC: [u8; 2] = *b"dJ";
 pub(crate) enum JournalRecordKind {
     /// A log entry at `index`, `term`.
     Entry = 1,
-    /// The group's vote; opaque.
+    /// The group's vote, as an opaque payload.
     Vote = 2,
-    /// The group's committed log id; opaque.
+    /// The group's committed log id, as an opaque payload.
     Committed = 3,
-    /// Entries from `index` on are gone.
+    /// Removes the entries from `index` onwards.
     Truncate = 4,
-    /// Entries up to and including `index` are gone; the payload is the owner's marker.
+    /// Removes the entries up to and including `index`. The payload is the caller's marker.
     Purge = 5,
-    /// The group is gone.
+    /// Removes the whole group.
     Remove = 6,
-    /// Everything before offset `index` of this segment had been synced when this was written.
+    /// States that all bytes of this segment before offset `index` had been synced when this record was written.
+    /// Recovery uses it to distinguish corruption from a torn tail.
     SyncFloor = 7,
-    /// A copy of a live entry, out of index order, made so that its old segment can go.
+    /// A copy of a live entry that garbage collection made in order to delete its segment. It is out of index order.
     RelocatedEntry = 8,
 }
 
@@ -68,7 +70,7 @@ impl JournalRecordKind {
     }
 }
 
-/// A record's head without lengths and checksums.
+/// The fields of a record's header, without the length and checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub(crate) kind: JournalRecordKind,
@@ -88,91 +90,94 @@ pub(crate) struct RecordOffset {
 /// The result of decoding the bytes at an offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DecodedRecord<'a> {
-    /// A record of `size` bytes, padding included. `payload` is `None` when its checksum fails or it is cut short.
+    /// A record with a valid header. `size` includes the header and padding. `payload` is `None` if it is incomplete or
+    /// fails its checksum.
     Record { header: RecordHeader, payload: Option<&'a [u8]>, size: usize },
-    /// A sound head of a newer format.
+    /// A valid header with a newer format version.
     UnsupportedFormat(u8),
-    /// Zeros, torn or damaged bytes.
+    /// No record starts here: the bytes are zeros, torn or corrupt.
     Invalid,
 }
 
-/// Bytes a record with this payload takes.
+/// Returns the size on disk of a record with a payload of this size.
 pub(crate) fn record_size(payload_bytes: usize) -> usize {
     (RECORD_HEADER_BYTES + payload_bytes).next_multiple_of(ALIGN_BYTES)
 }
 
-/// Appends a record to `buffer`; its first byte will lie at `place`. Returns its size.
+/// Appends a record to `buffer` and returns its size. `start` is the position on disk that the record will have.
 ///
-/// The caller has checked that the payload is at most [`MAX_PAYLOAD_BYTES`].
-pub(crate) fn encode(buffer: &mut Vec<u8>, place: RecordOffset, head: &RecordHeader, payload: &[u8]) -> usize {
-    let start = buffer.len();
-    buffer.extend_from_slice(&[FORMAT_VERSION, head.kind as u8]);
+/// The payload must be at most [`MAX_PAYLOAD_BYTES`].
+pub(crate) fn encode(buffer: &mut Vec<u8>, start: RecordOffset, header: &RecordHeader, payload: &[u8]) -> usize {
+    let buffer_start = buffer.len();
+    buffer.extend_from_slice(&[FORMAT_VERSION, header.kind as u8]);
     buffer.extend_from_slice(&RECORD_MAGIC);
-    // At most 16 MiB, checked by the caller.
+    // The cast is lossless, because the payload is at most 16 MiB.
     buffer.extend_from_slice(&(payload.len() as u32).to_le_bytes());
-    for word in [head.group, head.sequence, head.index, head.term] {
-        buffer.extend_from_slice(&word.to_le_bytes());
+    for field in [header.group, header.sequence, header.index, header.term] {
+        buffer.extend_from_slice(&field.to_le_bytes());
     }
     buffer.extend_from_slice(&crc32c::crc32c(payload).to_le_bytes());
-    let sum = header_checksum(&buffer[start..], place);
-    buffer.extend_from_slice(&sum.to_le_bytes());
+    let checksum = header_checksum(&buffer[buffer_start..], start);
+    buffer.extend_from_slice(&checksum.to_le_bytes());
+
     buffer.extend_from_slice(payload);
-    buffer.resize(start + record_size(payload.len()), 0);
-    buffer.len() - start
+    buffer.resize(buffer_start + record_size(payload.len()), 0);
+    buffer.len() - buffer_start
 }
 
-/// Looks at the bytes that start at `place` and reach to the end of what is there.
-pub(crate) fn decode(bytes: &[u8], place: RecordOffset) -> DecodedRecord<'_> {
+/// Decodes the record at the beginning of `bytes`, which were read from the position `start` on disk.
+pub(crate) fn decode(bytes: &[u8], start: RecordOffset) -> DecodedRecord<'_> {
     let Some(raw) = bytes.get(..RECORD_HEADER_BYTES) else { return DecodedRecord::Invalid };
-    if raw[2..4] != RECORD_MAGIC || read_u32_le(raw, 44) != header_checksum(&raw[..44], place) {
+    if raw[2..4] != RECORD_MAGIC || read_u32_le(raw, 44) != header_checksum(&raw[..44], start) {
         return DecodedRecord::Invalid;
     }
     if raw[0] > FORMAT_VERSION {
         return DecodedRecord::UnsupportedFormat(raw[0]);
     }
-    let len = read_u32_le(raw, 4) as usize;
-    let Some(kind) =
-        JournalRecordKind::from_byte(raw[1]).filter(|_| raw[0] == FORMAT_VERSION && len <= MAX_PAYLOAD_BYTES)
-    else {
+
+    let payload_bytes = read_u32_le(raw, 4) as usize;
+    if raw[0] != FORMAT_VERSION || payload_bytes > MAX_PAYLOAD_BYTES {
         return DecodedRecord::Invalid;
-    };
-    let head = RecordHeader {
+    }
+    let Some(kind) = JournalRecordKind::from_byte(raw[1]) else { return DecodedRecord::Invalid };
+    let header = RecordHeader {
         kind,
         group: read_u64_le(raw, 8),
         sequence: read_u64_le(raw, 16),
         index: read_u64_le(raw, 24),
         term: read_u64_le(raw, 32),
     };
-    // Never written, and no arithmetic on what comes from disk may overflow.
-    if head.index == u64::MAX || head.sequence == u64::MAX {
+    // The writer never produces these values, and adding 1 to them would overflow.
+    if header.index == u64::MAX || header.sequence == u64::MAX {
         return DecodedRecord::Invalid;
     }
     let payload = bytes
-        .get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + len)
+        .get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + payload_bytes)
         .filter(|payload| crc32c::crc32c(payload) == read_u32_le(raw, 40));
-    DecodedRecord::Record { header: head, payload, size: record_size(len) }
+    DecodedRecord::Record { header, payload, size: record_size(payload_bytes) }
 }
 
-/// Quick look for the mark, so that a search for the next record does not compute a checksum at every step.
+/// Returns true if `bytes` has the record magic in the right place. This lets a search for the next record skip most
+/// checksum computations.
 pub(crate) fn has_record_magic(bytes: &[u8]) -> bool {
     bytes.get(2..4) == Some(&RECORD_MAGIC)
 }
 
-fn header_checksum(head: &[u8], place: RecordOffset) -> u32 {
-    let sum = crc32c::crc32c(head);
-    let sum = crc32c::crc32c_append(sum, &place.segment.to_le_bytes());
-    crc32c::crc32c_append(sum, &place.offset.to_le_bytes())
+fn header_checksum(header: &[u8], start: RecordOffset) -> u32 {
+    let checksum = crc32c::crc32c(header);
+    let checksum = crc32c::crc32c_append(checksum, &start.segment.to_le_bytes());
+    crc32c::crc32c_append(checksum, &start.offset.to_le_bytes())
 }
 
-pub(crate) fn read_u32_le(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn read_u32_le(bytes: &[u8], offset: usize) -> u32 {
     let mut raw = [0; 4];
-    raw.copy_from_slice(&bytes[at..at + 4]);
+    raw.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(raw)
 }
 
-pub(crate) fn read_u64_le(bytes: &[u8], at: usize) -> u64 {
+pub(crate) fn read_u64_le(bytes: &[u8], offset: usize) -> u64 {
     let mut raw = [0; 8];
-    raw.copy_from_slice(&bytes[at..at + 8]);
+    raw.copy_from_slice(&bytes[offset..offset + 8]);
     u64::from_le_bytes(raw)
 }
 
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
 
     const PLACE: RecordOffset = RecordOffset { segment: 7, offset: 4096 };
-    /// Changes only with the format version.
+    /// The expected encoding of a record. It may change only with the format version.
     const FROZEN: &str = "0102644a01000000030000000000000009000000000000000c000000000000000200000000000000b4e04405761b7e997600000000000000";
 
     fn head(kind: JournalRecordKind) -> RecordHeader {
@@ -192,7 +197,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_comes_back_as_it_was(group: u64, seq in 0..u64::MAX, index in 0..u64::MAX, term: u64, kind in 1u8..=8,
+        fn a_record_round_trips(group: u64, seq in 0..u64::MAX, index in 0..u64::MAX, term: u64, kind in 1u8..=8,
                                          payload in prop::collection::vec(any::<u8>(), 0..200)) {
             let head = RecordHeader { kind: JournalRecordKind::from_byte(kind).unwrap(), group, sequence: seq, index, term };
             let mut buffer = vec![0xAA; 5];
@@ -202,12 +207,12 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             decode(&bytes, PLACE);
         }
 
         #[test]
-        fn one_flipped_bit_is_never_taken_for_the_record(at in 0usize..48 + 40, bit in 0u8..8) {
+        fn a_flipped_bit_is_always_detected(at in 0usize..48 + 40, bit in 0u8..8) {
             let payload = [5; 40];
             let mut buffer = Vec::new();
             encode(&mut buffer, PLACE, &head(JournalRecordKind::Entry), &payload);
@@ -221,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_at_another_place_is_nothing() {
+    fn a_record_at_another_position_is_invalid() {
         let mut buffer = Vec::new();
         encode(&mut buffer, PLACE, &head(JournalRecordKind::Entry), b"a payload");
         assert_eq!(decode(&buffer, RecordOffset { offset: 4104, ..PLACE }), DecodedRecord::Invalid);
@@ -229,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn format_1_keeps_its_bytes() {
+    fn the_encoding_of_format_1_is_stable() {
         let mut buffer = Vec::new();
         encode(&mut buffer, PLACE, &head(JournalRecordKind::Vote), b"v");
         let hex: String = buffer.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,13 +1,12 @@
-//! From the segments back to what the log holds.
+//! Recovery: rebuilds the disk index from the segments at startup.
 //!
-//! Three things can be wrong with bytes that do not parse, and they must not be mistaken for each other:
-//! - **A torn tail**: in the last segment, behind everything that was ever synced. Nobody was told that these records
-//!   are kept; they are cut off, overwritten with zeros.
-//! - **A newer format**: refused by the name of the file; nothing is changed.
-//! - **Damage**: anywhere else. A sync-floor record further on that says "all before offset F was synced", with F above
-//!   the bad bytes, proves it in the last segment; in the others the next segment's header says where they end. The
-//!   groups that may have lost a record are quarantined; a group whose next record carries the next sequence has proved
-//!   that it lost none.
+//! Bytes that cannot be decoded have one of three causes, which must not be confused:
+//! - **A torn tail** is in the last segment, after everything that was ever synced. Those writes were never
+//!   acknowledged, so they are overwritten with zeros.
+//! - **A newer format** makes recovery fail with an error that names the file. Nothing is changed.
+//! - **Corruption** is anything else. In the last segment, it is proved by a later sync-floor record that covers the
+//!   bad bytes. For other segments, the next segment's header records where they end. Groups that may have lost a
+//!   record are quarantined. A group whose next record has the expected sequence number has lost nothing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,76 +23,92 @@ use crate::{GroupId, JournalError};
 /// The journal state rebuilt by recovery.
 pub(crate) struct RecoveredJournal {
     pub(crate) disk_index: DiskIndex,
-    /// All segments with their ends, the last one included.
+    /// Every segment by id, including the last, with the offset at which its records end.
     pub(crate) segments: BTreeMap<u64, (Arc<SegmentFile>, u64)>,
-    /// `None` in an empty directory.
+    /// The last segment, or `None` if the directory has no segments.
     pub(crate) tail: Option<ActiveSegment>,
+    /// The reason for each quarantined group.
     pub(crate) quarantined: BTreeMap<GroupId, String>,
 }
 
-/// Reads all segments in `dir`. Afterwards everything that is reported is durable.
+/// What is known about where a segment's records end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SegmentEnd {
+    /// This is the last segment, so it may end in a torn tail.
+    Active,
+    /// The next segment's header records this end offset.
+    Sealed(u64),
+    /// The segment was sealed, but the next segment is missing or has a corrupt header.
+    SealedAtUnknownOffset,
+}
+
+/// Scans all segments in `dir`. Everything that was recovered is durable when this returns.
 pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredJournal, JournalError> {
     let mut files = open_segments(disk, dir)?;
     if let Some((last, SegmentHeader::Corrupt)) = files.last() {
         let bytes = last.read_all()?;
-        // The header is synced before the first record: without a record this is a creation that was cut short.
+        // The header is synced before the first record is written. A bad header without any record therefore means that a crash
+        // interrupted the segment's creation.
         if find_next_record(&bytes, last.id, SEGMENT_HEADER_BYTES).is_none() {
-            tracing::info!(file = %last.path.display(), "removing a journal segment whose creation was cut short");
+            tracing::info!(file = %last.path.display(), "removing a journal segment whose creation was interrupted");
             disk.remove(&last.path).map_err(|error| JournalError::io("remove", &last.path, error))?;
             disk.sync_dir(dir).map_err(|error| JournalError::io("sync", dir, error))?;
             files.pop();
         }
     }
+
     let mut scan = RecoveryScan::default();
     let mut segments = BTreeMap::new();
     let mut tail = None;
-    for at in 0..files.len() {
-        let (segment, header) = &files[at];
+    for (position, (segment, header)) in files.iter().enumerate() {
         if *header == SegmentHeader::Corrupt {
             scan.suspect_all_groups(&format!("{} has a damaged header", segment.path.display()));
         }
-        if at > 0 && files[at - 1].0.id + 1 != segment.id {
+        if position > 0 && files[position - 1].0.id + 1 != segment.id {
             scan.suspect_all_groups(&format!("a segment before {} is missing", segment.path.display()));
         }
-        let sealed = files.get(at + 1).map(|(next, header)| match header {
-            SegmentHeader::Valid { previous_end } if next.id == segment.id + 1 => Some(*previous_end),
-            _ => None,
-        });
+
+        let expected_end = match files.get(position + 1) {
+            None => SegmentEnd::Active,
+            Some((next, SegmentHeader::Valid { previous_end })) if next.id == segment.id + 1 => {
+                SegmentEnd::Sealed(*previous_end)
+            }
+            Some(_) => SegmentEnd::SealedAtUnknownOffset,
+        };
         let bytes = segment.read_all()?;
-        let end = scan.scan_segment(segment, &bytes, sealed)?;
-        if sealed.is_none() {
+        let end = scan.scan_segment(segment, &bytes, expected_end)?;
+        if expected_end == SegmentEnd::Active {
             tail = Some(truncate_torn_tail(segment, &bytes, end)?);
         }
         segments.insert(segment.id, (Arc::clone(segment), end));
     }
-    // A segment may have been created, and its name not synced, just before a kill: what is appended to it now must not
-    // vanish with the name.
+
+    // The process may have been killed between creating a segment and syncing the directory. Without this sync, a later
+    // power loss could remove that segment along with new, acknowledged writes.
     disk.sync_dir(dir).map_err(|error| JournalError::io("sync", dir, error))?;
-    let (written, quarantined) = scan.finish();
-    Ok(RecoveredJournal { disk_index: written, segments, tail, quarantined })
+    let (disk_index, quarantined) = scan.finish();
+    Ok(RecoveredJournal { disk_index, segments, tail, quarantined })
 }
 
+/// Opens all segments in `dir` and decodes their headers, in order of their ids.
 fn open_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<(Arc<SegmentFile>, SegmentHeader)>, JournalError> {
     let names = disk.list(dir).map_err(|error| JournalError::io("list", dir, error))?;
-    let ids = names.iter().filter_map(|name| segment::parse_segment_id(name));
-    ids.map(|id| {
+    let mut segments = Vec::new();
+    for id in names.iter().filter_map(|name| segment::parse_segment_id(name)) {
         let segment = SegmentFile::open(disk, dir, id)?;
-        let mut start = [0; SEGMENT_HEADER_BYTES as usize];
-        let got =
-            segment.file.read_at(&mut start, 0).map_err(|error| JournalError::io("read", &segment.path, error))?;
-        let header = segment::decode_header(&start[..got], id);
-        match header {
-            SegmentHeader::UnsupportedFormat(found) => {
-                Err(JournalError::UnsupportedFormat { file: segment.path, found, supported: FORMAT_VERSION })
-            }
-            header => Ok((Arc::new(segment), header)),
+        let mut header_bytes = [0; SEGMENT_HEADER_BYTES as usize];
+        let bytes_read = segment.read_at(&mut header_bytes, 0)?;
+        let header = segment::decode_header(&header_bytes[..bytes_read], id);
+        if let SegmentHeader::UnsupportedFormat(found) = header {
+            return Err(JournalError::UnsupportedFormat { file: segment.path, found, supported: FORMAT_VERSION });
         }
-    })
-    .collect()
+        segments.push((Arc::new(segment), header));
+    }
+    Ok(segments)
 }
 
-/// Zeroes what lies behind the last whole record, so that it can never be taken for a record later, and syncs: what was
-/// only in the page cache before a `kill -9` is durable before anybody is told of it.
+/// Zeroes everything after the last complete record, so that it cannot be mistaken for a record later. It then syncs
+/// the segment, because after `kill -9` the recovered records may exist only in the page cache.
 fn truncate_torn_tail(segment: &Arc<SegmentFile>, bytes: &[u8], end: u64) -> Result<ActiveSegment, JournalError> {
     let size = (bytes.len() as u64).max(end);
     let rest = usize::try_from(end).ok().and_then(|end| bytes.get(end..)).unwrap_or_default();
@@ -105,33 +120,39 @@ fn truncate_torn_tail(segment: &Arc<SegmentFile>, bytes: &[u8], end: u64) -> Res
     Ok(ActiveSegment { segment: Arc::clone(segment), end, preallocated_end: size })
 }
 
-fn decode_record_at(bytes: &[u8], segment: u64, at: u64) -> DecodedRecord<'_> {
-    let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..)).unwrap_or_default();
-    record::decode(rest, RecordOffset { segment, offset: at })
+fn decode_record_at(bytes: &[u8], segment: u64, offset: u64) -> DecodedRecord<'_> {
+    let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
+    record::decode(rest, RecordOffset { segment, offset })
 }
 
-/// The first place at or after `from` where a sound head lies.
+/// Returns the first offset at or after `from` that holds a valid record header.
 fn find_next_record(bytes: &[u8], segment: u64, from: u64) -> Option<u64> {
     candidate_record_offsets(bytes, from)
-        .find(|at| !matches!(decode_record_at(bytes, segment, *at), DecodedRecord::Invalid))
+        .find(|offset| !matches!(decode_record_at(bytes, segment, *offset), DecodedRecord::Invalid))
 }
 
-/// Whether a sync-floor behind `at` proves that the byte at `at` had been synced.
-fn was_synced(bytes: &[u8], segment: u64, at: u64) -> bool {
-    candidate_record_offsets(bytes, at + ALIGN_BYTES as u64).any(|place| {
-        match decode_record_at(bytes, segment, place) {
-            DecodedRecord::Record { header: head, .. } => head.kind == JournalRecordKind::SyncFloor && head.index > at,
+/// Returns true if a later sync-floor record proves that the byte at `offset` had been synced.
+fn was_synced(bytes: &[u8], segment: u64, offset: u64) -> bool {
+    candidate_record_offsets(bytes, offset + ALIGN_BYTES as u64).any(|candidate| {
+        match decode_record_at(bytes, segment, candidate) {
+            DecodedRecord::Record { header, .. } => {
+                header.kind == JournalRecordKind::SyncFloor && header.index > offset
+            }
             _ => false,
         }
     })
 }
 
+/// Returns the aligned offsets at or after `from` that hold the record magic.
 fn candidate_record_offsets(bytes: &[u8], from: u64) -> impl Iterator<Item = u64> {
     let start = usize::try_from(from).unwrap_or(usize::MAX).min(bytes.len());
-    (start..bytes.len()).step_by(ALIGN_BYTES).filter(|at| record::has_record_magic(&bytes[*at..])).map(|at| at as u64)
+    (start..bytes.len())
+        .step_by(ALIGN_BYTES)
+        .filter(|offset| record::has_record_magic(&bytes[*offset..]))
+        .map(|offset| offset as u64)
 }
 
-/// Entries stay on disk; only the small values are kept.
+/// Returns the part of a payload that the disk index keeps in memory: nothing for entries, and all of it otherwise.
 fn cached_value(kind: JournalRecordKind, payload: &[u8]) -> Bytes {
     match kind {
         JournalRecordKind::Entry | JournalRecordKind::RelocatedEntry => Bytes::new(),
@@ -139,32 +160,36 @@ fn cached_value(kind: JournalRecordKind, payload: &[u8]) -> Bytes {
     }
 }
 
-/// The state of a pass over the log.
+/// The state of recovery's single pass over the segments.
 #[derive(Default)]
 struct RecoveryScan {
     disk_index: DiskIndex,
     quarantined: BTreeMap<GroupId, String>,
-    /// Groups that may have lost a record, and where.
+    /// The groups that may have lost a record, each with a description of the corruption.
     suspect_groups: BTreeMap<GroupId, String>,
-    /// The newest damage: a group that is first seen after it, but not with its first record, may have lost some.
+    /// The latest corruption found. A group that first appears after it, with a sequence number above 1, may have lost
+    /// records to it.
     last_corruption: Option<String>,
 }
 
 impl RecoveryScan {
-    /// Takes in a segment; returns where its records end. `sealed` is `None` for the last segment, else the end that the
-    /// next segment knows, if that is readable.
+    /// Applies all records of a segment and returns the offset at which they end.
     fn scan_segment(
         &mut self,
         segment: &SegmentFile,
         bytes: &[u8],
-        sealed: Option<Option<u64>>,
+        expected_end: SegmentEnd,
     ) -> Result<u64, JournalError> {
-        let known_end = sealed.flatten();
-        let limit = known_end.unwrap_or(bytes.len() as u64).min(bytes.len() as u64);
+        let file_bytes = bytes.len() as u64;
+        let limit = match expected_end {
+            SegmentEnd::Sealed(end) => end.min(file_bytes),
+            SegmentEnd::Active | SegmentEnd::SealedAtUnknownOffset => file_bytes,
+        };
         let bytes = &bytes[..usize::try_from(limit).unwrap_or(bytes.len())];
-        let mut at = SEGMENT_HEADER_BYTES.min(limit);
-        while at < limit {
-            match decode_record_at(bytes, segment.id, at) {
+
+        let mut offset = SEGMENT_HEADER_BYTES.min(limit);
+        while offset < limit {
+            match decode_record_at(bytes, segment.id, offset) {
                 DecodedRecord::UnsupportedFormat(found) => {
                     return Err(JournalError::UnsupportedFormat {
                         file: segment.path.clone(),
@@ -172,64 +197,76 @@ impl RecoveryScan {
                         supported: FORMAT_VERSION,
                     });
                 }
-                DecodedRecord::Record { header: head, payload: Some(payload), size } => {
-                    at = self.apply_record(segment, &head, at, size, Some(payload));
+                DecodedRecord::Record { header, payload: Some(payload), size } => {
+                    offset = self.apply_record(segment, &header, offset, size, Some(payload));
                 }
-                DecodedRecord::Record { header: head, payload: None, size }
-                    if sealed.is_some() || was_synced(bytes, segment.id, at) =>
+                // A synced record has a corrupt payload. Its header is intact, so only its own group is affected.
+                DecodedRecord::Record { header, payload: None, size }
+                    if expected_end != SegmentEnd::Active || was_synced(bytes, segment.id, offset) =>
                 {
-                    at = self.apply_record(segment, &head, at, size, None);
+                    offset = self.apply_record(segment, &header, offset, size, None);
                 }
                 DecodedRecord::Record { .. } | DecodedRecord::Invalid => {
-                    let next = find_next_record(bytes, segment.id, at + ALIGN_BYTES as u64);
-                    let is_damage = match sealed {
-                        None => was_synced(bytes, segment.id, at),
-                        Some(Some(_)) => true,
-                        Some(None) => next.is_some(),
+                    let next_record = find_next_record(bytes, segment.id, offset + ALIGN_BYTES as u64);
+                    let is_corruption = match expected_end {
+                        SegmentEnd::Active => was_synced(bytes, segment.id, offset),
+                        SegmentEnd::Sealed(_) => true,
+                        SegmentEnd::SealedAtUnknownOffset => next_record.is_some(),
                     };
-                    if !is_damage {
-                        return Ok(at);
+                    if !is_corruption {
+                        return Ok(offset);
                     }
-                    self.suspect_all_groups(&format!("{} is damaged at byte {at}", segment.path.display()));
-                    at = next.unwrap_or(limit);
+                    self.suspect_all_groups(&format!("{} is damaged at byte {offset}", segment.path.display()));
+                    offset = next_record.unwrap_or(limit);
                 }
             }
         }
-        if known_end.is_some_and(|end| end > limit) {
-            self.suspect_all_groups(&format!("{} is cut short", segment.path.display()));
+
+        if let SegmentEnd::Sealed(end) = expected_end
+            && end > limit
+        {
+            self.suspect_all_groups(&format!("{} is truncated", segment.path.display()));
         }
-        Ok(at)
+        Ok(offset)
     }
 
+    /// Checks a record's sequence number, adds the record to the index, and returns the offset after it. `payload` is
+    /// `None` if it is corrupt.
     fn apply_record(
         &mut self,
         segment: &SegmentFile,
-        head: &RecordHeader,
-        at: u64,
-        size: usize,
+        header: &RecordHeader,
+        offset: u64,
+        size_bytes: usize,
         payload: Option<&[u8]>,
     ) -> u64 {
-        let end = at + size as u64;
-        if head.kind == JournalRecordKind::SyncFloor {
+        let end = offset + size_bytes as u64;
+        if header.kind == JournalRecordKind::SyncFloor {
             return end;
         }
-        let group = head.group;
-        let is_next = head.sequence == self.disk_index.next_sequence(group);
-        // A group may begin in the middle: the segments before were collected.
-        let begins = !self.disk_index.groups.contains_key(&group) && self.last_corruption.is_none();
-        match self.suspect_groups.remove(&group).or_else(|| self.last_corruption.clone()) {
-            _ if is_next || begins => {}
-            Some(reason) => self.quarantine(group, reason),
-            None => {
-                self.quarantine(group, format!("{} has a record out of sequence at byte {at}", segment.path.display()))
-            }
+
+        let group = header.group;
+        let is_in_sequence = header.sequence == self.disk_index.next_sequence(group);
+        // A group's first record can have any sequence number, because garbage collection deletes earlier ones.
+        let can_start_anywhere = !self.disk_index.groups.contains_key(&group) && self.last_corruption.is_none();
+        // This record settles any suspicion: either it is in sequence, or the group is quarantined.
+        let suspicion = self.suspect_groups.remove(&group);
+        if !is_in_sequence && !can_start_anywhere {
+            let reason = suspicion
+                .or_else(|| self.last_corruption.clone())
+                .unwrap_or_else(|| format!("{} has a record out of sequence at byte {offset}", segment.path.display()));
+            self.quarantine(group, reason);
         }
-        if payload.is_none() && !matches!(head.kind, JournalRecordKind::Entry | JournalRecordKind::RelocatedEntry) {
-            self.quarantine(group, format!("{} has a damaged record at byte {at}", segment.path.display()));
+
+        // A corrupt entry matters only if it is still live at the end of the scan, so `finish` checks those.
+        let is_entry = matches!(header.kind, JournalRecordKind::Entry | JournalRecordKind::RelocatedEntry);
+        if payload.is_none() && !is_entry {
+            self.quarantine(group, format!("{} has a damaged record at byte {offset}", segment.path.display()));
         }
-        let loc = RecordLocation { start: RecordOffset { segment: segment.id, offset: at }, size_bytes: size };
-        self.disk_index.apply(head, loc, payload.map(|payload| cached_value(head.kind, payload)));
-        if head.kind == JournalRecordKind::Remove {
+
+        let location = RecordLocation { start: RecordOffset { segment: segment.id, offset }, size_bytes };
+        self.disk_index.apply(header, location, payload.map(|payload| cached_value(header.kind, payload)));
+        if header.kind == JournalRecordKind::Remove {
             self.quarantined.remove(&group);
         }
         end
@@ -239,7 +276,8 @@ impl RecoveryScan {
         self.quarantined.entry(group).or_insert(reason);
     }
 
-    /// Bytes are gone, nobody knows whose: every group has to prove that it lost nothing.
+    /// Records a loss of bytes that could have belonged to any group. Each group stays suspect until its next record
+    /// shows that it lost nothing.
     fn suspect_all_groups(&mut self, reason: &str) {
         self.last_corruption = Some(reason.to_owned());
         for group in self.disk_index.groups.keys() {
@@ -247,10 +285,13 @@ impl RecoveryScan {
         }
     }
 
+    /// Quarantines the groups that are still suspect or have a corrupt or missing entry. Returns the index and the
+    /// quarantined groups.
     fn finish(mut self) -> (DiskIndex, BTreeMap<GroupId, String>) {
         for (group, reason) in std::mem::take(&mut self.suspect_groups) {
             self.quarantine(group, reason);
         }
+
         let mut broken: Vec<(GroupId, String)> = Vec::new();
         for (id, group) in &self.disk_index.groups {
             if let Some((index, _)) = group.entries.iter().find(|(_, entry)| entry.is_corrupt) {
@@ -262,6 +303,7 @@ impl RecoveryScan {
         for (group, reason) in broken {
             self.quarantine(group, reason);
         }
+
         for (group, reason) in &self.quarantined {
             tracing::error!(group, reason, "journal group quarantined: re-create its replica under a new id");
         }

@@ -1,4 +1,4 @@
-//! The writer without a thread: driven step by step from a task, so that a simulation decides when it writes and when a sync is over.
+//! Drives the writer from a task instead of a thread, so that a simulation controls when each write and sync happens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::queue::WriterQueue;
 use crate::writer::{JournalWriter, QueuedWrite};
 use crate::{Journal, JournalError, JournalOptions};
 
-/// The writer's side of a journal that was opened with [`Journal::open_in_steps`].
+/// The writer of a journal that was opened with [`Journal::open_stepped`]. Its owner calls each step explicitly.
 pub struct SteppedWriter {
     writer: JournalWriter,
     work_notify: Arc<Notify>,
@@ -27,11 +27,11 @@ struct UnsyncedBatch {
 }
 
 impl Journal {
-    /// Opens the journal on `disk` as `platform` has it: with a thread for its writer, or with a task of `supervisor` that lets
-    /// `platform.sync_latency` pass between each write and its sync.
+    /// Opens the journal with the kind of writer that suits `platform`: a thread in production, or, in a simulation, a
+    /// supervised task that waits for `platform.sync_latency` between each write and its sync.
     ///
     /// # Errors
-    /// As [`Journal::open`].
+    /// The same as for [`Journal::open`].
     pub fn start(
         options: JournalOptions,
         disk: Arc<dyn Disk>,
@@ -41,11 +41,11 @@ impl Journal {
         match platform.threads {
             BlockingExecutor::Os => Journal::open(options, disk),
             BlockingExecutor::Inline => {
-                let (journal, steps) = Journal::open_stepped(options, disk)?;
+                let (journal, writer) = Journal::open_stepped(options, disk)?;
                 let latency = Arc::clone(&platform.sync_latency);
-                let run = steps.run(latency, supervisor.clone());
+                let writer_loop = writer.run(latency, supervisor.clone());
                 supervisor.spawn("journal", OnExit::FatalIfFailed, async move {
-                    run.await;
+                    writer_loop.await;
                     Ok(())
                 });
                 Ok(journal)
@@ -56,39 +56,40 @@ impl Journal {
 
 impl SteppedWriter {
     pub(crate) fn with_queue(queue: Sender<QueuedWrite>, writer: JournalWriter) -> (WriterQueue, SteppedWriter) {
-        let queued = Arc::new(Notify::new());
-        (
-            WriterQueue::for_task(queue, Arc::clone(&queued)),
-            SteppedWriter { writer, work_notify: queued, unsynced: None },
-        )
+        let work_notify = Arc::new(Notify::new());
+        let queue = WriterQueue::for_task(queue, Arc::clone(&work_notify));
+        (queue, SteppedWriter { writer, work_notify, unsynced: None })
     }
 
-    /// Ends when there is something to write.
+    /// Waits until there are writes or relocations to do.
     pub async fn wait_for_work(&mut self) {
         while self.writer.queue.is_empty() && self.writer.relocation_queue.is_empty() {
             self.work_notify.notified().await;
         }
     }
 
-    /// Writes what is queued. Until [`SteppedWriter::sync`] a power loss may take it away again.
+    /// Writes one batch from the queue, unless the previous batch still awaits its sync. A power loss before
+    /// [`SteppedWriter::sync`] may discard it.
     pub fn write(&mut self) {
         if self.unsynced.is_none() {
             let (batch, is_last) = self.writer.collect_batch(self.writer.queue.try_recv());
-            let written = self.writer.write_batch(&batch);
-            self.unsynced = Some(UnsyncedBatch { batch, write_result: written, is_last });
+            let write_result = self.writer.write_batch(&batch);
+            self.unsynced = Some(UnsyncedBatch { batch, write_result, is_last });
         }
     }
 
-    /// Syncs what was written and answers its callers. `false` once the journal was closed: there is nothing left to do.
+    /// Syncs the written batch and calls its callbacks. Returns false if the journal has been closed and the writer is
+    /// finished.
     pub fn sync(&mut self) -> bool {
-        let Some(UnsyncedBatch { batch, write_result: written, is_last }) = self.unsynced.take() else { return true };
-        self.writer.sync_and_complete(batch, written);
+        let Some(UnsyncedBatch { batch, write_result, is_last }) = self.unsynced.take() else { return true };
+        self.writer.sync_and_complete(batch, write_result);
         let step = if is_last { JournalWriter::finish } else { JournalWriter::maintain_between_batches };
         self.writer.run_maintenance_step(step);
         !is_last
     }
 
-    /// Step after step until the journal is closed or the process ends; what is queued by then is still written.
+    /// Writes and syncs batches until the journal is closed or the process shuts down. Queued writes take priority over
+    /// shutdown.
     async fn run(mut self, latency: Arc<dyn Fn() -> Duration + Send + Sync>, supervisor: Supervisor) {
         loop {
             tokio::select! {
@@ -97,7 +98,7 @@ impl SteppedWriter {
                 () = supervisor.cancelled() => break,
             }
             self.write();
-            tokio::time::sleep(latency()).await; // the disk at work
+            tokio::time::sleep(latency()).await; // The simulated duration of the sync.
             if !self.sync() {
                 return;
             }

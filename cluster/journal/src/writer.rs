@@ -1,4 +1,5 @@
-//! The thread that writes: drains the queue, encodes the batch, one write, one sync, then the completions in order.
+//! The writer, which implements group commit. It takes a batch from the queue, encodes it, does one write and one sync,
+//! and then calls the batch's callbacks in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::record::{self, JournalRecordKind, RecordHeader, RecordOffset};
 use crate::segment::ActiveSegment;
 use crate::{CompletionCallback, GroupId, JournalError, JournalOptions};
 
-/// A batch is closed at this size, so that its first caller does not wait for all that come behind.
+/// A batch takes no more writes once it has this size, which bounds the latency of its first write.
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// An operation queued for the writer.
@@ -28,12 +29,13 @@ pub(crate) enum JournalOp {
     Close,
 }
 
-/// A caller waiting for the disk. Whatever happens, it is answered: dropped unanswered, it hears that the journal closed.
+/// A write's callback, if it has one. If this is dropped before it is completed, the callback receives
+/// [`JournalError::Closed`], so that no caller waits forever.
 pub(crate) struct PendingCompletion(Option<CompletionCallback>);
 
 impl PendingCompletion {
-    pub(crate) fn new(done: Option<CompletionCallback>) -> Self {
-        Self(done)
+    pub(crate) fn new(callback: Option<CompletionCallback>) -> Self {
+        Self(callback)
     }
 
     fn needs_sync(&self) -> bool {
@@ -41,21 +43,21 @@ impl PendingCompletion {
     }
 
     pub(crate) fn complete(mut self, result: Result<(), JournalError>) {
-        if let Some(done) = self.0.take() {
-            done(result);
+        if let Some(callback) = self.0.take() {
+            callback(result);
         }
     }
 }
 
 impl Drop for PendingCompletion {
     fn drop(&mut self) {
-        if let Some(done) = self.0.take() {
-            done(Err(JournalError::Closed));
+        if let Some(callback) = self.0.take() {
+            callback(Err(JournalError::Closed));
         }
     }
 }
 
-/// One element of the queue.
+/// An element of the writer's queue.
 pub(crate) struct QueuedWrite {
     pub(crate) group: GroupId,
     pub(crate) op: JournalOp,
@@ -65,7 +67,9 @@ pub(crate) struct QueuedWrite {
 impl QueuedWrite {
     fn encoded_bytes(&self) -> usize {
         match &self.op {
-            JournalOp::Append(entries) => entries.iter().map(|it| record::record_size(it.entry.payload.len())).sum(),
+            JournalOp::Append(entries) => {
+                entries.iter().map(|ticketed| record::record_size(ticketed.entry.payload.len())).sum()
+            }
             JournalOp::Vote(value) | JournalOp::Committed(value) | JournalOp::Purge { marker: value, .. } => {
                 record::record_size(value.len())
             }
@@ -74,28 +78,30 @@ impl QueuedWrite {
     }
 }
 
-/// The writer's own state; nobody else touches it.
+/// The state of the writer, which only its own thread or task accesses.
 pub(crate) struct JournalWriter {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) options: JournalOptions,
     pub(crate) memory_index: Arc<MemoryIndex>,
     pub(crate) queue: Receiver<QueuedWrite>,
     pub(crate) disk_index: DiskIndex,
-    /// Ends of the segments before the tail's.
+    /// The end offset of each segment before the active one, by id.
     pub(crate) sealed_segments: BTreeMap<u64, u64>,
     pub(crate) active_segment: ActiveSegment,
-    /// Groups whose records must not be moved: they cannot be read.
+    /// Quarantined groups. Their records may be unreadable, so they are not relocated.
     pub(crate) pinned_groups: BTreeSet<GroupId>,
-    /// Records of the oldest segment that are being moved out of it.
+    /// The live records of the oldest segment that are waiting to be relocated.
     pub(crate) relocation_queue: VecDeque<LiveRecord>,
-    /// The oldest segment, when a pinned group keeps it: not looked at again until a group is removed.
+    /// The oldest segment, if it holds records of a pinned group. Garbage collection skips it until a group is removed.
     pub(crate) pinned_segment: Option<u64>,
+    /// Encoded records that have not been written yet.
     pub(crate) buffer: Vec<u8>,
-    /// Records in the buffer.
     pub(crate) buffered_record_count: u64,
+    /// The locations of the entries in `buffer`, which are reported to the memory index after the write.
     pub(crate) written_entries: Vec<WrittenEntry>,
+    /// True if everything written to the active segment has been synced.
     pub(crate) is_synced: bool,
-    /// A sync that no sync-floor record tells of yet.
+    /// True if no sync-floor record has been written since the last sync.
     pub(crate) is_sync_floor_due: bool,
     pub(crate) _lock: Box<dyn DiskLock>,
 }
@@ -105,8 +111,8 @@ impl JournalWriter {
     pub(crate) fn run(mut self) {
         loop {
             let (batch, is_last) = self.next_batch();
-            let written = self.write_batch(&batch);
-            self.sync_and_complete(batch, written);
+            let write_result = self.write_batch(&batch);
+            self.sync_and_complete(batch, write_result);
             if is_last {
                 break;
             }
@@ -115,35 +121,39 @@ impl JournalWriter {
         self.run_maintenance_step(Self::finish);
     }
 
-    /// Waits for a command, then takes what else is there. With records to move it does not wait.
+    /// Waits for a write and returns a batch that starts with it. If records are waiting for relocation, it does not
+    /// wait, and the batch may be empty.
     fn next_batch(&mut self) -> (Vec<QueuedWrite>, bool) {
-        let first = match self.relocation_queue.is_empty() {
-            true => self.queue.recv().map_err(|_| TryRecvError::Disconnected),
-            false => self.queue.try_recv(),
+        let first = if self.relocation_queue.is_empty() {
+            self.queue.recv().map_err(|_| TryRecvError::Disconnected)
+        } else {
+            self.queue.try_recv()
         };
         self.collect_batch(first)
     }
 
-    /// A batch that begins with `first`, of what is there; and whether it is the last.
+    /// Returns a batch of `first` and the writes already queued behind it, and true if the journal closes after it.
     pub(crate) fn collect_batch(&self, first: Result<QueuedWrite, TryRecvError>) -> (Vec<QueuedWrite>, bool) {
         let first = match first {
-            Ok(command) => command,
+            Ok(write) => write,
             Err(error) => return (Vec::new(), error.is_disconnected()),
         };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
         let mut next = Some(first);
-        while let Some(command) = next {
-            if matches!(command.op, JournalOp::Close) {
+        while let Some(write) = next {
+            if matches!(write.op, JournalOp::Close) {
                 return (batch, true);
             }
-            bytes += command.encoded_bytes();
-            batch.push(command);
-            next = if bytes < MAX_BATCH_BYTES { self.queue.try_recv().ok() } else { None };
+            batch_bytes += write.encoded_bytes();
+            batch.push(write);
+            next = if batch_bytes < MAX_BATCH_BYTES { self.queue.try_recv().ok() } else { None };
         }
         (batch, false)
     }
 
-    /// Writes a batch; nothing of it is durable yet.
+    /// Encodes and writes a batch without syncing it.
     pub(crate) fn write_batch(&mut self, batch: &[QueuedWrite]) -> Result<(), JournalError> {
         if batch.is_empty() {
             return Ok(());
@@ -152,25 +162,25 @@ impl JournalWriter {
             return Err(error);
         }
         self.prepare_for_write()?;
-        for command in batch {
-            self.encode_write(command);
+        for write in batch {
+            self.encode_write(write);
         }
         self.flush()
     }
 
-    /// Syncs a batch that was written, if somebody waits for that, and answers.
-    pub(crate) fn sync_and_complete(&mut self, batch: Vec<QueuedWrite>, written: Result<(), JournalError>) {
-        let needs_sync = batch.iter().any(|command| command.completion.needs_sync());
-        let result = written.and_then(|()| if needs_sync { self.sync() } else { Ok(()) });
+    /// Syncs a written batch if any of its writes has a callback, and then calls the callbacks.
+    pub(crate) fn sync_and_complete(&mut self, batch: Vec<QueuedWrite>, write_result: Result<(), JournalError>) {
+        let needs_sync = batch.iter().any(|write| write.completion.needs_sync());
+        let result = write_result.and_then(|()| if needs_sync { self.sync() } else { Ok(()) });
         if let Err(error) = &result {
             self.poison(error);
         }
-        for command in batch {
-            command.completion.complete(result.clone());
+        for write in batch {
+            write.completion.complete(result.clone());
         }
     }
 
-    /// Does something between batches; a failure stops the journal like any other.
+    /// Runs `step` unless the journal has failed. An error stops the journal, as a failed write does.
     pub(crate) fn run_maintenance_step(&mut self, step: fn(&mut Self) -> Result<(), JournalError>) {
         if self.failure().is_some() {
             return;
@@ -180,123 +190,133 @@ impl JournalWriter {
         }
     }
 
-    /// Closed is not failed: what was queued before is still written.
+    /// Returns the error that stopped the journal. Closing does not count, because writes queued before it still
+    /// complete.
     fn failure(&self) -> Option<JournalError> {
         self.memory_index.lock().stop_error.clone().filter(|error| !matches!(error, JournalError::Closed))
     }
 
-    /// After a failed write or sync nobody knows what the disk holds: every later call is answered with an error.
+    /// Makes all later writes fail, because the contents of the disk are unknown after a failed write or sync.
     fn poison(&mut self, error: &JournalError) {
         self.relocation_queue.clear();
         if self.failure().is_some() {
             return;
         }
         let source = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
-        tracing::error!(error = %error, source, "the journal stops");
+        tracing::error!(error = %error, source, "a write or sync failed; the journal stops accepting writes");
         self.memory_index.lock().stop_error = Some(match error {
             JournalError::DiskFull { .. } => error.clone(),
             _ => JournalError::Poisoned { reason: format!("{error}{source}") },
         });
     }
 
-    /// Opens the next segment when this one is long enough; tells of the last sync. Before anything is encoded, because
-    /// a record knows its place.
+    /// Starts a new segment if the active one is full, and buffers a sync-floor record if one is due. This must precede
+    /// the encoding of a batch, because each record's checksum covers its position.
     pub(crate) fn prepare_for_write(&mut self) -> Result<(), JournalError> {
         if self.active_segment.end >= self.options.segment_bytes_max {
             self.sync()?;
             let id = self.active_segment.segment.id + 1;
             match ActiveSegment::create(self.disk.as_ref(), &self.options, id, self.active_segment.end) {
                 Ok(next) => {
-                    let old = std::mem::replace(&mut self.active_segment, next);
-                    self.sealed_segments.insert(old.segment.id, old.end);
+                    let sealed = std::mem::replace(&mut self.active_segment, next);
+                    self.sealed_segments.insert(sealed.segment.id, sealed.end);
                     self.memory_index.lock().add_segment(&self.active_segment.segment);
                     self.is_sync_floor_due = false;
                     metrics::gauge!("docent_journal_segments").set(self.sealed_segments.len() as f64 + 1.0);
                 }
-                // The old one may grow on as long as its room lasts.
+                // Keep appending to the current segment while its preallocated space lasts.
                 Err(JournalError::DiskFull { .. }) => self.set_disk_full(true),
                 Err(error) => return Err(error),
             }
         }
+
         if std::mem::take(&mut self.is_sync_floor_due) {
-            let head = RecordHeader {
+            let header = RecordHeader {
                 kind: JournalRecordKind::SyncFloor,
                 group: 0,
                 sequence: 0,
                 index: self.active_segment.end,
                 term: 0,
             };
-            self.buffer_record(&head, &Bytes::new());
+            self.buffer_record(&header, &Bytes::new());
         }
         Ok(())
     }
 
-    fn encode_write(&mut self, command: &QueuedWrite) {
-        let group = command.group;
-        let plain = |kind, index| RecordHeader { kind, group, sequence: 0, index, term: 0 };
-        match &command.op {
+    fn encode_write(&mut self, write: &QueuedWrite) {
+        let group = write.group;
+        match &write.op {
             JournalOp::Append(entries) => {
-                for TicketedEntry { entry, ticket } in entries {
-                    let head = RecordHeader { term: entry.term, ..plain(JournalRecordKind::Entry, entry.index) };
-                    let loc = self.buffer_record(&head, &entry.payload);
-                    self.written_entries.push(WrittenEntry {
-                        group,
-                        index: entry.index,
-                        location: loc,
-                        key: EntryKey::Ticket(*ticket),
-                    });
+                for ticketed in entries {
+                    self.buffer_entry(group, ticketed);
                 }
             }
-            JournalOp::Vote(value) => drop(self.buffer_record(&plain(JournalRecordKind::Vote, 0), value)),
-            JournalOp::Committed(value) => drop(self.buffer_record(&plain(JournalRecordKind::Committed, 0), value)),
+            JournalOp::Vote(vote) => self.buffer_control_record(group, JournalRecordKind::Vote, 0, vote),
+            JournalOp::Committed(log_id) => self.buffer_control_record(group, JournalRecordKind::Committed, 0, log_id),
             JournalOp::TruncateFrom(index) => {
-                drop(self.buffer_record(&plain(JournalRecordKind::Truncate, *index), &Bytes::new()))
+                self.buffer_control_record(group, JournalRecordKind::Truncate, *index, &Bytes::new());
             }
             JournalOp::Purge { through, marker } => {
-                drop(self.buffer_record(&plain(JournalRecordKind::Purge, *through), marker))
+                self.buffer_control_record(group, JournalRecordKind::Purge, *through, marker);
             }
             JournalOp::Remove => {
-                self.buffer_record(&plain(JournalRecordKind::Remove, 0), &Bytes::new());
+                self.buffer_control_record(group, JournalRecordKind::Remove, 0, &Bytes::new());
                 self.pinned_groups.remove(&group);
                 self.pinned_segment = None;
             }
-            // Taken out of the batch by `next_batch`.
+            // `collect_batch` never puts this into a batch.
             JournalOp::Close => {}
         }
     }
 
-    /// Encodes a record behind the ones in the buffer; its sequence is filled in here.
-    pub(crate) fn buffer_record(&mut self, head: &RecordHeader, value: &Bytes) -> RecordLocation {
-        let seq = if head.kind == JournalRecordKind::SyncFloor { 0 } else { self.disk_index.next_sequence(head.group) };
-        let head = RecordHeader { sequence: seq, ..*head };
-        let place = RecordOffset {
+    fn buffer_entry(&mut self, group: GroupId, ticketed: &TicketedEntry) {
+        let TicketedEntry { entry, ticket } = ticketed;
+        let header =
+            RecordHeader { kind: JournalRecordKind::Entry, group, sequence: 0, index: entry.index, term: entry.term };
+        let location = self.buffer_record(&header, &entry.payload);
+        self.written_entries.push(WrittenEntry { group, index: entry.index, location, key: EntryKey::Ticket(*ticket) });
+    }
+
+    /// Buffers a record that is not a log entry.
+    fn buffer_control_record(&mut self, group: GroupId, kind: JournalRecordKind, index: u64, payload: &Bytes) {
+        self.buffer_record(&RecordHeader { kind, group, sequence: 0, index, term: 0 }, payload);
+    }
+
+    /// Encodes a record at the end of the buffer, adds it to the disk index and returns its location. The sequence
+    /// number in `header` is replaced by the group's next one.
+    pub(crate) fn buffer_record(&mut self, header: &RecordHeader, payload: &Bytes) -> RecordLocation {
+        let sequence =
+            if header.kind == JournalRecordKind::SyncFloor { 0 } else { self.disk_index.next_sequence(header.group) };
+        let header = RecordHeader { sequence, ..*header };
+        let start = RecordOffset {
             segment: self.active_segment.segment.id,
             offset: self.active_segment.end + self.buffer.len() as u64,
         };
-        let size = record::encode(&mut self.buffer, place, &head, value);
-        let loc = RecordLocation { start: place, size_bytes: size };
-        let kept = if matches!(head.kind, JournalRecordKind::Entry | JournalRecordKind::RelocatedEntry) {
-            Bytes::new()
-        } else {
-            value.clone()
-        };
-        self.disk_index.apply(&head, loc, Some(kept));
+        let size_bytes = record::encode(&mut self.buffer, start, &header, payload);
+        let location = RecordLocation { start, size_bytes };
+
+        // The disk index keeps small values in memory, but not the payloads of entries.
+        let is_entry = matches!(header.kind, JournalRecordKind::Entry | JournalRecordKind::RelocatedEntry);
+        let cached_value = if is_entry { Bytes::new() } else { payload.clone() };
+        self.disk_index.apply(&header, location, Some(cached_value));
         self.buffered_record_count += 1;
-        loc
+        location
     }
 
-    /// Writes the buffer and reports the places of its entries.
+    /// Writes the buffer to the active segment without syncing, and reports its entries' locations to the memory index.
     pub(crate) fn flush(&mut self) -> Result<(), JournalError> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let has_room = self.active_segment.preallocate(&self.options, self.buffer.len() as u64)?;
-        self.set_disk_full(!has_room);
+        let has_free_space = self.active_segment.preallocate(&self.options, self.buffer.len() as u64)?;
+        self.set_disk_full(!has_free_space);
         self.is_synced = false;
         self.active_segment.append(&self.buffer)?;
+
         metrics::counter!("docent_journal_bytes_total").increment(self.buffer.len() as u64);
         metrics::counter!("docent_journal_records_total").increment(self.buffered_record_count);
         metrics::histogram!("docent_journal_batch_records").record(self.buffered_record_count as f64);
+
         self.buffered_record_count = 0;
         self.buffer.clear();
         self.buffer.shrink_to(MAX_BATCH_BYTES);
@@ -305,13 +325,15 @@ impl JournalWriter {
         Ok(())
     }
 
+    /// Syncs the active segment if it has unsynced writes.
     pub(crate) fn sync(&mut self) -> Result<(), JournalError> {
         if !self.is_synced {
-            let took = match sabotage::is_active(Bug::SkippedFsync) {
-                false => self.active_segment.segment.sync()?,
-                true => Default::default(),
+            let sync_time = if sabotage::is_active(Bug::SkippedFsync) {
+                Default::default()
+            } else {
+                self.active_segment.segment.sync()?
             };
-            metrics::histogram!("docent_journal_sync_seconds").record(took.as_secs_f64());
+            metrics::histogram!("docent_journal_sync_seconds").record(sync_time.as_secs_f64());
             self.is_synced = true;
             self.is_sync_floor_due = true;
         }
@@ -329,10 +351,10 @@ impl JournalWriter {
         }
     }
 
-    /// Between batches: collect old segments; with nobody waiting, tell of the last sync.
+    /// Collects garbage and, if no writes are waiting, writes a sync-floor record for the last sync.
     pub(crate) fn maintain_between_batches(&mut self) -> Result<(), JournalError> {
         self.collect_garbage()?;
-        // The room that is left on a full disk is for callers.
+        // On a full disk, save the remaining space for callers' writes.
         if self.is_sync_floor_due && self.queue.is_empty() && !self.memory_index.lock().is_full {
             self.prepare_for_write()?;
             self.flush()?;
@@ -340,7 +362,7 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// The orderly end: all that was written is durable, and so is the record that says so.
+    /// Shuts down cleanly: syncs all writes, then writes and syncs a sync-floor record that covers them.
     pub(crate) fn finish(&mut self) -> Result<(), JournalError> {
         self.sync()?;
         self.prepare_for_write()?;

@@ -1,9 +1,12 @@
-//! Small precious metadata of one process: who it is, which replicas it holds, the catalog as it last saw it.
+//! A process's local store for small but essential records: its identity, the replicas that it hosts, and its latest
+//! copy of the cluster metadata.
 //!
-//! sled 0.34 behind four rules (`docs/decisions/0002-sled-and-fjall.md`): one database, under 100,000 keys, values under
-//! 64 KiB, and `flush` plus our own sync, because sled's flush alone (`sync_file_range`) does not survive power loss. Larger values are
-//! split; every write is one atomic batch and is durable when it returns. For simulations there is a twin without threads
-//! ([`LocalMetaStore::open_twin`]): a map with its image in one file on the injected disk.
+//! It uses sled 0.34 under four rules (see `docs/decisions/0002-sled-and-fjall.md`): one database, fewer than 100,000
+//! keys, values under 64 KiB, and an `fsync` after every `flush`, because sled's flush (`sync_file_range`) does not
+//! survive power loss. Larger values are split into chunks. Every write is one atomic batch and is durable when it
+//! returns.
+//!
+//! Simulations use [`LocalMetaStore::open_in_memory`], which starts no threads.
 
 mod table;
 
@@ -15,9 +18,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use table::{InMemoryTable, MetaTable, SledTable, TableWrite};
 
-/// Bytes of one stored piece.
+/// Values are stored in chunks of this size.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Bytes of one value, all its pieces together.
+/// The maximum size of an encoded value, over all its chunks.
 const MAX_VALUE_BYTES: usize = 64 << 20;
 
 /// A failure to read or write metadata.
@@ -28,17 +31,18 @@ pub enum MetaStoreError {
     #[error("cannot open metadata in {}: {message}; is another docent running on this directory?", path.display())]
     Open { path: PathBuf, message: String },
     /// Reading or writing failed.
-    #[error("metadata in {} failed: {message}", path.display())]
+    #[error("cannot read or write metadata in {}: {message}", path.display())]
     Io { path: PathBuf, message: String },
-    /// A record cannot be decoded, or is newer than this binary.
-    #[error("metadata record {key:?}: {source}")]
+    /// A record is corrupt or was written by a newer version.
+    #[error("cannot decode metadata record {key:?}: {source}")]
     Record { key: String, source: docent_types::Error },
-    /// A value is over the limit.
-    #[error("metadata record {key:?} has {bytes} bytes; at most {MAX_VALUE_BYTES}")]
+    /// An encoded value exceeds 64 MiB.
+    #[error("metadata record {key:?} is too large: {bytes} bytes, but the limit is {MAX_VALUE_BYTES}")]
     TooLarge { key: String, bytes: usize },
 }
 
-/// The metadata of one process. Clones share the database.
+/// A durable key-value store for one process's own records. Keys must not contain a zero byte. Clones share the
+/// database.
 #[derive(Clone)]
 pub struct LocalMetaStore {
     table: Arc<dyn MetaTable>,
@@ -47,32 +51,35 @@ pub struct LocalMetaStore {
 
 impl std::fmt::Debug for LocalMetaStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Meta").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("LocalMetaStore").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
 impl LocalMetaStore {
-    /// Opens or creates the database in `path`.
+    /// Opens or creates the database in the directory `path`.
+    ///
+    /// # Errors
+    /// Returns [`MetaStoreError::Open`] if another process has it open or it cannot be read.
     pub fn open(path: &Path) -> Result<LocalMetaStore, MetaStoreError> {
         let table = SledTable::open(path).map_err(|message| MetaStoreError::Open { path: path.to_owned(), message })?;
         Ok(LocalMetaStore { table: Arc::new(table), path: path.to_owned() })
     }
 
-    /// The twin of [`LocalMetaStore::open`] for simulations and tests: in memory, its durable image in `path` of `disk`.
+    /// Opens an in-memory fake for simulations and tests. It persists its contents to a file under `path` on `disk`.
     pub fn open_in_memory(disk: Arc<dyn Disk>, path: &Path) -> Result<LocalMetaStore, MetaStoreError> {
         let table = InMemoryTable::open(disk, path)
             .map_err(|message| MetaStoreError::Open { path: path.to_owned(), message })?;
         Ok(LocalMetaStore { table: Arc::new(table), path: path.to_owned() })
     }
 
-    /// The value of `key`.
+    /// Returns the value stored under `key`, or `None` if there is none.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, MetaStoreError> {
         let mut bytes = Vec::new();
-        for (_, piece) in self.table.scan(&key_prefix(key)).map_err(|message| self.io_error(message))? {
-            if bytes.len() + piece.len() > MAX_VALUE_BYTES {
-                return Err(MetaStoreError::TooLarge { key: key.to_owned(), bytes: bytes.len() + piece.len() });
+        for (_, chunk) in self.table.scan(&key_prefix(key)).map_err(|message| self.io_error(message))? {
+            if bytes.len() + chunk.len() > MAX_VALUE_BYTES {
+                return Err(MetaStoreError::TooLarge { key: key.to_owned(), bytes: bytes.len() + chunk.len() });
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         if bytes.is_empty() {
             return Ok(None);
@@ -80,30 +87,33 @@ impl LocalMetaStore {
         codec::decode(key, &bytes).map(Some).map_err(|source| MetaStoreError::Record { key: key.to_owned(), source })
     }
 
-    /// Stores `value` under `key`, atomically; durable when it returns.
+    /// Stores `value` under `key` atomically. The write is durable when this returns.
     pub fn put<T: Serialize>(&self, key: &str, value: &T) -> Result<(), MetaStoreError> {
         let bytes = codec::encode(value);
         if bytes.len() > MAX_VALUE_BYTES {
             return Err(MetaStoreError::TooLarge { key: key.to_owned(), bytes: bytes.len() });
         }
+
+        // Delete the old chunks first, because the new value may have fewer.
         let mut batch = self.removal_batch(key)?;
-        for (number, piece) in (0u32..).zip(bytes.chunks(CHUNK_BYTES)) {
-            let mut name = key_prefix(key);
-            name.extend_from_slice(&number.to_be_bytes());
-            batch.push((name, Some(piece.to_vec())));
+        for (chunk_number, chunk) in (0u32..).zip(bytes.chunks(CHUNK_BYTES)) {
+            let mut chunk_key = key_prefix(key);
+            chunk_key.extend_from_slice(&chunk_number.to_be_bytes());
+            batch.push((chunk_key, Some(chunk.to_vec())));
         }
         self.commit(batch)
     }
 
-    /// Removes `key`; durable when it returns.
+    /// Removes `key` if it exists. The removal is durable when this returns.
     pub fn remove(&self, key: &str) -> Result<(), MetaStoreError> {
         let batch = self.removal_batch(key)?;
         self.commit(batch)
     }
 
+    /// Returns the writes that delete all chunks of `key`.
     fn removal_batch(&self, key: &str) -> Result<Vec<TableWrite>, MetaStoreError> {
-        let old = self.table.scan(&key_prefix(key)).map_err(|message| self.io_error(message))?;
-        Ok(old.into_iter().map(|(name, _)| (name, None)).collect())
+        let chunks = self.table.scan(&key_prefix(key)).map_err(|message| self.io_error(message))?;
+        Ok(chunks.into_iter().map(|(chunk_key, _)| (chunk_key, None)).collect())
     }
 
     fn commit(&self, batch: Vec<TableWrite>) -> Result<(), MetaStoreError> {
@@ -115,7 +125,8 @@ impl LocalMetaStore {
     }
 }
 
-/// `key 0x00`: no key of ours contains a zero byte, so that no key is another's prefix.
+/// Returns the prefix of the keys of a value's chunks: `key` and a zero byte. The terminator keeps a scan for one key
+/// from matching a longer key.
 fn key_prefix(key: &str) -> Vec<u8> {
     let mut bytes = key.as_bytes().to_vec();
     bytes.push(0);
@@ -127,14 +138,16 @@ mod tests {
     use super::*;
     use docent_runtime::disk::{CrashKind, MemDisk};
 
-    /// Opens the metadata again and again: on real files, and on the twin's disk, which loses its power in between.
+    /// Returns functions that reopen the same store: one with sled, and one with the fake, whose disk loses power
+    /// before each open.
     fn store_openers() -> [Box<dyn Fn() -> LocalMetaStore>; 2] {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), MemDisk::default());
-        let twin = move || {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = MemDisk::default();
+        let open_fake = move || {
             disk.crash(CrashKind::DropUnsynced);
             LocalMetaStore::open_in_memory(Arc::new(disk.process_handle()), Path::new("/data/meta")).unwrap()
         };
-        [Box::new(move || LocalMetaStore::open(dir.path()).unwrap()), Box::new(twin)]
+        [Box::new(move || LocalMetaStore::open(dir.path()).unwrap()), Box::new(open_fake)]
     }
 
     #[test]
@@ -158,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_process_on_the_directory_is_refused() {
+    fn a_second_open_of_the_directory_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let _first = LocalMetaStore::open(dir.path()).unwrap();
         let error = LocalMetaStore::open(dir.path()).unwrap_err();
@@ -166,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_not_ours_is_named() {
+    fn a_decoding_error_names_the_key() {
         for open in store_openers() {
             let meta = open();
             meta.put("key", &1u8).unwrap();

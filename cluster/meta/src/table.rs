@@ -1,27 +1,29 @@
-//! The seam below the metadata: an ordered table whose batches are atomic and durable. sled, and its twin for simulations.
+//! The storage behind the local store: an ordered table with atomic, durable batches, implemented by sled and by an
+//! in-memory fake for simulations.
 
 use docent_runtime::disk::{Disk, atomic_file};
 use docent_types::codec;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-/// A record to set, or to remove.
+/// A key with its new value, or with `None` to delete it.
 pub(crate) type TableWrite = (Vec<u8>, Option<Vec<u8>>);
 /// A result whose error is a plain message.
 pub(crate) type Result<T> = std::result::Result<T, String>;
 
-/// See the module.
+/// An ordered table of byte keys and values.
 pub(crate) trait MetaTable: Send + Sync {
-    /// The records whose keys begin with `prefix`, in order.
+    /// Returns the keys that begin with `prefix` and their values, in key order.
     fn scan(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
-    /// Writes all or nothing; durable when it returns.
+    /// Applies the writes in order and atomically. They are durable when this returns.
     fn commit(&self, batch: Vec<TableWrite>) -> Result<()>;
 }
 
-/// The product's table.
+/// The table used in production.
 pub(crate) struct SledTable {
     db: sled::Db,
     path: PathBuf,
@@ -36,8 +38,12 @@ impl SledTable {
 
 impl MetaTable for SledTable {
     fn scan(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let records = self.db.scan_prefix(prefix);
-        records.map(|record| record.map(|(key, value)| (key.to_vec(), value.to_vec())).map_err(error_message)).collect()
+        let mut records = Vec::new();
+        for record in self.db.scan_prefix(prefix) {
+            let (key, value) = record.map_err(error_message)?;
+            records.push((key.to_vec(), value.to_vec()));
+        }
+        Ok(records)
     }
 
     fn commit(&self, batch: Vec<TableWrite>) -> Result<()> {
@@ -55,7 +61,7 @@ impl MetaTable for SledTable {
     }
 }
 
-/// The twin: everything in memory, replaced whole on the disk by every batch.
+/// A fake that keeps all records in memory, and rewrites them to a single image file on every commit.
 pub(crate) struct InMemoryTable {
     disk: Arc<dyn Disk>,
     image: PathBuf,
@@ -74,26 +80,27 @@ impl InMemoryTable {
 
 impl MetaTable for InMemoryTable {
     fn scan(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        let from = records.range(prefix.to_vec()..);
-        Ok(from
+        let records = self.records.lock();
+        Ok(records
+            .range(prefix.to_vec()..)
             .take_while(|(key, _)| key.starts_with(prefix))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect())
     }
 
     fn commit(&self, batch: Vec<TableWrite>) -> Result<()> {
-        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut after = records.clone();
+        let mut records = self.records.lock();
+        // Work on a copy, so that a failed write leaves the table unchanged.
+        let mut updated = records.clone();
         for (key, value) in batch {
             match value {
-                Some(value) => after.insert(key, value),
-                None => after.remove(&key),
+                Some(value) => updated.insert(key, value),
+                None => updated.remove(&key),
             };
         }
-        atomic_file::write_atomically(self.disk.as_ref(), &self.image, &codec::encode(&after))
+        atomic_file::write_atomically(self.disk.as_ref(), &self.image, &codec::encode(&updated))
             .map_err(error_message)?;
-        *records = after;
+        *records = updated;
         Ok(())
     }
 }

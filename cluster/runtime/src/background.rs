@@ -1,5 +1,5 @@
-//! Async work that steps back: a runtime of its own, whose threads have the niceness of training. What moves bytes in bulk
-//! would keep queries waiting on the runtime that serves them.
+//! A separate tokio runtime for low-priority async work, whose threads run at the same niceness as training. Bulk
+//! transfers run here, because on the main runtime they would delay queries.
 
 use crate::threads::BlockingExecutor;
 use std::future::Future;
@@ -8,17 +8,17 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Processors per thread for training traffic; one thread moves about 1 GB/s.
+/// The runtime gets one thread for this many processors. One thread transfers about 1 GB/s.
 const PROCESSORS_PER_THREAD: usize = 4;
 
 /// A runtime for low-priority async work. Clones share it; it shuts down when the last is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct BackgroundRuntime {
-    /// `None` where nothing steps back: a simulation has one thread, and a coordinator does not train.
+    /// `None` if work runs on the caller's runtime: a simulation has only one thread, and a coordinator does not train.
     runtime: Option<Arc<OwnedRuntime>>,
 }
 
-/// A runtime that may be dropped anywhere, on its own threads too.
+/// A runtime that shuts down without blocking, so that it can be dropped anywhere, even on one of its own threads.
 #[derive(Debug)]
 struct OwnedRuntime(Option<Runtime>);
 
@@ -31,20 +31,21 @@ impl Drop for OwnedRuntime {
 }
 
 impl BackgroundRuntime {
-    /// Starts threads that step back by `niceness` (see [`BlockingExecutor::step_back`]), where there are threads.
+    /// Starts a runtime whose threads have their priority lowered by `niceness` (see
+    /// [`BlockingExecutor::lower_priority`]). With [`BlockingExecutor::Inline`], no thread is started.
     ///
     /// # Errors
-    /// The operating system's, where there can be no more threads.
-    pub fn start(threads: BlockingExecutor, niceness: u8) -> io::Result<BackgroundRuntime> {
-        if threads == BlockingExecutor::Inline {
+    /// Fails if the operating system cannot start the threads.
+    pub fn start(executor: BlockingExecutor, niceness: u8) -> io::Result<BackgroundRuntime> {
+        if executor == BlockingExecutor::Inline {
             return Ok(BackgroundRuntime::default());
         }
         let runtime = Builder::new_multi_thread()
-            .worker_threads(threads.parallelism().div_ceil(PROCESSORS_PER_THREAD))
+            .worker_threads(executor.parallelism().div_ceil(PROCESSORS_PER_THREAD))
             .thread_name("docent-bulk")
             .on_thread_start(move || {
-                if let Err(error) = threads.lower_priority(niceness) {
-                    tracing::warn!(%error, niceness, "bytes in bulk compete with serving for the processors");
+                if let Err(error) = executor.lower_priority(niceness) {
+                    tracing::warn!(%error, niceness, "cannot lower the priority of bulk transfers; they may delay queries");
                 }
             })
             .enable_all()
@@ -52,20 +53,20 @@ impl BackgroundRuntime {
         Ok(BackgroundRuntime { runtime: Some(Arc::new(OwnedRuntime(Some(runtime)))) })
     }
 
-    /// The runtime of its own, where there is one.
+    /// Returns the background runtime's handle, or `None` if work runs on the caller's runtime.
     #[must_use]
     pub fn handle(&self) -> Option<&Handle> {
         self.runtime.as_deref().and_then(|owned| owned.0.as_ref()).map(Runtime::handle)
     }
 
-    /// Does `work` there. It is given up when what is returned is dropped.
+    /// Runs `work` in the background and returns its output. Dropping the returned future cancels the work.
     ///
     /// # Errors
-    /// When the work panicked or the process is ending.
+    /// Fails if the work panicked or the runtime is shutting down.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         let Some(handle) = self.handle() else { return Ok(work.await) };
-        let working = AbortOnDropHandle::new(handle.spawn(work));
-        working.await.map_err(|error| io::Error::other(format!("work in the background ended: {error}")))
+        let task = AbortOnDropHandle::new(handle.spawn(work));
+        task.await.map_err(|error| io::Error::other(format!("background task failed: {error}")))
     }
 }
 
@@ -75,18 +76,18 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn work_is_done_on_threads_that_step_back_where_there_are_threads() {
+    async fn work_runs_at_lower_priority_unless_the_executor_is_inline() {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
-        let here = niceness();
-        for (threads, stepped) in [(BlockingExecutor::Os, 5), (BlockingExecutor::Inline, 0)] {
-            let background = BackgroundRuntime::start(threads, 5).unwrap();
-            assert_eq!(background.run(async move { niceness() }).await.unwrap(), (here + stepped).min(19));
+        let initial = niceness();
+        for (executor, increase) in [(BlockingExecutor::Os, 5), (BlockingExecutor::Inline, 0)] {
+            let background = BackgroundRuntime::start(executor, 5).unwrap();
+            assert_eq!(background.run(async move { niceness() }).await.unwrap(), (initial + increase).min(19));
         }
-        assert_eq!(niceness(), here);
+        assert_eq!(niceness(), initial);
     }
 
     #[tokio::test]
-    async fn work_that_nobody_waits_for_is_given_up() {
+    async fn dropping_the_future_cancels_the_work() {
         let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
         let (alive, dropped) = oneshot::channel::<()>();
         let mut work = Box::pin(background.run(async move {
@@ -95,24 +96,26 @@ mod tests {
         }));
         assert!(futures::poll!(&mut work).is_pending());
         drop(work);
-        assert!(dropped.await.is_err(), "what it held was dropped");
+        assert!(dropped.await.is_err(), "the work's future was dropped");
     }
 
     #[tokio::test]
-    async fn the_last_to_let_go_may_be_the_background_itself() {
+    async fn the_last_clone_can_be_dropped_on_the_background_runtime() {
         let background = BackgroundRuntime::start(BlockingExecutor::Os, 0).unwrap();
-        let (ended, end) = oneshot::channel();
-        let (inside, handle) = (background.clone(), background.handle().unwrap().clone());
-        let (go, gone) = oneshot::channel::<()>();
-        #[allow(clippy::disallowed_methods, reason = "a task that outlives who spawned it")]
+        let last_clone = background.clone();
+        let handle = background.handle().unwrap().clone();
+        let (start_sender, start_receiver) = oneshot::channel::<()>();
+        let (done_sender, done_receiver) = oneshot::channel();
+        #[allow(clippy::disallowed_methods, reason = "the task must outlive the runtime's other owner")]
         let _detached = handle.spawn(async move {
-            let _gone = gone.await;
-            drop(inside);
-            let _waits = ended.send(());
+            let _ = start_receiver.await;
+            drop(last_clone);
+            let _ = done_sender.send(());
         });
+
         drop(background);
-        go.send(()).unwrap();
-        // A panic in the drop would lose the message.
-        end.await.unwrap();
+        start_sender.send(()).unwrap();
+        // If the drop panicked, the message would never be sent.
+        done_receiver.await.unwrap();
     }
 }

@@ -1,36 +1,46 @@
-//! The only place that reads a clock. Wall time is for stamps that people read; no promise depends on it.
+//! The [`Clock`] trait, with the system clock and a manual one for tests. No other module reads the system clock. Wall
+//! time is used only for timestamps, and no correctness guarantee depends on it.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Time, injected so that a simulation can turn it.
+/// A source of time. It is injected so that tests and simulations can control it.
+///
+/// ```
+/// use docent_runtime::clock::{Clock, ManualClock};
+/// use std::time::Duration;
+///
+/// let clock = ManualClock::starting_at(1_000);
+/// clock.advance(Duration::from_millis(5));
+/// assert_eq!(clock.now_ms(), 1_005);
+/// ```
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since 1970 by the wall clock; may jump.
+    /// Returns the wall time in milliseconds since the Unix epoch. It can jump in either direction.
     fn now_ms(&self) -> i64;
 
-    /// Time since an arbitrary start; never goes back.
+    /// Returns the time since an arbitrary starting point. It never decreases.
     fn monotonic(&self) -> Duration;
 }
 
-/// The machine's clocks.
+/// The operating system's wall clock and monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl Default for SystemClock {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock seam")]
+    #[allow(clippy::disallowed_methods, reason = "this is the implementation of `Clock`")]
     fn default() -> Self {
         SystemClock { start: Instant::now() }
     }
 }
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock seam")]
+    #[allow(clippy::disallowed_methods, reason = "this is the implementation of `Clock`")]
     fn now_ms(&self) -> i64 {
         // A clock set before 1970 reads as 1970.
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
     }
 
     fn monotonic(&self) -> Duration {
@@ -38,7 +48,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is told to move.
+/// A clock for tests that moves only when [`ManualClock::advance`] is called.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     elapsed: Mutex<Duration>,
@@ -46,14 +56,14 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// A clock that starts at `epoch_ms`.
+    /// Creates a clock whose wall time starts at `epoch_ms` milliseconds since the Unix epoch.
     pub fn starting_at(epoch_ms: i64) -> ManualClock {
         ManualClock { elapsed: Mutex::default(), epoch_ms }
     }
 
-    /// Moves both clocks on.
-    pub fn advance(&self, by: Duration) {
-        *self.elapsed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) += by;
+    /// Advances both the wall time and the monotonic time.
+    pub fn advance(&self, duration: Duration) {
+        *self.elapsed.lock() += duration;
     }
 }
 
@@ -63,7 +73,7 @@ impl Clock for ManualClock {
     }
 
     fn monotonic(&self) -> Duration {
-        *self.elapsed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        *self.elapsed.lock()
     }
 }
 
@@ -72,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manual_clock_moves_only_when_told() {
+    fn a_manual_clock_moves_only_when_advanced() {
         let clock = ManualClock::starting_at(1_000);
         assert_eq!((clock.now_ms(), clock.monotonic()), (1_000, Duration::ZERO));
         clock.advance(Duration::from_millis(5));

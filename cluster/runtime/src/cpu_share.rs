@@ -51,7 +51,7 @@ impl SchedulerStats {
     /// Opens the statistics of the calling thread.
     ///
     /// # Errors
-    /// The operating system's, if the kernel keeps no such statistics.
+    /// Fails if the kernel does not provide `/proc/thread-self/schedstat`.
     pub fn for_current_thread() -> io::Result<SchedulerStats> {
         File::open("/proc/thread-self/schedstat").map(SchedulerStats)
     }
@@ -59,7 +59,7 @@ impl SchedulerStats {
     /// Reads the thread's times since it started.
     ///
     /// # Errors
-    /// The operating system's, if the thread has ended.
+    /// Fails if the thread has exited.
     pub fn read(&self) -> io::Result<SchedulerTimes> {
         let mut buffer = [0; 128];
         let length = self.0.read_at(&mut buffer, 0)?;

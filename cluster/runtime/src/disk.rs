@@ -1,8 +1,9 @@
-//! The disk seam: the few file operations that durability is built from, the real disk behind them, and a fake one
-//! ([`MemDisk`]) that loses power, tears writes, refuses to sync and runs full on command.
+//! The [`Disk`] trait, which has the few file operations that durability is built on, and its implementations:
+//! [`RealDisk`], and the fake [`MemDisk`], which simulates power loss, torn writes, failed syncs and a full disk.
 //!
-//! A write is durable when [`DiskFile::sync`] has returned, a name (created, renamed, removed) when
-//! [`Disk::sync_dir`] of its directory has. Nothing else is promised, and the fake takes back all the rest.
+//! A write is durable once [`DiskFile::sync`] has returned. Creating, renaming or removing a file is durable once
+//! [`Disk::sync_dir`] of its directory has returned. Nothing else is guaranteed, and a simulated power loss discards
+//! everything else.
 
 pub mod atomic_file;
 #[cfg(test)]
@@ -21,89 +22,106 @@ pub use in_memory::{CrashKind, DiskSnapshot, MemDisk};
 pub use real::RealDisk;
 pub use reserve::{DiskReserve, DiskSpaceLevel};
 
-/// A place for files. All calls block; async callers go through a thread of their own.
+/// A file system. All methods block, so async code must call them from a blocking thread.
+///
+/// Creating a file durably takes two syncs, one for its contents and one for its name:
+///
+/// ```
+/// use docent_runtime::disk::{CrashKind, Disk, MemDisk};
+/// use std::path::Path;
+///
+/// let disk = MemDisk::new();
+/// let file = disk.create(Path::new("/data/vote"))?;
+/// file.write_at(b"term 7", 0)?;
+/// file.sync()?;
+/// disk.sync_dir(Path::new("/data"))?;
+///
+/// disk.crash(CrashKind::DropUnsynced);
+/// assert_eq!(disk.open(Path::new("/data/vote"))?.size()?, 6);
+/// # Ok::<(), std::io::Error>(())
+/// ```
+///
+/// # Errors
+/// Every method passes on the operating system's I/O errors. A method documents only those that callers handle
+/// specially.
 pub trait Disk: Send + Sync + 'static {
-    /// Creates `dir` and its parents; the names are synced in their directories. No error if it is there already.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Creates `dir` and any missing parents durably. It succeeds if the directory already exists.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// As [`Disk::create_dir_all`], and nobody but the owner may look into `dir` afterwards, where the disk knows owners.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Creates `dir` like [`Disk::create_dir_all`], and restricts access to its owner if the file system has
+    /// permissions.
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
         self.create_dir_all(dir)
     }
 
-    /// Names of the plain files directly in `dir`, sorted.
+    /// Returns the sorted names of the regular files in `dir`. Subdirectories are not searched.
     ///
     /// # Errors
-    /// What the operating system says; names that are not UTF-8 are `InvalidData`.
+    /// Returns `InvalidData` if a name is not UTF-8.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
     /// Creates a new, empty file for reading and writing. The name is durable after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// `AlreadyExists` if the name is taken.
+    /// Returns `AlreadyExists` if the file exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` if there is none.
+    /// Returns `NotFound` if the file does not exist.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames a file, replacing what had the new name. Durable after [`Disk::sync_dir`] of both directories.
+    /// Renames a file, replacing any file at `to`. The rename is durable after [`Disk::sync_dir`] of both directories.
     ///
     /// # Errors
-    /// `NotFound` if there is no `from`.
+    /// Returns `NotFound` if `from` does not exist.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes the file's name; open handles go on working. Durable after [`Disk::sync_dir`].
+    /// Unlinks a file. Open handles keep working. The removal is durable after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// `NotFound` if there is none.
+    /// Returns `NotFound` if the file does not exist.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes every earlier create, rename and remove in `dir` durable.
     ///
     /// # Errors
-    /// What the operating system says. After an error the state of the names is unknown.
+    /// After any error, it is unknown which of the changes are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock file `path` (created if missing), until the guard is dropped or the process ends.
+    /// Locks the file at `path` exclusively, creating it if necessary. The lock is held until the guard is dropped or
+    /// the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` if another holder, in this process or another, has it.
+    /// Returns `WouldBlock` if the lock is already held, by this process or another.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 
-    /// Size of the file system that holds `dir`, and what of it this process may still write.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Returns the size and free space of the file system that contains `dir`.
     fn space(&self, dir: &Path) -> io::Result<DiskSpace>;
 }
 
-/// A file system's size and what is left of it, in bytes.
+/// A file system's size and free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// All of it.
+    /// The size of the file system.
     pub total_bytes: u64,
     /// The space available to this process.
     pub free_bytes: u64,
 }
 
-/// Whether an error proves that a file does not hold what was written to it. All others pass with their cause, and leave what lies there as it
-/// is: too many open files, no memory, no permission, a signal, a file system that is gone or read-only.
+/// Returns true if an error proves that a file no longer contains what was written to it.
+///
+/// Other errors leave the data intact and go away with their cause: too many open files, no memory, no permission, a
+/// signal, or a file system that is unmounted or read-only. Treating those as corruption would discard good data.
 #[must_use]
 pub fn is_corruption(error: &io::Error) -> bool {
-    /// A device that cannot read its own sectors, or a file system whose own checksums fail (Linux; `EUCLEAN` has no name elsewhere).
-    const UNREADABLE: [i32; 3] = [Errno::EIO as i32, Errno::EBADMSG as i32, 117];
+    /// The errors of a device that cannot read a sector and of a file system whose checksums fail. 117 is Linux's
+    /// `EUCLEAN`, which has no name on other systems.
+    const CORRUPTION_ERRNOS: [i32; 3] = [Errno::EIO as i32, Errno::EBADMSG as i32, 117];
     match error.raw_os_error() {
-        Some(code) => UNREADABLE.contains(&code),
-        // Said by a decoder, not by the system.
+        Some(code) => CORRUPTION_ERRNOS.contains(&code),
+        // An error without an errno comes from a decoder.
         None => matches!(
             error.kind(),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput
@@ -111,50 +129,45 @@ pub fn is_corruption(error: &io::Error) -> bool {
     }
 }
 
-/// An open file. Shared freely: every operation names its offset.
+/// An open file. It has no cursor, so threads can share it freely. Errors are as for [`Disk`].
 pub trait DiskFile: Send + Sync {
-    /// Reads at `offset` until `buf` is full or the file ends; returns the bytes read.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Reads from `offset` until `buf` is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `offset`; a gap reads as zeros.
+    /// Writes all of `bytes` at `offset`. Writing past the end leaves a gap that reads as zeros.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room; a part may have been written.
+    /// Returns `StorageFull` if the disk is full, in which case some of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes every earlier write of this file durable (`fdatasync`: data and length). Returns how long the device took,
-    /// for telemetry alone; fakes say zero.
+    /// Makes the file's length and all earlier writes durable (`fdatasync`). Returns how long the sync took, for
+    /// metrics only. Fakes return zero.
     ///
     /// # Errors
-    /// What the operating system says. **After an error the file's content is unknown; never retry.**
+    /// **After any error the file's contents are unknown. Never retry:** the kernel may have dropped the dirty pages,
+    /// so a second sync can succeed without writing them.
     fn sync(&self) -> io::Result<Duration>;
 
-    /// Length in bytes.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Returns the file's length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Takes room on the disk for the first `bytes` of the file, which read as zeros where nothing was written.
+    /// Allocates disk space for the first `bytes` bytes of the file. Bytes that were never written read as zeros.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room; a part may have been taken.
+    /// Returns `StorageFull` if the disk is full, in which case some of the space may have been allocated.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         let zeros = vec![0; 1 << 20];
-        let mut at = self.size()?;
-        while at < bytes {
-            let step = usize::try_from(bytes - at).unwrap_or(zeros.len()).min(zeros.len());
-            self.write_at(&zeros[..step], at)?;
-            at += step as u64;
+        let mut offset = self.size()?;
+        while offset < bytes {
+            let chunk_bytes = usize::try_from(bytes - offset).unwrap_or(zeros.len()).min(zeros.len());
+            self.write_at(&zeros[..chunk_bytes], offset)?;
+            offset += chunk_bytes as u64;
         }
         Ok(())
     }
 }
 
-/// A held lock; dropping it lets go.
+/// A guard that releases a file lock when it is dropped.
 pub trait DiskLock: Send + Sync {}
 
 #[cfg(test)]
@@ -162,8 +175,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_device_or_a_decoder_says_of_the_content_is_damage() {
-        let passing = [
+    fn only_device_and_decoder_errors_count_as_corruption() {
+        let transient_errors = [
             Errno::EMFILE,
             Errno::ENFILE,
             Errno::ENOMEM,
@@ -181,7 +194,7 @@ mod tests {
             Errno::ENODEV,
             Errno::EINVAL,
         ];
-        for errno in passing {
+        for errno in transient_errors {
             assert!(!is_corruption(&io::Error::from_raw_os_error(errno as i32)), "{errno}");
         }
         assert!(is_corruption(&io::Error::from_raw_os_error(Errno::EIO as i32)));

@@ -1,15 +1,16 @@
-//! Ambient randomness, for identities, tokens and tie-breaks. Training and `apply` never use it: theirs is counter-based or in the command.
+//! Randomness from the operating system, for identities, tokens and tie-breaks. Training and state machines must be
+//! deterministic and never use it: they use counter-based generators, or random values carried in the command.
 
 use std::io;
 
-/// Fills an array from the operating system's generator.
+/// Returns `N` cryptographically secure random bytes.
 pub fn bytes<const N: usize>() -> io::Result<[u8; N]> {
-    let mut out = [0; N];
-    getrandom::fill(&mut out)?;
-    Ok(out)
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes)
 }
 
-/// 128 random bits.
+/// Returns 128 cryptographically secure random bits.
 pub fn u128() -> io::Result<u128> {
     bytes().map(u128::from_le_bytes)
 }

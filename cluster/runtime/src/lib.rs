@@ -1,22 +1,23 @@
-//! The foundation of every Docent process: supervised tasks, settings, telemetry, and the seams to the outside world.
+//! The foundation of every Docent process: supervised tasks, settings, telemetry, and the traits through which all I/O
+//! goes, so that a simulation can replace it.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`background`] | where async work is done that steps back behind serving |
-//! | [`clock`] | the only place that reads a clock, and its fake |
-//! | [`deadline`] | how long a caller still waits |
-//! | [`descriptors`] | how many files and connections this process may have |
-//! | [`disk`] | files, and a fake disk that loses what was not synced |
-//! | [`hits`] | the limits that this process has reached lately, and undeclared types of events |
-//! | [`net`] | streams between addresses |
-//! | [`port`] | the connections of a listener: how many, how long |
-//! | [`cpu_share`] | the processor time that a thread gets, and when it may yield |
-//! | [`threads`] | where blocking work is done |
-//! | [`platform`] | those four and the storage engines, as one value that a member is started with |
-//! | [`entropy`] | ambient randomness: identities, tokens, tie-breaks; never in `apply` or in training |
-//! | [`tasks`] | every task of a process: named, counted, ended in order |
-//! | [`settings`] | one TOML file per member into one serde tree |
+//! | [`background`] | a low-priority runtime for async work that must not delay queries |
+//! | [`clock`] | the clock trait, the system clock and a manual clock for tests |
+//! | [`cpu_share`] | the processor time that a thread gets, and when it can afford to yield |
+//! | [`deadline`] | request deadlines |
+//! | [`descriptors`] | the limit on open files and connections |
+//! | [`disk`] | the file system trait, the real disk, and a fake that loses unsynced data |
+//! | [`entropy`] | random bytes for identities, tokens and tie-breaks |
+//! | [`listener`] | a listener that limits the number and idle time of its connections |
+//! | [`net`] | the network trait and its TCP implementation |
+//! | [`platform`] | the clock, disk, network, executor and storage engines that a member is started with |
+//! | [`recent_alerts`] | recently reached limits and undeclared event types, for `docent status` |
+//! | [`settings`] | loading a member's TOML settings file |
+//! | [`tasks`] | the supervisor that spawns, counts and shuts down all tasks |
 //! | [`telemetry`] | logs and metrics |
+//! | [`threads`] | running blocking work, and lowering a thread's priority |
 
 pub mod background;
 pub mod clock;
@@ -37,7 +38,7 @@ pub mod threads;
 pub use background::BackgroundRuntime;
 pub use clock::{Clock, SystemClock};
 pub use deadline::Deadline;
-// For the crates that do not know the vocabulary.
+// Re-exported for the crates that do not depend on `docent-types`.
 pub use docent_types::sabotage;
 pub use listener::{ConnectionHandle, LimitedListener};
 pub use platform::{Platform, StorageEngineKind};

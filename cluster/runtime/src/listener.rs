@@ -1,15 +1,18 @@
-//! The connections of one listening port. Guests are counted: at most so many at once, and the one that has done nothing for longest makes room for the
-//! next. A connection that proves to be a member's is no guest any more. Nothing that goes wrong with a connection ends the port.
+//! A listener that limits the number and idle time of its client connections.
+//!
+//! At the limit, the connection that has been idle longest is evicted to admit the next one. Connections that identify
+//! themselves as cluster members are exempt. No error on a connection stops the listener.
 
 use crate::net::{NetworkListener, Socket};
 use crate::recent_alerts::RecentAlerts;
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -20,29 +23,30 @@ use tokio::time::Instant;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The time an evicted connection gets to close before another is evicted.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(50);
-/// Pause after a connection could not be taken for want of descriptors or memory.
+/// The pause after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
-/// The least time between two log lines about the same trouble.
+/// The minimum time between two log lines of one listener.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// A connection without a single request counts as idle for so many times longer than one that had some.
+/// Multiplies the idle time of a connection that has never sent a request, so that such connections are evicted first.
 const UNUSED_IDLE_FACTOR: u64 = 64;
 
-/// Limits on a port's guest connections.
+/// Limits on a listener's client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Their number at once, at least 1.
+    /// The maximum number of open client connections. Zero is treated as 1.
     pub max_client_connections: usize,
-    /// Time from the connection to its first request.
+    /// A connection is closed if it sends no request within this time after it was accepted.
     pub first_request_timeout: Duration,
-    /// Time without a request and without a byte in either direction.
+    /// A connection is closed after this time without a request and without traffic in either direction.
     pub idle_timeout: Duration,
 }
 
-/// A listener with its connections.
+/// A [`NetworkListener`] that enforces [`ConnectionLimits`].
 pub struct LimitedListener {
     name: &'static str,
     listener: Box<dyn NetworkListener>,
     limits: ConnectionLimits,
+    /// Where to record that the connection limit was reached, and the name of the setting for that limit.
     recent_alerts: Option<(RecentAlerts, &'static str)>,
     connections: Arc<ClientConnections>,
     next_id: u64,
@@ -50,20 +54,21 @@ pub struct LimitedListener {
     last_logged: Option<Instant>,
 }
 
+/// The open connections that count towards the limit.
 struct ClientConnections {
     started: Instant,
     by_id: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     connection_closed: Notify,
 }
 
+/// The state of one connection. Times are in milliseconds since the listener was created.
 struct ConnectionState {
     id: u64,
     connections: Arc<ClientConnections>,
-    /// Milliseconds since the port was opened, as the two below.
     opened_ms: u64,
-    /// The last byte.
+    /// When a read or write last completed.
     last_io_ms: AtomicU64,
-    /// The last request's begin or end.
+    /// When a request last started, made progress or finished.
     last_request_ms: AtomicU64,
     active_requests: AtomicUsize,
     has_sent_request: AtomicBool,
@@ -72,88 +77,107 @@ struct ConnectionState {
     writer: AtomicWaker,
 }
 
-/// A handle on one connection, for whoever serves it.
+/// A handle through which the server reports a connection's activity, or closes it.
 #[derive(Clone)]
 pub struct ConnectionHandle(Arc<ConnectionState>);
 
-/// As long as it lives, the server has something to do for the connection, which is not idle then.
+/// Marks a connection as busy with a request. It is not evicted while a guard exists.
 pub struct BusyGuard(ConnectionHandle);
 
-/// The socket of a connection, which fails once the connection is cut.
+/// An accepted socket whose reads and writes fail once its connection has been evicted.
 pub struct EvictableSocket {
     socket: Box<dyn Socket>,
     slot: ConnectionSlot,
 }
 
-/// Leaves the port when it is dropped.
+/// Removes a connection from its listener's count when it is dropped.
 struct ConnectionSlot(ConnectionHandle);
 
 impl std::fmt::Debug for LimitedListener {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Port").field("name", &self.name).field("limits", &self.limits).finish_non_exhaustive()
+        f.debug_struct("LimitedListener")
+            .field("name", &self.name)
+            .field("limits", &self.limits)
+            .finish_non_exhaustive()
     }
 }
 
 impl std::fmt::Debug for ConnectionHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Connection").field(&self.0.id).finish()
+        f.debug_tuple("ConnectionHandle").field(&self.0.id).finish()
     }
 }
 
 impl ClientConnections {
-    fn by_id(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ConnectionState>>> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+    fn count(&self) -> usize {
+        self.by_id.lock().len()
     }
 
     fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
+
+    /// Returns the connection that has been idle longest. Returns `None` if all are busy, or if an evicted connection is
+    /// still closing and will soon free a slot.
+    fn eviction_candidate(&self) -> Option<Arc<ConnectionState>> {
+        let connections = self.by_id.lock();
+        let now_ms = self.now_ms();
+        if connections.values().any(|connection| connection.is_evicted.load(Relaxed)) {
+            return None;
+        }
+        connections
+            .values()
+            .filter(|connection| connection.active_requests.load(Relaxed) == 0)
+            .max_by_key(|connection| connection.weighted_idle_ms(now_ms))
+            .cloned()
+    }
 }
 
 impl LimitedListener {
-    /// Takes connections from `listener`; `name` is for logs and metrics.
+    /// Wraps `listener`. The `name` appears as `port` in logs and metrics.
     pub fn new(name: &'static str, listener: Box<dyn NetworkListener>, limits: ConnectionLimits) -> LimitedListener {
         let started = Instant::now();
-        let guests = Arc::new(ClientConnections { started, by_id: Mutex::default(), connection_closed: Notify::new() });
+        let connections =
+            Arc::new(ClientConnections { started, by_id: Mutex::default(), connection_closed: Notify::new() });
         LimitedListener {
             name,
             listener,
             limits,
             recent_alerts: None,
-            connections: guests,
+            connections,
             next_id: 0,
             last_sweep: started,
             last_logged: None,
         }
     }
 
-    /// Notes in `hits`, as `setting`, when all connections are taken.
+    /// Makes the listener record an alert under the name `setting` whenever it reaches its connection limit.
     #[must_use]
-    pub fn with_alerts(self, hits: RecentAlerts, setting: &'static str) -> LimitedListener {
-        LimitedListener { recent_alerts: Some((hits, setting)), ..self }
+    pub fn with_alerts(self, alerts: RecentAlerts, setting: &'static str) -> LimitedListener {
+        LimitedListener { recent_alerts: Some((alerts, setting)), ..self }
     }
 
-    /// The address, with the port that was given where 0 was asked for.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Returns the bound address. If port 0 was requested, it has the port that was assigned.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// The next connection, once there is room for it. May be dropped and called again.
+    /// Accepts the next connection, first evicting another if the limit has been reached. It is cancel safe.
+    ///
+    /// Timed-out connections are closed only while this method is being polled, so call it in a loop.
     pub async fn accept(&mut self) -> EvictableSocket {
         loop {
             if self.last_sweep.elapsed() >= SWEEP_INTERVAL {
                 self.sweep();
             }
-            if self.connections.by_id().len() >= self.limits.max_client_connections.max(1) {
+            if self.connections.count() >= self.limits.max_client_connections.max(1) {
                 self.evict_idlest().await;
                 continue;
             }
+
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                () = tokio::time::sleep(SWEEP_INTERVAL) => continue, // whoever is over time goes even if nobody comes
+                () = tokio::time::sleep(SWEEP_INTERVAL) => continue, // Sweep even if no client connects.
             };
             match accepted {
                 Ok((socket, _)) => return self.register(socket),
@@ -179,138 +203,142 @@ impl LimitedListener {
             writer: AtomicWaker::new(),
         });
         let count = {
-            let mut guests = self.connections.by_id();
-            guests.insert(state.id, state.clone());
-            guests.len()
+            let mut connections = self.connections.by_id.lock();
+            connections.insert(state.id, state.clone());
+            connections.len()
         };
         metrics::gauge!("docent_connections", "port" => self.name).set(count as f64);
         EvictableSocket { socket, slot: ConnectionSlot(ConnectionHandle(state)) }
     }
 
-    /// Cuts the guest that has been idle for longest, and waits until one has left.
+    /// Evicts the connection that has been idle longest, and waits briefly for a connection to close.
     async fn evict_idlest(&mut self) {
-        let (is_leaving, idlest) = {
-            let guests = self.connections.by_id();
-            let now_ms = self.connections.now_ms();
-            let idle = guests.values().filter(|guest| guest.active_requests.load(Relaxed) == 0);
-            let idlest = idle.max_by_key(|guest| guest.idle_timeout_ms(now_ms)).cloned();
-            (guests.values().any(|guest| guest.is_evicted.load(Relaxed)), idlest)
-        };
-        if let Some((hits, setting)) = &self.recent_alerts {
-            hits.record_limit_reached(setting);
+        let candidate = self.connections.eviction_candidate();
+        if let Some((alerts, setting)) = &self.recent_alerts {
+            alerts.record_limit_reached(setting);
         }
-        if let Some(idlest) = idlest.filter(|_| !is_leaving) {
-            self.evict(&idlest, "full");
+        if let Some(connection) = candidate {
+            self.evict(&connection, "full");
             if self.should_log() {
-                let (port, guests_max) = (self.name, self.limits.max_client_connections);
-                tracing::info!(port, guests_max, "all connections are taken: the idle ones make room for new ones");
+                tracing::info!(
+                    port = self.name,
+                    connections_max = self.limits.max_client_connections,
+                    "connection limit reached; closing idle connections to admit new ones"
+                );
             }
         }
-        // Nobody is idle, or who was cut does not get to run: looked at again after a while.
-        let _late = tokio::time::timeout(EVICTION_GRACE_PERIOD, self.connections.connection_closed.notified()).await;
+
+        // The wait times out if no connection is idle or the evicted one is slow to close. The caller then retries.
+        let _ = tokio::time::timeout(EVICTION_GRACE_PERIOD, self.connections.connection_closed.notified()).await;
     }
 
-    /// The operating system has no descriptor or no memory for a connection.
+    /// Frees a connection and backs off after the operating system has run out of file descriptors or memory.
     async fn handle_accept_error(&mut self, error: &io::Error) {
         if self.should_log() {
-            tracing::warn!(port = self.name, %error, "connections cannot be taken; raise the limit of open files (ulimit -n)");
+            tracing::warn!(port = self.name, %error, "cannot accept connections; raise the open file limit (ulimit -n)");
         }
         self.evict_idlest().await;
-        tokio::time::sleep(ACCEPT_ERROR_BACKOFF).await; // what lacks comes back when others end
+        tokio::time::sleep(ACCEPT_ERROR_BACKOFF).await; // Give other connections time to close.
     }
 
+    /// Returns true at most once per [`MIN_LOG_INTERVAL`], so that clients cannot flood the log.
     fn should_log(&mut self) -> bool {
-        let may = self.last_logged.is_none_or(|told| told.elapsed() >= MIN_LOG_INTERVAL);
-        if may {
+        let is_due = self.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= MIN_LOG_INTERVAL);
+        if is_due {
             self.last_logged = Some(Instant::now());
         }
-        may
+        is_due
     }
 
+    /// Evicts all connections that have timed out.
     fn sweep(&mut self) {
         self.last_sweep = Instant::now();
         let now_ms = self.connections.now_ms();
-        let over: Vec<_> =
-            self.connections.by_id().values().filter_map(|guest| guest.expiry_reason(now_ms, &self.limits)).collect();
-        over.iter().for_each(|(guest, why)| self.evict(guest, why));
-        metrics::gauge!("docent_connections", "port" => self.name).set(self.connections.by_id().len() as f64);
+
+        let mut expired = Vec::new();
+        for connection in self.connections.by_id.lock().values() {
+            if let Some(reason) = connection.expiry_reason(now_ms, &self.limits) {
+                expired.push((Arc::clone(connection), reason));
+            }
+        }
+        for (connection, reason) in &expired {
+            self.evict(connection, reason);
+        }
+        metrics::gauge!("docent_connections", "port" => self.name).set(self.connections.count() as f64);
     }
 
-    fn evict(&self, guest: &Arc<ConnectionState>, reason: &'static str) {
+    fn evict(&self, connection: &Arc<ConnectionState>, reason: &'static str) {
         metrics::counter!("docent_connections_evicted_total", "port" => self.name, "reason" => reason).increment(1);
-        ConnectionHandle(guest.clone()).close();
+        ConnectionHandle(connection.clone()).close();
     }
 }
 
-/// Whether the client alone is the reason.
+/// Returns true if an `accept` error was caused by one client and says nothing about the listener.
 fn is_client_error(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, NotConnected};
     matches!(kind, ConnectionAborted | ConnectionRefused | ConnectionReset | NotConnected)
 }
 
 impl ConnectionState {
-    fn idle_timeout_ms(&self, now_ms: u64) -> u64 {
-        let idle_timeout_ms = 1 + now_ms.saturating_sub(self.last_request_ms.load(Relaxed));
-        if self.has_sent_request.load(Relaxed) {
-            idle_timeout_ms
-        } else {
-            idle_timeout_ms.saturating_mul(UNUSED_IDLE_FACTOR)
-        }
+    /// Returns the time since the last request, weighted for choosing a connection to evict. The highest goes first.
+    fn weighted_idle_ms(&self, now_ms: u64) -> u64 {
+        // Adding 1 lets the factor apply even to a connection that was opened in this millisecond.
+        let idle_ms = 1 + now_ms.saturating_sub(self.last_request_ms.load(Relaxed));
+        if self.has_sent_request.load(Relaxed) { idle_ms } else { idle_ms.saturating_mul(UNUSED_IDLE_FACTOR) }
     }
 
-    /// Returns the connection and the reason if it has timed out.
-    fn expiry_reason(
-        self: &Arc<ConnectionState>,
-        now_ms: u64,
-        limits: &ConnectionLimits,
-    ) -> Option<(Arc<ConnectionState>, &'static str)> {
-        let since = |ms: u64| Duration::from_millis(now_ms.saturating_sub(ms));
+    /// Returns the metric label of the timeout that the connection has exceeded, if any.
+    fn expiry_reason(&self, now_ms: u64, limits: &ConnectionLimits) -> Option<&'static str> {
         if self.active_requests.load(Relaxed) > 0 || self.is_evicted.load(Relaxed) {
             return None;
         }
         if !self.has_sent_request.load(Relaxed) {
-            return (since(self.opened_ms) >= limits.first_request_timeout).then(|| (self.clone(), "no_request"));
+            let age = Duration::from_millis(now_ms.saturating_sub(self.opened_ms));
+            return (age >= limits.first_request_timeout).then_some("no_request");
         }
-        let last_ms = self.last_io_ms.load(Relaxed).max(self.last_request_ms.load(Relaxed));
-        (since(last_ms) >= limits.idle_timeout).then(|| (self.clone(), "idle"))
+
+        let last_active_ms = self.last_io_ms.load(Relaxed).max(self.last_request_ms.load(Relaxed));
+        let idle_time = Duration::from_millis(now_ms.saturating_sub(last_active_ms));
+        (idle_time >= limits.idle_timeout).then_some("idle")
     }
 }
 
 impl ConnectionHandle {
-    /// A request has begun, or goes on.
+    /// Records that a request has started or made progress, which resets the idle time.
     pub fn touch(&self) {
         self.0.has_sent_request.store(true, Relaxed);
         self.0.last_request_ms.store(self.0.connections.now_ms(), Relaxed);
     }
 
-    /// The server works for this connection until the answer is dropped.
+    /// Protects the connection from eviction until the returned guard is dropped.
     pub fn mark_busy(&self) -> BusyGuard {
         self.touch();
         self.0.active_requests.fetch_add(1, Relaxed);
         BusyGuard(self.clone())
     }
 
-    /// A member's connection from now on: neither counted nor cut.
+    /// Marks the connection as a cluster member's, so that it is neither counted nor evicted. This has no effect once
+    /// the connection has been touched.
     pub fn mark_as_member(&self) {
         if !self.0.has_sent_request.swap(true, Relaxed) {
             self.unregister();
         }
     }
 
-    /// Ends the connection: whoever reads or writes gets an error.
+    /// Closes the connection. Pending and future reads and writes fail with `ConnectionAborted`.
     pub fn close(&self) {
         self.0.is_evicted.store(true, SeqCst);
         self.0.reader.wake();
         self.0.writer.wake();
     }
 
-    /// The time of the last read or write.
+    /// Returns the time of the last read or write.
     pub fn last_io(&self) -> Instant {
         self.0.connections.started + Duration::from_millis(self.0.last_io_ms.load(Relaxed))
     }
 
     fn unregister(&self) {
-        if self.0.connections.by_id().remove(&self.0.id).is_some() {
+        if self.0.connections.by_id.lock().remove(&self.0.id).is_some() {
             self.0.connections.connection_closed.notify_one();
         }
     }
@@ -319,7 +347,8 @@ impl ConnectionHandle {
         self.0.is_evicted.load(SeqCst)
     }
 
-    /// Hands on what the socket says; where it has nothing to say yet, a cut wakes who waits.
+    /// Passes on the result of polling the socket. If it is pending, registers `waker` so that an eviction wakes the
+    /// task.
     fn track_poll<T>(
         &self,
         waker: &AtomicWaker,
@@ -336,7 +365,10 @@ impl ConnectionHandle {
 }
 
 fn evicted_error() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was cut to make room, or for its silence")
+    io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        "connection closed: it timed out or the connection limit was reached",
+    )
 }
 
 impl Drop for BusyGuard {
@@ -353,7 +385,7 @@ impl Drop for ConnectionSlot {
 }
 
 impl EvictableSocket {
-    /// The connection of this socket.
+    /// Returns the handle of this socket's connection.
     pub fn connection(&self) -> &ConnectionHandle {
         &self.slot.0
     }
@@ -361,18 +393,18 @@ impl EvictableSocket {
 
 impl Socket for EvictableSocket {
     fn move_to_current_runtime(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
-        let EvictableSocket { socket, slot: seat } = *self;
-        Ok(Box::new(EvictableSocket { socket: socket.move_to_current_runtime()?, slot: seat }))
+        let EvictableSocket { socket, slot } = *self;
+        Ok(Box::new(EvictableSocket { socket: socket.move_to_current_runtime()?, slot }))
     }
 }
 
 impl AsyncRead for EvictableSocket {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let EvictableSocket { socket, slot: ConnectionSlot(connection) } = self.get_mut();
         if connection.is_evicted() {
             return Poll::Ready(Err(evicted_error()));
         }
-        let polled = Pin::new(socket).poll_read(context, into);
+        let polled = Pin::new(socket).poll_read(context, buffer);
         connection.track_poll(&connection.0.reader, context, polled)
     }
 }
@@ -418,69 +450,60 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(600);
 
-    async fn port(guests_max: usize, begin: Duration) -> (LimitedListener, String) {
+    async fn listen(max_client_connections: usize, first_request_timeout: Duration) -> (LimitedListener, String) {
         let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        (
-            LimitedListener::new(
-                "test",
-                listener,
-                ConnectionLimits {
-                    max_client_connections: guests_max,
-                    first_request_timeout: begin,
-                    idle_timeout: LONG,
-                },
-            ),
-            addr,
-        )
+        let limits = ConnectionLimits { max_client_connections, first_request_timeout, idle_timeout: LONG };
+        (LimitedListener::new("test", listener, limits), addr)
     }
 
-    /// Ends when the other side has closed the connection.
+    /// Waits until the other side has closed the connection.
     async fn closed(socket: &mut Box<dyn Socket>) {
         assert_eq!(socket.read(&mut [0]).await.unwrap_or(0), 0);
     }
 
     #[tokio::test]
-    async fn the_idlest_connection_makes_room_and_members_stay() {
-        let (mut port, addr) = port(2, LONG).await;
+    async fn the_idlest_connection_is_evicted_and_members_are_exempt() {
+        let (mut port, addr) = listen(2, LONG).await;
         let mut sockets = Vec::new();
-        let mut guarded = Vec::new();
+        let mut accepted = Vec::new();
         for _ in 0..2 {
             sockets.push(TcpNetwork.connect(&addr).await.unwrap());
-            guarded.push(port.accept().await);
+            accepted.push(port.accept().await);
         }
-        guarded[0].connection().mark_as_member();
-        let works = guarded[1].connection().mark_busy();
+        accepted[0].connection().mark_as_member();
+        let busy_guard = accepted[1].connection().mark_busy();
         sockets.push(TcpNetwork.connect(&addr).await.unwrap());
-        guarded.push(port.accept().await);
-        // Full again: the member is not counted, and who is worked for is not idle.
+        accepted.push(port.accept().await);
+        // The limit is reached again. The member is not counted and the busy connection is not idle, so the third is
+        // evicted.
         sockets.push(TcpNetwork.connect(&addr).await.unwrap());
-        let mut idle = guarded.pop().unwrap();
+        let mut idle = accepted.pop().unwrap();
         let (next, read) = tokio::join!(port.accept(), async move { idle.read(&mut [0]).await });
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
         closed(&mut sockets[2]).await;
-        guarded.push(next);
-        drop(works);
-        for (socket, guarded) in [0, 1, 3].into_iter().zip(&mut guarded) {
+        accepted.push(next);
+        drop(busy_guard);
+        for (socket, accepted) in [0, 1, 3].into_iter().zip(&mut accepted) {
             sockets[socket].write_all(b"x").await.unwrap();
-            assert_eq!(guarded.read_u8().await.unwrap(), b'x', "connection {socket}");
+            assert_eq!(accepted.read_u8().await.unwrap(), b'x', "connection {socket}");
         }
     }
 
     #[tokio::test]
-    async fn a_connection_that_says_nothing_is_closed() {
-        let (mut port, addr) = port(100, Duration::ZERO).await;
+    async fn a_connection_that_sends_no_request_is_closed() {
+        let (mut port, addr) = listen(100, Duration::ZERO).await;
         let mut socket = TcpNetwork.connect(&addr).await.unwrap();
         let mut silent = port.accept().await;
         let serve = async move { silent.read(&mut [0]).await };
         tokio::select! {
-            _ = port.accept() => panic!("nobody else came"),
+            _ = port.accept() => panic!("no other client connected"),
             read = serve => assert!(read.is_err()),
         }
         closed(&mut socket).await;
     }
 
-    /// Has no descriptor at first.
+    /// A listener whose first `accept` fails with "too many open files".
     struct FailOnceListener(Box<dyn NetworkListener>, bool);
 
     impl NetworkListener for FailOnceListener {
@@ -489,19 +512,19 @@ mod tests {
         }
 
         fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, SocketAddr)>> {
-            match std::mem::replace(&mut self.1, false) {
-                true => async { Err(io::Error::from_raw_os_error(nix::libc::EMFILE)) }.boxed(),
-                false => self.0.accept(),
+            if std::mem::take(&mut self.1) {
+                return async { Err(io::Error::from_raw_os_error(nix::libc::EMFILE)) }.boxed();
             }
+            self.0.accept()
         }
     }
 
     #[tokio::test]
-    async fn a_port_outlives_a_want_of_descriptors() {
-        let (port, addr) = port(100, LONG).await;
+    async fn the_listener_survives_running_out_of_file_descriptors() {
+        let (port, addr) = listen(100, LONG).await;
         let mut port = LimitedListener { listener: Box::new(FailOnceListener(port.listener, true)), ..port };
         let _socket = TcpNetwork.connect(&addr).await.unwrap();
         let _accepted = port.accept().await;
-        assert!(port.last_logged.is_some(), "it is said once");
+        assert!(port.last_logged.is_some(), "the error is logged");
     }
 }

@@ -1,4 +1,4 @@
-//! The network seam: streams between addresses, and the machine's own TCP behind it. A simulation brings another.
+//! Traits for listening and connecting, and their TCP implementation. The simulation provides its own implementation.
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -7,12 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// One connection: bytes in order, both ways.
+/// An ordered, bidirectional byte stream.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
-    /// The same connection, watched from now on by the runtime that this is called on, whichever did so before.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Deregisters the socket from its tokio runtime and registers it with the current one, which then drives its I/O.
     fn move_to_current_runtime(self: Box<Self>) -> io::Result<Box<dyn Socket>>;
 }
 
@@ -22,37 +19,41 @@ impl Socket for TcpStream {
     }
 }
 
-/// Takes connections at one address.
+/// Accepts connections at one address.
 pub trait NetworkListener: Send + Sync + 'static {
-    /// The address, with the port that was given where 0 was asked for.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Returns the bound address. If port 0 was requested, it has the port that was assigned.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// The next connection and where it comes from. May be dropped and called again.
+    /// Accepts the next connection and returns it with the peer's address. It must be cancel safe.
     ///
     /// # Errors
-    /// What the operating system says; the listener goes on.
+    /// Returns the operating system's error. The listener remains usable.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, SocketAddr)>>;
 }
 
-/// A network. Small messages are sent at once.
+/// Creates listeners and outgoing connections. Its sockets must send small messages without delay (`TCP_NODELAY`).
+///
+/// ```no_run
+/// use docent_runtime::net::{NetworkProvider, Socket};
+///
+/// async fn connect_to_self(network: &dyn NetworkProvider) -> std::io::Result<Box<dyn Socket>> {
+///     let listener = network.listen("127.0.0.1:0").await?;
+///     let addr = listener.local_addr()?.to_string();
+///     network.connect(&addr).await
+/// }
+/// ```
 pub trait NetworkProvider: Send + Sync + 'static {
     /// Listens at `addr`, an IP address and a port.
     ///
     /// # Errors
-    /// `AddrInUse`, and what else the operating system says.
+    /// Returns `AddrInUse` if the port is taken, or another error of the operating system.
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn NetworkListener>>>;
 
-    /// Connects to `addr`, `host:port`. Bounded by the caller.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Connects to `addr`, given as `host:port`. There is no timeout, so the caller must apply one.
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
 }
 
-/// TCP of the operating system.
+/// The operating system's TCP stack.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNetwork;
 
@@ -74,21 +75,23 @@ impl NetworkListener for TcpListener {
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, SocketAddr)>> {
         let accepted = async {
-            let (socket, from) = TcpListener::accept(self).await?;
-            Ok((with_nodelay(socket)?, from))
+            let (socket, peer_addr) = TcpListener::accept(self).await?;
+            Ok((with_nodelay(socket)?, peer_addr))
         };
         accepted.boxed()
     }
 }
 
-/// Without this p99 of a small call is 44 ms, on whichever side it is missing.
+/// Disables Nagle's algorithm. If either side leaves it on, the p99 latency of a small call is 44 ms.
 fn with_nodelay(socket: TcpStream) -> io::Result<Box<dyn Socket>> {
     socket.set_nodelay(true)?;
     Ok(Box::new(socket))
 }
 
-/// Whether a request's `Host`, with or without a port, can be this machine's own name: an address, or a name without a dot. A page on the web can make
-/// names of its own point to this machine, and then calls it by them.
+/// Returns true if an HTTP `Host` header, with or without a port, is an IP address, a name without a dot, or a name
+/// under `.localhost`.
+///
+/// Rejecting other hosts prevents DNS rebinding, in which a web page points its own domain at this machine to call it.
 pub fn is_local_host_name(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -104,20 +107,21 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn what_is_sent_arrives_on_the_other_side() {
+    async fn sent_bytes_arrive_at_the_peer() {
         let mut listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (accepted, connected) = tokio::join!(listener.accept(), TcpNetwork.connect(&addr.to_string()));
-        let ((mut there, _), mut here) = (accepted.unwrap(), connected.unwrap());
-        here.write_all(b"hello").await.unwrap();
+        let (mut server, _) = accepted.unwrap();
+        let mut client = connected.unwrap();
+        client.write_all(b"hello").await.unwrap();
         let mut bytes = [0; 5];
-        there.read_exact(&mut bytes).await.unwrap();
+        server.read_exact(&mut bytes).await.unwrap();
         assert_eq!(&bytes, b"hello");
         assert_eq!(TcpNetwork.listen(&addr.to_string()).await.err().unwrap().kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
-    fn a_name_of_somebody_else_is_told_from_our_own() {
+    fn local_host_names_are_distinguished_from_foreign_ones() {
         for own in ["127.0.0.1:7501", "127.0.0.1", "[::1]:7501", "localhost:7501", "docent", "app.localhost:1"] {
             assert!(is_local_host_name(own), "{own}");
         }

@@ -9,28 +9,27 @@ use crate::threads::BlockingExecutor;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Everything outside of the process. Clones share it.
+/// A process's access to time, files, the network and threads. Clones share the underlying resources.
 #[derive(Clone)]
 pub struct Platform {
     pub clock: Arc<dyn Clock>,
     pub disk: Arc<dyn Disk>,
-    /// Streams to other processes.
     pub net: Arc<dyn NetworkProvider>,
     pub threads: BlockingExecutor,
     pub engine: StorageEngineKind,
     /// The limit on open files and connections.
     pub max_descriptors: usize,
-    /// The simulated duration of the next journal sync under [`BlockingExecutor::Inline`]; writes stay unsynced for that long. A
-    /// real disk has its own latency.
+    /// Returns the simulated duration of the next journal sync, during which its writes stay unsynced. It is used only
+    /// with [`BlockingExecutor::Inline`].
     pub sync_latency: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
 /// The storage engines for a member's state and metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageEngineKind {
-    /// fjall and sled, with files and threads of their own.
+    /// fjall and sled, which use the real file system and their own threads.
     Embedded,
-    /// Ours, on one thread, in memory, and durable through [`Disk`]. They pass the same tests.
+    /// Single-threaded in-memory fakes that persist through [`Disk`]. They pass the same tests as the real engines.
     InMemory,
 }
 
@@ -41,7 +40,8 @@ impl std::fmt::Debug for Platform {
 }
 
 impl Platform {
-    /// The system clock, real disk, TCP and OS threads.
+    /// Returns the production platform: the system clock, the real disk, TCP and OS threads. It also raises the
+    /// process's limit on file descriptors.
     #[must_use]
     pub fn real() -> Platform {
         Platform {

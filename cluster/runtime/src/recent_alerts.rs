@@ -1,8 +1,9 @@
 //! Recent conditions that an operator should know of: limits reached, named by their settings, and undeclared event
 //! types. Members report them, and `docent status` shows them.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -11,7 +12,8 @@ const LIMIT_RETENTION: Duration = Duration::from_secs(60);
 
 /// The time for which an undeclared event type is reported after its last event.
 const TYPE_RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// Types that are remembered: a client may make up a new one for each event.
+/// The maximum number of undeclared types remembered. Without it, a client that invents a type for each event would
+/// exhaust memory.
 const MAX_TYPES: usize = 50;
 
 /// The last time each limit was reached and each undeclared type was seen. Clones share it.
@@ -25,38 +27,38 @@ struct AlertTimes {
 }
 
 impl RecentAlerts {
-    fn times(&self) -> MutexGuard<'_, AlertTimes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Somebody had to wait, was refused or was cut off because of `setting`.
+    /// Records that a request had to wait, was rejected or was disconnected because of the limit in `setting`.
     pub fn record_limit_reached(&self, setting: &'static str) {
-        self.times().settings.insert(setting, Instant::now());
+        self.0.lock().settings.insert(setting, Instant::now());
     }
 
-    /// The settings whose limits were reached within the last minute.
+    /// Returns the sorted names of the settings whose limits were reached within the last minute.
     pub fn reached_limits(&self) -> Vec<&'static str> {
-        let met = self.times();
-        met.settings.iter().filter(|(_, at)| at.elapsed() < LIMIT_RETENTION).map(|(setting, _)| *setting).collect()
+        let times = self.0.lock();
+        let recent = times.settings.iter().filter(|(_, reached_at)| reached_at.elapsed() < LIMIT_RETENTION);
+        recent.map(|(setting, _)| *setting).collect()
     }
 
-    /// Events of a type came that the schema does not declare. Beyond 50 types further ones are not remembered.
+    /// Records an event whose type the schema does not declare. At most 50 types are remembered at a time.
     pub fn record_undeclared_type(&self, event_type: &str) {
-        let (mut met, now) = (self.times(), Instant::now());
-        if let Some(at) = met.types.get_mut(event_type) {
-            *at = now;
+        let mut times = self.0.lock();
+        let now = Instant::now();
+        if let Some(seen_at) = times.types.get_mut(event_type) {
+            *seen_at = now;
             return;
         }
-        met.types.retain(|_, at| at.elapsed() < TYPE_RETENTION);
-        if met.types.len() < MAX_TYPES {
-            met.types.insert(event_type.to_owned(), now);
+
+        times.types.retain(|_, seen_at| seen_at.elapsed() < TYPE_RETENTION);
+        if times.types.len() < MAX_TYPES {
+            times.types.insert(event_type.to_owned(), now);
         }
     }
 
-    /// The types that [`RecentAlerts::note_type`] was told within the last day.
+    /// Returns the sorted names of the undeclared event types seen within the last day.
     pub fn undeclared_types(&self) -> Vec<String> {
-        let met = self.times();
-        met.types.iter().filter(|(_, at)| at.elapsed() < TYPE_RETENTION).map(|(name, _)| name.clone()).collect()
+        let times = self.0.lock();
+        let recent = times.types.iter().filter(|(_, seen_at)| seen_at.elapsed() < TYPE_RETENTION);
+        recent.map(|(event_type, _)| event_type.clone()).collect()
     }
 }
 
@@ -65,24 +67,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_limit_is_told_for_a_minute_after_it_was_last_reached() {
-        let hits = RecentAlerts::default();
-        hits.clone().record_limit_reached("gateway.exports_max");
+    async fn a_limit_is_reported_for_a_minute_after_it_was_last_reached() {
+        let alerts = RecentAlerts::default();
+        alerts.clone().record_limit_reached("gateway.exports_max");
         tokio::time::advance(LIMIT_RETENTION / 2).await;
-        hits.record_limit_reached("gateway.in_flight_max");
-        assert_eq!(hits.reached_limits(), ["gateway.exports_max", "gateway.in_flight_max"]);
+        alerts.record_limit_reached("gateway.in_flight_max");
+        assert_eq!(alerts.reached_limits(), ["gateway.exports_max", "gateway.in_flight_max"]);
         tokio::time::advance(LIMIT_RETENTION / 2).await;
-        assert_eq!(hits.reached_limits(), ["gateway.in_flight_max"]);
+        assert_eq!(alerts.reached_limits(), ["gateway.in_flight_max"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn undeclared_types_are_told_for_a_day_and_no_flood_of_them_is_kept() {
-        let hits = RecentAlerts::default();
-        (0..MAX_TYPES + 9).for_each(|n| hits.record_undeclared_type(&n.to_string()));
-        assert_eq!(hits.undeclared_types().len(), MAX_TYPES);
+    async fn undeclared_types_are_reported_for_a_day_and_their_number_is_capped() {
+        let alerts = RecentAlerts::default();
+        (0..MAX_TYPES + 9).for_each(|n| alerts.record_undeclared_type(&n.to_string()));
+        assert_eq!(alerts.undeclared_types().len(), MAX_TYPES);
         tokio::time::advance(TYPE_RETENTION).await;
-        assert!(hits.undeclared_types().is_empty());
-        hits.record_undeclared_type("new");
-        assert_eq!(hits.undeclared_types(), ["new"]);
+        assert!(alerts.undeclared_types().is_empty());
+        alerts.record_undeclared_type("new");
+        assert_eq!(alerts.undeclared_types(), ["new"]);
     }
 }

@@ -1,4 +1,4 @@
-//! One TOML file per member into one serde tree; the binary alone reads it.
+//! Loads a member's TOML settings file. Only the binary reads it; library crates receive the parsed settings.
 
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ pub enum SettingsError {
     /// The file cannot be read.
     #[error("cannot read settings file {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
-    /// The file is not what it should be.
+    /// The file is not valid TOML, or has an unknown key or an invalid value.
     #[error("settings file {}: {message}", path.display())]
     Parse {
         path: PathBuf,
@@ -18,7 +18,10 @@ pub enum SettingsError {
     },
 }
 
-/// The settings in `path`. Keys are strict: an unknown one is an error that names it.
+/// Reads and parses the settings file at `path`.
+///
+/// # Errors
+/// Fails if the file cannot be read or parsed. If `T` denies unknown fields, the error names the unknown key.
 pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, SettingsError> {
     let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
     toml::from_str(&text).map_err(|error| SettingsError::Parse { path: path.to_owned(), message: error.to_string() })
@@ -36,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_key_is_named_with_its_file() {
+    fn an_error_names_the_unknown_key_and_the_file() {
         let path = std::env::temp_dir().join(format!("docent-settings-{}.toml", std::process::id()));
         std::fs::write(&path, "port = 1\nprot = 2\n").unwrap();
         let message = load::<Settings>(&path).unwrap_err().to_string();

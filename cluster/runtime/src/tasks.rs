@@ -1,11 +1,13 @@
-//! Every task of a process: named, counted, ended in order. Nothing else spawns.
+//! The task supervisor. All tasks are spawned through it, so that no failure goes unnoticed and shutdown can wait for
+//! them.
 
 use docent_types::{Error, Result};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -15,15 +17,15 @@ use tokio_util::task::TaskTracker;
 /// The policy for a task that exits, fails or panics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnExit {
-    /// The process cannot go on without it: it ends.
+    /// The task must run until shutdown. If it exits earlier for any reason, the process exits.
     Fatal,
-    /// It may come to its end, with what it looked after; but if it fails the process ends.
+    /// The task may finish normally, but an error or a panic makes the process exit.
     FatalIfFailed,
-    /// It served one peer or one request: the error is logged.
+    /// The task serves a single peer or request, so an error or a panic is only logged, at debug level.
     Log,
 }
 
-/// Spawns, watches and ends the tasks of one process. Clones share everything.
+/// Spawns, monitors and shuts down the tasks of one process. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
     shared: Arc<SupervisorInner>,
@@ -33,7 +35,9 @@ pub struct Supervisor {
 struct SupervisorInner {
     tracker: TaskTracker,
     cancel: CancellationToken,
+    /// The message of the first fatal error.
     fatal: watch::Sender<Option<String>>,
+    /// The number of running tasks by name.
     running: Mutex<BTreeMap<&'static str, usize>>,
 }
 
@@ -44,7 +48,7 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// A supervisor with no tasks yet.
+    /// Creates a supervisor without tasks.
     pub fn new() -> Supervisor {
         let shared = SupervisorInner {
             tracker: TaskTracker::new(),
@@ -55,12 +59,12 @@ impl Supervisor {
         Supervisor { shared: Arc::new(shared) }
     }
 
-    /// Runs `task` until it ends; it must end soon after [`Supervisor::cancelled`].
+    /// Spawns `task` on the current runtime. The task must watch [`Supervisor::cancelled`] and finish soon after it.
     pub fn spawn(&self, name: &'static str, on_exit: OnExit, task: impl Future<Output = Result<()>> + Send + 'static) {
         self.spawn_on(&Handle::current(), name, on_exit, task);
     }
 
-    /// As [`Supervisor::spawn`], on another runtime than the caller's.
+    /// Spawns a task like [`Supervisor::spawn`], but on the given runtime.
     pub fn spawn_on(
         &self,
         runtime: &Handle,
@@ -73,13 +77,14 @@ impl Supervisor {
         let supervised = async move {
             let outcome = AssertUnwindSafe(task).catch_unwind().await;
             supervisor.adjust_count(name, -1);
-            supervisor.handle_exit(name, on_exit, outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic))));
+            let result = outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic)));
+            supervisor.handle_exit(name, on_exit, result);
         };
         #[allow(clippy::disallowed_methods, reason = "this is the one supervised spawn")]
         let _detached = self.shared.tracker.spawn_on(supervised, runtime);
     }
 
-    /// As [`Supervisor::spawn`], for a task that may be dropped at any await when the process shuts down.
+    /// Spawns a task that does not watch for shutdown itself. At shutdown it is dropped at its current await point.
     pub fn spawn_cancellable(
         &self,
         name: &'static str,
@@ -95,15 +100,15 @@ impl Supervisor {
         });
     }
 
-    fn adjust_count(&self, name: &'static str, by: isize) {
-        let mut running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
+    fn adjust_count(&self, name: &'static str, delta: isize) {
+        let mut running = self.shared.running.lock();
         let count = running.entry(name).or_default();
-        *count = count.saturating_add_signed(by);
+        *count = count.saturating_add_signed(delta);
     }
 
-    /// Names of the tasks that run, with how many of each.
+    /// Returns the names of the running tasks, with the number of tasks of each name.
     pub fn running(&self) -> Vec<(&'static str, usize)> {
-        let running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.shared.running.lock();
         running.iter().filter(|(_, count)| **count > 0).map(|(name, count)| (*name, *count)).collect()
     }
 
@@ -111,25 +116,26 @@ impl Supervisor {
         match (outcome, on_exit) {
             (Ok(()), OnExit::Log | OnExit::FatalIfFailed) => {}
             (Ok(()), OnExit::Fatal) if self.is_cancelled() => {}
-            (Ok(()), OnExit::Fatal) => self.fatal(format!("task {name} ended by itself")),
+            (Ok(()), OnExit::Fatal) => self.fatal(format!("task {name} exited unexpectedly")),
             (Err(error), OnExit::Fatal | OnExit::FatalIfFailed) => self.fatal(format!("task {name} failed: {error}")),
             (Err(error), OnExit::Log) => tracing::debug!(task = name, %error, "task failed"),
         }
     }
 
-    /// Ends when the process is shutting down.
+    /// Returns a future that completes when shutdown begins.
     pub fn cancelled(&self) -> WaitForCancellationFuture<'_> {
         self.shared.cancel.cancelled()
     }
 
-    /// Whether the process is shutting down.
+    /// Returns true once shutdown has begun.
     pub fn is_cancelled(&self) -> bool {
         self.shared.cancel.is_cancelled()
     }
 
-    /// Says that the process cannot go on; the first message counts.
+    /// Logs an error that the process cannot recover from and wakes [`Supervisor::wait_fatal`], which returns the first
+    /// such message.
     pub fn fatal(&self, message: String) {
-        tracing::error!(%message, "cannot go on");
+        tracing::error!(%message, "fatal error: the process cannot go on and will exit");
         self.shared.fatal.send_if_modified(|slot| {
             let is_first = slot.is_none();
             slot.get_or_insert(message);
@@ -137,24 +143,25 @@ impl Supervisor {
         });
     }
 
-    /// Ends with the message once some task was fatal.
+    /// Waits for a fatal error and returns its message.
     pub async fn wait_fatal(&self) -> String {
         let mut receiver = self.shared.fatal.subscribe();
         match receiver.wait_for(Option::is_some).await {
             Ok(message) => message.clone().unwrap_or_default(),
-            Err(_) => "the supervisor is gone".to_owned(),
+            Err(_) => "the task supervisor was dropped".to_owned(),
         }
     }
 
-    /// Asks every task to end and waits; `false` if some did not within `within`.
-    pub async fn shutdown(&self, within: Duration) -> bool {
+    /// Cancels all tasks and waits for them to finish. Returns false if some are still running after `timeout`.
+    pub async fn shutdown(&self, timeout: Duration) -> bool {
         self.shared.cancel.cancel();
         self.shared.tracker.close();
-        let ended = tokio::time::timeout(within, self.shared.tracker.wait()).await.is_ok();
-        if !ended {
-            tracing::warn!(running = ?self.running(), "tasks did not end in time");
+
+        let all_finished = tokio::time::timeout(timeout, self.shared.tracker.wait()).await.is_ok();
+        if !all_finished {
+            tracing::warn!(running = ?self.running(), "shutdown timed out: some tasks did not end in time");
         }
-        ended
+        all_finished
     }
 }
 
@@ -168,7 +175,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_in_a_fatal_task_is_told() {
+    async fn a_panic_in_a_fatal_task_is_reported() {
         let supervisor = Supervisor::new();
         supervisor.spawn("fragile", OnExit::Fatal, async { panic!("boom") });
         let message = supervisor.wait_fatal().await;
@@ -188,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_does_not_end_is_told() {
+    async fn shutdown_reports_a_task_that_does_not_finish() {
         let supervisor = Supervisor::new();
         supervisor.spawn("stubborn", OnExit::Log, std::future::pending());
         assert!(!supervisor.shutdown(Duration::from_millis(10)).await);

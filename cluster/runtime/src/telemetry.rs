@@ -1,9 +1,9 @@
-//! Logs and metrics of a process. Neither ever carries an external user id.
+//! Sets up a process's logs and metrics. Neither may ever contain an external user id.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`described`] | the names of all metrics with their help texts |
-//! | `process` | memory, CPU time and descriptors |
+//! | [`descriptions`] | the name, type and help text of every metric |
+//! | `process` | the standard process metrics: memory, CPU time and file descriptors |
 
 pub mod descriptions;
 mod process;
@@ -18,34 +18,34 @@ use tracing_subscriber::EnvFilter;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetrySettings {
-    /// Filter in `tracing`'s syntax: `info`, `docent_raft=debug,info`.
+    /// A filter in the syntax of `tracing`, such as `info` or `docent_raft=debug,info`.
     pub log: String,
-    /// `text` for people, `json` for machines.
+    /// The format of log lines: `text` or `json`.
     pub format: LogFormat,
 }
 
-/// The form of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
     /// Human-readable lines.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Default for TelemetrySettings {
     fn default() -> Self {
-        // openraft speaks up about every election; what matters of it is in our own metrics and logs.
+        // openraft logs every election in detail. Docent's own logs and metrics cover what operators need.
         TelemetrySettings { log: "info,openraft=off".to_owned(), format: LogFormat::Text }
     }
 }
 
-/// Latency buckets, seconds: 0.1 ms to 10 s.
+/// The default histogram buckets, in seconds, from 0.1 ms to 10 s.
 const LATENCY_BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-/// Buckets of other histograms, by how their names end: GFLOP/s, and sizes of batches.
+/// The buckets of histograms that do not measure time, selected by the suffix of the metric's name.
 const BUCKETS_BY_SUFFIX: [(&str, &[f64]); 3] =
     [("_gflops", &GFLOPS_BUCKETS), ("_records", &BATCH_SIZE_BUCKETS), ("_commands", &BATCH_SIZE_BUCKETS)];
 const GFLOPS_BUCKETS: [f64; 10] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0];
@@ -54,7 +54,7 @@ const BATCH_SIZE_BUCKETS: [f64; 13] =
 /// The interval for draining histogram samples into buckets; until then every sample stays in memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Renders the metrics of this process in Prometheus' text form.
+/// Renders this process's metrics in the Prometheus text format.
 #[derive(Clone)]
 pub struct MetricsExporter {
     handle: PrometheusHandle,
@@ -63,21 +63,21 @@ pub struct MetricsExporter {
 
 impl std::fmt::Debug for MetricsExporter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Metrics")
+        f.write_str("MetricsExporter")
     }
 }
 
 impl MetricsExporter {
-    /// The text form.
+    /// Returns the current values of all metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         self.handle.run_upkeep();
         self.handle.render() + &process::render(self.started_ms)
     }
 
-    /// Keeps memory bounded where nobody asks for metrics. Never ends.
+    /// Drains histogram samples periodically, so that memory stays bounded even if no scraper calls. Never returns.
     pub async fn upkeep(self) -> docent_types::Result<()> {
         loop {
-            tokio::time::sleep(UPKEEP_INTERVAL).await; // a round of upkeep
+            tokio::time::sleep(UPKEEP_INTERVAL).await; // The interval between two drains.
             self.handle.run_upkeep();
         }
     }
@@ -88,13 +88,16 @@ const PROTOCOL_LIBRARIES: [&str; 2] = ["h2", "hyper"];
 
 /// Builds the filter of the setting `telemetry.log`. Protocol libraries are silent unless the setting names them.
 fn log_filter(setting: &str) -> Result<EnvFilter, String> {
-    // Of two directives for one target the later counts.
+    // The setting goes last, because the later of two directives for a target wins.
     let mut directives = PROTOCOL_LIBRARIES.map(|library| format!("{library}=off")).to_vec();
     directives.push(setting.to_owned());
     EnvFilter::try_new(directives.join(",")).map_err(|error| format!("telemetry.log {setting:?}: {error}"))
 }
 
-/// Starts logs (to standard error) and metrics of this process; once per process.
+/// Installs the global logger, which writes to standard error, and the global metrics recorder.
+///
+/// # Errors
+/// Fails if the log filter is invalid, or if it is called a second time in one process.
 pub fn start(settings: &TelemetrySettings) -> Result<MetricsExporter, String> {
     let filter = log_filter(&settings.log)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(true);
@@ -102,15 +105,16 @@ pub fn start(settings: &TelemetrySettings) -> Result<MetricsExporter, String> {
         LogFormat::Text => builder.with_ansi(false).try_init(),
         LogFormat::Json => builder.json().try_init(),
     };
-    started.map_err(|error| format!("logs were started twice: {error}"))?;
+    started.map_err(|error| format!("logging was already initialized: {error}"))?;
+
     let mut builder = PrometheusBuilder::new().set_buckets(&LATENCY_BUCKETS).map_err(|error| error.to_string())?;
     for (suffix, buckets) in BUCKETS_BY_SUFFIX {
         let matcher = Matcher::Suffix(suffix.to_owned());
         builder = builder.set_buckets_for_metric(matcher, buckets).map_err(|error| error.to_string())?;
     }
-    let recorded = builder.install_recorder().map_err(|error| format!("metrics were started twice: {error}"))?;
+    let handle = builder.install_recorder().map_err(|error| format!("metrics were already initialized: {error}"))?;
     descriptions::describe();
-    Ok(MetricsExporter { handle: recorded, started_ms: SystemClock::default().now_ms() })
+    Ok(MetricsExporter { handle, started_ms: SystemClock::default().now_ms() })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The seam to threads: work that blocks or computes for long goes to one of its own, or, in a simulation, is done where it is asked for.
+//! Runs blocking or long computations on separate threads, or inline in a simulation, and lowers thread priorities.
 
 use std::future::Future;
 use std::io;
@@ -9,60 +9,73 @@ use thread_priority::unix::{
 };
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// The niceness beyond all: a thread runs only while nothing else wants its processor, and is interrupted at once when something does
-/// (SCHED_IDLE, see sched(7)).
+/// A niceness that selects `SCHED_IDLE` (see sched(7)): the thread runs only when its processor is otherwise idle, and
+/// any other thread preempts it immediately.
 pub const NICENESS_IDLE: u8 = 20;
 
 /// The executor for blocking work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockingExecutor {
-    /// On threads of the operating system.
+    /// Runs work on tokio's pool of blocking threads.
     Os,
-    /// On the caller's: the process has one thread, and nothing happens at the same time as something else.
+    /// Runs work on the calling thread, which keeps a single-threaded simulation deterministic.
     Inline,
 }
 
+/// Blocking work that has been handed to a thread, or has already run inline.
+enum BlockingWork<T> {
+    Spawned(tokio::task::JoinHandle<T>),
+    Finished(T),
+}
+
 impl BlockingExecutor {
-    /// Does `work` without holding up other tasks, where there are threads for that.
+    /// Starts `work` immediately and returns a future for its result. Dropping the future does not cancel the work.
     ///
     /// # Errors
-    /// When the work panicked or the process is ending.
+    /// Fails if the work panicked on its thread or the runtime is shutting down.
     pub fn run_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> + Send {
-        // Started or done here, so that the future carries no more than the outcome.
-        let started = match self {
-            BlockingExecutor::Os => Ok(tokio::task::spawn_blocking(work)),
-            BlockingExecutor::Inline => Err(work()),
+        // Start the work outside the future, so that the future does not have to store the closure.
+        let work = match self {
+            BlockingExecutor::Os => BlockingWork::Spawned(tokio::task::spawn_blocking(work)),
+            BlockingExecutor::Inline => BlockingWork::Finished(work()),
         };
         async {
-            match started {
-                Ok(working) => working.await.map_err(|error| io::Error::other(format!("blocking work ended: {error}"))),
-                Err(done) => Ok(done),
+            match work {
+                BlockingWork::Spawned(task) => {
+                    task.await.map_err(|error| io::Error::other(format!("blocking task failed: {error}")))
+                }
+                BlockingWork::Finished(output) => Ok(output),
             }
         }
     }
 
-    /// Lets everything else on the machine go first: this thread and those that it starts from now on, by `niceness` of 0 (nothing changes) to 19 (see
-    /// nice(2), which on Linux is of a thread), or altogether ([`NICENESS_IDLE`] and above).
+    /// Lowers the priority of the calling thread and of the threads that it starts later.
+    ///
+    /// A `niceness` of 0 changes nothing, 1 to 19 is added to the thread's niceness (on Linux, nice(2) applies to one
+    /// thread), and [`NICENESS_IDLE`] or more selects `SCHED_IDLE`. The inline executor does nothing, because all tasks
+    /// share its thread.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Fails if the operating system rejects the change.
     pub fn lower_priority(self, niceness: u8) -> io::Result<()> {
+        if self == BlockingExecutor::Inline {
+            return Ok(());
+        }
         match niceness {
-            _ if self != BlockingExecutor::Os => Ok(()),
             0 => Ok(()),
             1..NICENESS_IDLE => Ok(rustix::process::nice(niceness.into()).map(drop)?),
             _ => {
                 let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
-                let set = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy);
-                set.map_err(|error| io::Error::other(format!("SCHED_IDLE: {error}")))
+                set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy)
+                    .map_err(|error| io::Error::other(format!("cannot set SCHED_IDLE: {error}")))
             }
         }
     }
 
-    /// The number of threads that can compute in parallel; at least 1.
+    /// Returns the number of threads that can compute in parallel, which is at least 1.
     #[must_use]
     pub fn parallelism(self) -> usize {
         match self {
@@ -72,10 +85,14 @@ impl BlockingExecutor {
     }
 }
 
-/// Does `work`; where that `is_long`, other tasks of this thread go on elsewhere meanwhile, if there are other threads.
+/// Runs `work` on the calling thread. If `is_long` is true and the runtime is multi-threaded, it first moves this
+/// thread's other tasks to another thread so that they are not delayed.
 pub fn block_in_place_if<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
-    let has_others = || Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if is_long && has_others() { tokio::task::block_in_place(work) } else { work() }
+    if is_long && is_multi_threaded() { tokio::task::block_in_place(work) } else { work() }
+}
+
+fn is_multi_threaded() -> bool {
+    Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
 #[cfg(test)]
@@ -83,38 +100,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_steps_back_takes_its_children_along_and_nobody_else() {
+    fn a_lowered_priority_is_inherited_by_child_threads_only() {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let before = niceness();
-        let of_child = std::thread::spawn(move || {
+        let child_niceness = std::thread::spawn(move || {
             BlockingExecutor::Os.lower_priority(5).unwrap();
             std::thread::spawn(niceness).join().unwrap()
         });
-        assert_eq!(of_child.join().unwrap(), (before + 5).min(19));
+        assert_eq!(child_niceness.join().unwrap(), (before + 5).min(19));
         BlockingExecutor::Inline.lower_priority(5).unwrap();
-        assert_eq!(niceness(), before, "the thread of a simulation is everybody's");
+        assert_eq!(niceness(), before, "the inline executor must not change the shared thread");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn others_go_on_beside_long_work() {
-        let (told, heard) = std::sync::mpsc::sync_channel(1);
+    async fn other_tasks_run_during_long_work() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         #[allow(clippy::disallowed_methods, reason = "a test has no supervisor")]
         let work = tokio::spawn(async move {
-            let other = tokio::spawn(async move { told.send(7).unwrap() });
-            let heard = block_in_place_if(true, || heard.recv().unwrap());
-            other.await.unwrap();
-            heard
+            let other_task = tokio::spawn(async move { sender.send(7).unwrap() });
+            let received = block_in_place_if(true, || receiver.recv().unwrap());
+            other_task.await.unwrap();
+            received
         });
         assert_eq!(work.await.unwrap(), 7);
     }
 
     #[tokio::test]
-    async fn blocking_work_stays_on_the_thread_only_where_there_is_but_one() {
-        let here = std::thread::current().id();
-        for (threads, is_here) in [(BlockingExecutor::Os, false), (BlockingExecutor::Inline, true)] {
-            let at = threads.run_blocking(|| std::thread::current().id()).await.unwrap();
-            assert_eq!(at == here, is_here, "{threads:?}");
-            assert!(threads.parallelism() >= 1);
+    async fn only_the_inline_executor_runs_work_on_the_calling_thread() {
+        let caller_thread = std::thread::current().id();
+        for (executor, is_inline) in [(BlockingExecutor::Os, false), (BlockingExecutor::Inline, true)] {
+            let work_thread = executor.run_blocking(|| std::thread::current().id()).await.unwrap();
+            assert_eq!(work_thread == caller_thread, is_inline, "{executor:?}");
+            assert!(executor.parallelism() >= 1);
         }
     }
 }

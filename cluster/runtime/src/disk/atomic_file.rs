@@ -1,56 +1,54 @@
-//! Files that are read and replaced as a whole.
+//! Helpers for small files that are read in full and replaced atomically.
 
 use super::Disk;
 use std::io;
 use std::path::Path;
 
-/// Extension of the file that is written beside before it takes the name. What is found with it is left of an interrupted [`replace`].
+/// The extension of the temporary file that is renamed over the target. Any file found with this extension was left by
+/// an interrupted [`write_atomically`].
 pub const TEMP_EXTENSION: &str = "new";
 
-/// The file's bytes; `None` if there is no such file.
+/// Reads a whole file, or returns `None` if it does not exist.
 ///
 /// # Errors
-/// What the operating system says; `FileTooLarge` beyond `bytes_max`.
-pub fn read(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+/// Returns `FileTooLarge` if the file is longer than `max_bytes`, or any I/O error.
+pub fn read(disk: &dyn Disk, path: &Path, max_bytes: u64) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let size = file.size()?;
-    let length = usize::try_from(size).ok().filter(|_| size <= bytes_max).ok_or(io::ErrorKind::FileTooLarge)?;
+    if size > max_bytes {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let length = usize::try_from(size).map_err(|_| io::ErrorKind::FileTooLarge)?;
+
     let mut bytes = vec![0; length];
-    let got = file.read_at(&mut bytes, 0)?;
-    bytes.truncate(got);
+    let bytes_read = file.read_at(&mut bytes, 0)?;
+    bytes.truncate(bytes_read);
     Ok(Some(bytes))
 }
 
-/// Makes `bytes` the file's content; durable when this returns. A crash at any moment leaves the old content or the new.
-///
-/// # Errors
-/// What the operating system says.
+/// Replaces the file's contents with `bytes` durably. A crash at any point leaves either the old or the new contents.
 pub fn write_atomically(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_without_dir_sync(disk, path, bytes)?;
     disk.sync_dir(path.parent().unwrap_or(Path::new("")))
 }
 
-/// [`replace`] but for its end, for many files of one directory: a crash may bring back the old content until the directory is synced.
-///
-/// # Errors
-/// What the operating system says.
+/// Replaces a file like [`write_atomically`], but leaves the directory sync to the caller, who can do one for many
+/// files. Until then, a crash may bring back the old contents.
 pub fn write_without_dir_sync(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension(TEMP_EXTENSION);
-    remove_if_exists(disk, &beside)?;
-    let file = disk.create(&beside)?;
+    let temp_path = path.with_extension(TEMP_EXTENSION);
+    remove_if_exists(disk, &temp_path)?;
+    let file = disk.create(&temp_path)?;
     file.write_at(bytes, 0)?;
     file.sync()?;
-    disk.rename(&beside, path)
+    disk.rename(&temp_path, path)
 }
 
-/// Removes the file's name; no error if there is none.
-///
-/// # Errors
-/// What the operating system says.
+/// Removes a file, and succeeds if it does not exist.
 pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -58,10 +56,7 @@ pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether there is a file of this name.
-///
-/// # Errors
-/// What the operating system says.
+/// Returns true if the file exists.
 pub fn exists(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     match disk.open(path) {
         Ok(_) => Ok(true),
@@ -76,8 +71,9 @@ mod tests {
     use crate::disk::{CrashKind, MemDisk};
 
     #[test]
-    fn a_file_is_replaced_as_a_whole_and_durably() {
-        let (disk, path) = (MemDisk::new(), Path::new("/d/f"));
+    fn a_file_is_replaced_atomically_and_durably() {
+        let disk = MemDisk::new();
+        let path = Path::new("/d/f");
         assert!(!exists(&disk, path).unwrap());
         assert_eq!(read(&disk, path, 9).unwrap(), None);
         for content in [&b"longer"[..], b"short"] {

@@ -5,7 +5,7 @@ use std::{env, fs, io, process};
 
 use super::{CrashKind, Disk, DiskSnapshot, MemDisk, RealDisk};
 
-/// A directory of the real disk that goes away with the test.
+/// A temporary directory on the real disk, removed when it is dropped.
 struct ScratchDir(PathBuf);
 
 impl ScratchDir {
@@ -20,17 +20,17 @@ impl Drop for ScratchDir {
     }
 }
 
-fn on_each_disk(name: &str, promise: impl Fn(&dyn Disk, &Path)) {
+fn on_each_disk(name: &str, check: impl Fn(&dyn Disk, &Path)) {
     let scratch = ScratchDir::new(name);
     for (disk, dir) in [(&RealDisk as &dyn Disk, scratch.0.join("a/b")), (&MemDisk::new(), PathBuf::from("/d"))] {
         disk.create_dir_all(&dir).unwrap();
         disk.create_dir_all(&dir).unwrap();
-        promise(disk, &dir);
+        check(disk, &dir);
     }
 }
 
 #[test]
-fn what_is_written_is_read_back_and_gaps_are_zeros() {
+fn writes_are_read_back_and_gaps_are_zeros() {
     on_each_disk("read", |disk, dir| {
         let file = disk.create(&dir.join("f")).unwrap();
         file.write_at(b"tail", 8).unwrap();
@@ -60,8 +60,8 @@ fn names_are_created_renamed_listed_and_removed() {
         assert_eq!(disk.list(dir).unwrap(), ["c"]);
         disk.remove(&c).unwrap();
         assert_eq!(open.read_at(&mut [0], 0).unwrap(), 1, "an open file outlives its name");
-        for gone in [disk.remove(&c), disk.open(&c).map(drop), disk.rename(&c, &a)] {
-            assert_eq!(gone.err().unwrap().kind(), io::ErrorKind::NotFound);
+        for result in [disk.remove(&c), disk.open(&c).map(drop), disk.rename(&c, &a)] {
+            assert_eq!(result.err().unwrap().kind(), io::ErrorKind::NotFound);
         }
     });
 }
@@ -70,16 +70,17 @@ fn names_are_created_renamed_listed_and_removed() {
 fn a_lock_has_one_holder_until_it_is_dropped() {
     on_each_disk("lock", |disk, dir| {
         let path = dir.join("lock");
-        let held = disk.lock(&path).unwrap();
+        let guard = disk.lock(&path).unwrap();
         assert_eq!(disk.lock(&path).err().unwrap().kind(), io::ErrorKind::WouldBlock);
-        drop(held);
+        drop(guard);
         disk.lock(&path).unwrap();
     });
 }
 
 #[test]
 fn the_fake_loses_what_was_not_synced() {
-    let (disk, dir) = (MemDisk::new(), Path::new("/d"));
+    let disk = MemDisk::new();
+    let dir = Path::new("/d");
     let process = disk.process_handle();
     let file = process.create(&dir.join("f")).unwrap();
     file.write_at(b"kept", 0).unwrap();
@@ -96,7 +97,7 @@ fn the_fake_loses_what_was_not_synced() {
 }
 
 #[test]
-fn the_fake_tears_an_unsynced_write_at_sectors_and_the_same_way_each_time() {
+fn the_fake_tears_unsynced_writes_at_sector_boundaries_deterministically() {
     let torn = |seed| {
         let disk = MemDisk::new();
         let file = disk.create(Path::new("/f")).unwrap();
@@ -116,8 +117,9 @@ fn the_fake_tears_an_unsynced_write_at_sectors_and_the_same_way_each_time() {
 }
 
 #[test]
-fn the_fake_is_put_back_to_a_copy_as_a_machine_is_to_its_snapshot() {
-    let (disk, dir) = (MemDisk::new(), Path::new("/d"));
+fn the_fake_can_be_restored_from_a_snapshot() {
+    let disk = MemDisk::new();
+    let dir = Path::new("/d");
     disk.create(&dir.join("a")).unwrap().write_at(b"old", 0).unwrap();
     let copy = disk.snapshot();
     disk.open(&dir.join("a")).unwrap().write_at(b"new", 0).unwrap();
@@ -133,7 +135,7 @@ fn the_fake_is_put_back_to_a_copy_as_a_machine_is_to_its_snapshot() {
 }
 
 #[test]
-fn the_fake_runs_full_and_fails_syncs_on_command() {
+fn the_fake_simulates_a_full_disk_and_failing_syncs() {
     let disk = MemDisk::new();
     let file = disk.create(Path::new("/f")).unwrap();
     disk.set_capacity(Some(10));

@@ -1,25 +1,29 @@
-//! A disk in memory that keeps apart what was written and what was synced, so that a test can take the difference away.
+//! An in-memory [`Disk`] that tracks which writes have been synced, so that a simulated crash can discard the rest.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use super::{Disk, DiskFile, DiskLock, DiskSpace};
 
-/// Unit in which a torn write is kept or lost, as a device would (512-byte sectors).
+/// A torn write is kept or lost in sectors of this size, as on a real device.
 const SECTOR_BYTES: usize = 512;
 
 /// The kind of simulated crash, which determines the data lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashKind {
-    /// The process died, the machine did not: everything written stays.
+    /// Only the process dies. Everything that it wrote survives, synced or not.
     KillProcess,
-    /// Power loss at its cleanest: exactly what was synced stays.
+    /// A power loss that exactly the synced data survives.
     DropUnsynced,
-    /// Power loss at its worst: of what was not synced, any subset of sectors and a prefix of the name changes stays,
-    /// chosen by the seed.
+    /// A power loss that the synced data survives, along with a random subset of the unsynced sectors and a random
+    /// prefix of the unsynced directory changes. The value seeds these choices.
     Tear(u64),
 }
 
@@ -28,18 +32,18 @@ pub enum CrashKind {
 pub struct DiskSnapshot(BTreeMap<PathBuf, Vec<u8>>);
 
 impl DiskSnapshot {
-    /// Whether there is none.
+    /// Returns true if the snapshot contains no files.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// The fake disk. Clones share one state; files opened before a [`MemDisk::crash`] fail afterwards.
+/// An in-memory fake of a disk. Clones share their state. Files opened before a [`MemDisk::crash`] fail after it.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
     shared: Arc<MemDiskInner>,
-    /// Set in a handle given to a process: it ends with the crash.
+    /// In a handle from [`MemDisk::process_handle`], the epoch in which the handle is valid.
     process: Option<u64>,
 }
 
@@ -51,12 +55,16 @@ struct MemDiskInner {
 
 #[derive(Debug, Default)]
 struct MemDiskState {
+    /// The inode of each path, as running processes see it.
     names: BTreeMap<PathBuf, u64>,
+    /// The inode of each path, as of the last directory syncs.
     durable_names: BTreeMap<PathBuf, u64>,
+    /// The unsynced directory changes, oldest first.
     name_changes: Vec<NameChange>,
     nodes: BTreeMap<u64, Inode>,
     next_node: u64,
     locks: Vec<PathBuf>,
+    /// The number of crashes so far. Handles from an earlier epoch fail.
     epoch: u64,
     capacity_bytes: Option<u64>,
     syncs_until_failure: Option<u64>,
@@ -76,24 +84,27 @@ enum NameChange {
 struct Inode {
     current: Vec<u8>,
     durable: Vec<u8>,
+    /// The offset and bytes of each write since the last sync, oldest first.
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
 impl MemDisk {
-    /// An empty disk without a size limit.
+    /// Creates an empty disk with unlimited capacity.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A handle for one process: every call through it fails after the next crash, as if the process had died with it.
+    /// Returns a handle for one simulated process. After the next crash every call through it fails, so that tasks that
+    /// are still running cannot change the disk.
     #[must_use]
     pub fn process_handle(&self) -> Self {
         let epoch = self.state().epoch;
         Self { shared: Arc::clone(&self.shared), process: Some(epoch) }
     }
 
-    /// Ends every process, file and lock and takes away what `crash` says.
+    /// Simulates a crash: invalidates all process handles and open files, releases all locks, and discards the data
+    /// that this kind of crash loses.
     pub fn crash(&self, crash: CrashKind) {
         let mut state = self.state();
         state.epoch += 1;
@@ -102,24 +113,30 @@ impl MemDisk {
         state.syncs_held = false;
         match crash {
             CrashKind::KillProcess => {}
-            CrashKind::DropUnsynced => state.lose_power(&mut |_| false),
+            CrashKind::DropUnsynced => state.lose_power(&mut || false),
             CrashKind::Tear(seed) => {
-                let mut seed = seed;
-                state.lose_power(&mut |_| split_mix(&mut seed) & 1 == 1);
+                let mut rng = SplitMix64::seed_from_u64(seed);
+                state.lose_power(&mut || rng.next_u64() & 1 == 1);
             }
         }
         self.shared.syncs_released.notify_all();
     }
 
-    /// Every file as it is now, synced or not: what a snapshot of a running machine has.
+    /// Copies the current contents of every file, synced or not, like a snapshot of a running machine.
     #[must_use]
     pub fn snapshot(&self) -> DiskSnapshot {
         let state = self.state();
-        let content = |id: &u64| state.nodes.get(id).map(|node| node.current.clone());
-        DiskSnapshot(state.names.iter().filter_map(|(path, id)| Some((path.clone(), content(id)?))).collect())
+        let mut files = BTreeMap::new();
+        for (path, id) in &state.names {
+            if let Some(inode) = state.nodes.get(id) {
+                files.insert(path.clone(), inode.current.clone());
+            }
+        }
+        DiskSnapshot(files)
     }
 
-    /// Puts these files, durably, in the place of all that there are. Whoever ran on the disk must have ended: [`MemDisk::crash`] first.
+    /// Replaces all files durably with those of a snapshot. Call [`MemDisk::crash`] first, so that no process is using
+    /// the disk.
     pub fn restore_snapshot(&self, files: &DiskSnapshot) {
         let mut state = self.state();
         state.nodes.clear();
@@ -134,63 +151,63 @@ impl MemDisk {
         state.durable_names = state.names.clone();
     }
 
-    /// After `successes` more syncs (of files and directories) every sync fails, until the next crash.
+    /// Lets `successes` more file or directory syncs succeed, and then fails every sync until the next crash.
     pub fn fail_syncs_after(&self, successes: u64) {
         self.state().syncs_until_failure = Some(successes);
     }
 
-    /// Limits the bytes of all files together; `None` lifts the limit.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity_bytes = bytes;
     }
 
-    /// While held, every file sync waits.
-    pub fn hold_syncs(&self, held: bool) {
-        self.state().syncs_held = held;
+    /// Blocks all file syncs while `should_hold` is true, so that a test can observe writes that are not yet durable.
+    pub fn hold_syncs(&self, should_hold: bool) {
+        self.state().syncs_held = should_hold;
         self.shared.syncs_released.notify_all();
     }
 
-    /// Successful file syncs so far.
+    /// Returns the number of successful file syncs so far.
     #[must_use]
     pub fn sync_count(&self) -> u64 {
         self.state().syncs
     }
 
-    /// Successful file writes so far.
+    /// Returns the number of successful file writes so far.
     #[must_use]
     pub fn write_count(&self) -> u64 {
         self.state().writes
     }
 
-    /// Bytes written and not yet synced, over all files.
+    /// Returns the total number of bytes that have been written but not synced.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
         self.state().nodes.values().flat_map(|node| &node.unsynced).map(|(_, bytes)| bytes.len() as u64).sum()
     }
 
-    /// Bytes of all files together.
+    /// Returns the total size of all files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
 
-    /// Flips bits behind everybody's back, durably: `mask` is xor-ed onto the byte at `offset`.
+    /// Simulates bit rot by XORing `mask` into the byte at `offset`. The change is durable.
     ///
     /// # Panics
-    /// If there is no such byte.
+    /// Panics if the file does not exist or is too short.
     pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) {
         let mut state = self.state();
         let id = *state.names.get(path).expect("the file to corrupt exists");
         let node = state.nodes.get_mut(&id).expect("a named node exists");
-        let at = usize::try_from(offset).expect("the offset fits memory");
-        node.current[at] ^= mask;
-        if let Some(byte) = node.durable.get_mut(at) {
+        let index = usize::try_from(offset).expect("the offset fits memory");
+        node.current[index] ^= mask;
+        if let Some(byte) = node.durable.get_mut(index) {
             *byte ^= mask;
         }
     }
 
     fn state(&self) -> MutexGuard<'_, MemDiskState> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 
     fn state_if_alive(&self) -> io::Result<MutexGuard<'_, MemDiskState>> {
@@ -227,22 +244,26 @@ impl MemDiskState {
         }
     }
 
-    /// `survives` is asked once per unsynced sector and once per unsynced name change (the first no ends those:
-    /// file systems journal names in order).
-    fn lose_power(&mut self, survives: &mut dyn FnMut(usize) -> bool) {
-        let changes = std::mem::take(&mut self.name_changes);
-        for change in changes.iter().take_while(|_| survives(0)) {
-            apply(&mut self.durable_names, change);
+    /// Discards unsynced data. `survives` decides the fate of each unsynced directory change and sector. Once a
+    /// directory change is lost, so are all later ones, because file systems journal them in order.
+    fn lose_power(&mut self, survives: &mut dyn FnMut() -> bool) {
+        for change in std::mem::take(&mut self.name_changes) {
+            if !survives() {
+                break;
+            }
+            apply(&mut self.durable_names, &change);
         }
         self.names = self.durable_names.clone();
+
         for node in self.nodes.values_mut() {
             for (offset, bytes) in std::mem::take(&mut node.unsynced) {
                 tear(&mut node.durable, offset, &bytes, survives);
             }
             node.current.clone_from(&node.durable);
         }
-        let live: Vec<u64> = self.names.values().copied().collect();
-        self.nodes.retain(|id, _| live.contains(id));
+
+        let linked_inodes: Vec<u64> = self.names.values().copied().collect();
+        self.nodes.retain(|id, _| linked_inodes.contains(id));
     }
 }
 
@@ -267,19 +288,20 @@ fn parent_dir(change: &NameChange) -> Option<&Path> {
     }
 }
 
-/// Applies the sectors of one lost write that survive.
-fn tear(content: &mut Vec<u8>, offset: usize, bytes: &[u8], survives: &mut dyn FnMut(usize) -> bool) {
-    let mut at = 0;
-    while at < bytes.len() {
-        let room = SECTOR_BYTES - (offset + at) % SECTOR_BYTES;
-        let end = bytes.len().min(at + room);
-        if survives(offset + at) {
-            put(content, offset + at, &bytes[at..end]);
+/// Applies those sectors of an unsynced write that survive a power loss.
+fn tear(content: &mut Vec<u8>, offset: usize, bytes: &[u8], survives: &mut dyn FnMut() -> bool) {
+    let mut start = 0;
+    while start < bytes.len() {
+        let left_in_sector = SECTOR_BYTES - (offset + start) % SECTOR_BYTES;
+        let end = bytes.len().min(start + left_in_sector);
+        if survives() {
+            put(content, offset + start, &bytes[start..end]);
         }
-        at = end;
+        start = end;
     }
 }
 
+/// Copies `bytes` into `content` at `offset`, extending it with zeros if necessary.
 fn put(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if content.len() < end {
@@ -288,25 +310,16 @@ fn put(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     content[offset..end].copy_from_slice(bytes);
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014): all the randomness a reproducible tear needs.
-fn split_mix(seed: &mut u64) -> u64 {
-    *seed = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut z = *seed;
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
-}
-
 impl Disk for MemDisk {
-    /// Directories are implied by names.
+    /// Does nothing, because the fake has no directories apart from the paths of its files.
     fn create_dir_all(&self, _dir: &Path) -> io::Result<()> {
         self.state_if_alive().map(drop)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.state_if_alive()?;
-        let inside = state.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+        let paths = state.names.keys().filter(|path| path.parent() == Some(dir));
+        Ok(paths.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -346,16 +359,19 @@ impl Disk for MemDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state_if_alive()?;
         state.count_sync()?;
-        let (synced, rest): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut state.name_changes).into_iter().partition(|change| parent_dir(change) == Some(dir));
-        synced.iter().for_each(|change| apply(&mut state.durable_names, change));
-        state.name_changes = rest;
+        for change in std::mem::take(&mut state.name_changes) {
+            if parent_dir(&change) == Some(dir) {
+                apply(&mut state.durable_names, &change);
+            } else {
+                state.name_changes.push(change);
+            }
+        }
         Ok(())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut state = self.state_if_alive()?;
-        if state.locks.iter().any(|held| held == path) {
+        if state.locks.iter().any(|locked_path| locked_path == path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         state.locks.push(path.to_owned());
@@ -392,23 +408,24 @@ impl DiskFile for MemFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.state()?;
         let content = &inode_mut(&mut state, self.node)?.current;
-        let start = usize::try_from(offset).map_or(content.len(), |at| at.min(content.len()));
-        let n = buf.len().min(content.len() - start);
-        buf[..n].copy_from_slice(&content[start..start + n]);
-        Ok(n)
+        let start = usize::try_from(offset).map_or(content.len(), |offset| offset.min(content.len()));
+        let length = buf.len().min(content.len() - start);
+        buf[..length].copy_from_slice(&content[start..start + length]);
+        Ok(length)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.state()?;
-        let at = usize::try_from(offset).map_err(io::Error::other)?;
-        let (used, capacity) = (state.used_bytes(), state.capacity_bytes);
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        let used = state.used_bytes();
+        let capacity = state.capacity_bytes;
         let node = inode_mut(&mut state, self.node)?;
-        let grows_by = (at + bytes.len()).saturating_sub(node.current.len()) as u64;
+        let grows_by = (offset + bytes.len()).saturating_sub(node.current.len()) as u64;
         if capacity.is_some_and(|limit| grows_by > 0 && used + grows_by > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        put(&mut node.current, at, bytes);
-        node.unsynced.push((at, bytes.to_vec()));
+        put(&mut node.current, offset, bytes);
+        node.unsynced.push((offset, bytes.to_vec()));
         state.writes += 1;
         Ok(())
     }
@@ -416,14 +433,14 @@ impl DiskFile for MemFile {
     fn sync(&self) -> io::Result<Duration> {
         let mut state = self.state()?;
         while state.syncs_held && state.epoch == self.epoch {
-            state = self.disk.shared.syncs_released.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.disk.shared.syncs_released.wait(&mut state);
         }
         if state.epoch != self.epoch {
             return Err(io::Error::other("the handle is from before the crash"));
         }
         state.count_sync()?;
         let node = inode_mut(&mut state, self.node)?;
-        // Written sectors only: copying the whole file would make long tests quadratic.
+        // Copy only the written ranges. Copying the whole file would make long tests take quadratic time.
         for (offset, bytes) in std::mem::take(&mut node.unsynced) {
             put(&mut node.durable, offset, &bytes);
         }
@@ -448,7 +465,7 @@ impl Drop for MemLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
         if state.epoch == self.epoch {
-            state.locks.retain(|held| *held != self.path);
+            state.locks.retain(|locked_path| *locked_path != self.path);
         }
     }
 }

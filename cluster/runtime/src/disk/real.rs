@@ -1,4 +1,4 @@
-//! The real disk: plain files of the operating system.
+//! The [`Disk`] implementation that uses the operating system's file system.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io;
@@ -9,15 +9,18 @@ use std::time::{Duration, Instant};
 
 use super::{Disk, DiskFile, DiskLock, DiskSpace};
 
-/// The operating system's files.
+/// The operating system's file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealDisk;
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = dir.ancestors().take_while(|d| !d.as_os_str().is_empty() && !d.exists()).collect();
+        let missing_dirs: Vec<&Path> =
+            dir.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
         fs::create_dir_all(dir)?;
-        missing.iter().filter_map(|made| made.parent()).try_for_each(sync_directory)
+
+        // A new directory is durable only once its parent has been synced.
+        missing_dirs.iter().filter_map(|created| created.parent()).try_for_each(sync_directory)
     }
 
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
@@ -36,14 +39,16 @@ impl Disk for RealDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for found in fs::read_dir(dir)? {
-            let found = found?;
-            if found.file_type()?.is_file() {
-                let name = found.file_name().into_string();
-                names.push(name.map_err(|raw| {
-                    io::Error::new(io::ErrorKind::InvalidData, format!("file name {raw:?} is not UTF-8"))
-                })?);
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if !entry.file_type()?.is_file() {
+                continue;
             }
+            let name = entry
+                .file_name()
+                .into_string()
+                .map_err(|raw| io::Error::new(io::ErrorKind::InvalidData, format!("file name {raw:?} is not UTF-8")))?;
+            names.push(name);
         }
         names.sort_unstable();
         Ok(names)
@@ -81,12 +86,12 @@ impl Disk for RealDisk {
 
     fn space(&self, dir: &Path) -> io::Result<DiskSpace> {
         let stat = nix::sys::statvfs::statvfs(dir)?;
-        let unit = stat.fragment_size();
-        Ok(DiskSpace { total_bytes: stat.blocks() * unit, free_bytes: stat.blocks_available() * unit })
+        let block_bytes = stat.fragment_size();
+        Ok(DiskSpace { total_bytes: stat.blocks() * block_bytes, free_bytes: stat.blocks_available() * block_bytes })
     }
 }
 
-/// `Path::parent` of a bare relative name is the empty path; the directory it means is `.`.
+/// Syncs a directory. The empty path, which `Path::parent` returns for a bare file name, means the current directory.
 fn sync_directory(dir: &Path) -> io::Result<()> {
     let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
     File::open(dir)?.sync_all()
@@ -97,26 +102,23 @@ struct RealFile(File);
 
 impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < buf.len() {
-            match self.0.read_at(&mut buf[done..], offset + done as u64) {
+        let mut filled = 0;
+        while filled < buf.len() {
+            match self.0.read_at(&mut buf[filled..], offset + filled as u64) {
                 Ok(0) => break,
-                Ok(n) => done += n,
+                Ok(bytes_read) => filled += bytes_read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(filled)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
     }
 
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "this is the disk seam; the duration goes to a histogram and nowhere else"
-    )]
+    #[allow(clippy::disallowed_methods, reason = "the duration is used only for a histogram")]
     fn sync(&self) -> io::Result<Duration> {
         let start = Instant::now();
         self.0.sync_data()?;
@@ -127,7 +129,7 @@ impl DiskFile for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
-    /// Without writing, where the file system can.
+    /// Uses `posix_fallocate`, which on most file systems allocates the space without writing to it.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         let length = i64::try_from(bytes).map_err(io::Error::other)?;
         Ok(nix::fcntl::posix_fallocate(&self.0, 0, length)?)

@@ -1,21 +1,24 @@
-//! Room kept back on a file system, so that a member stops taking data before its disk runs out, and never runs out half-way through
-//! what it has taken.
+//! Keeps a reserve of free disk space, so that a member stops accepting data before its disk is full and can always
+//! finish the writes that it has accepted.
 //!
-//! Two marks and a ballast. Below the first mark the member is [`DiskSpaceLevel::Low`]: it takes no more data and gives its leaderships away.
-//! Below the second it is [`DiskSpaceLevel::Exhausted`], and the ballast, a file that only takes room, is let go: what is in flight still fits. The
-//! ballast also goes as soon as any write through [`DiskReserve::disk`] meets a full disk, however fast somebody else filled it.
+//! There are two watermarks and a ballast, which is a file that exists only to occupy space. Below the first watermark
+//! the level is [`DiskSpaceLevel::Low`]: the member accepts no more data and transfers its leaderships. Below the
+//! second it is [`DiskSpaceLevel::Exhausted`], and the ballast is deleted so that writes in flight still fit. Another
+//! process can fill the disk between two polls, so the ballast is also deleted as soon as a write through
+//! [`DiskReserve::disk`] finds the disk full.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
 use super::{Disk, DiskFile, DiskLock, DiskSpace};
 
-/// On a small disk the reserve is this part of it.
+/// The reserve is at most the size of the disk divided by this number.
 const MAX_RESERVE_DIVISOR: u64 = 8;
 /// The polling interval while waiting for free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,15 +27,15 @@ const BALLAST_FILE: &str = "ballast";
 /// Free space relative to the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskSpaceLevel {
-    /// Less than half of the reserve: nothing is taken.
+    /// Less than half of the reserve is free. The member accepts no writes.
     Exhausted,
-    /// Less than the reserve: nothing is taken from others, and leaderships are given away.
+    /// Less than the reserve is free. The member accepts no new data from others and transfers its leaderships.
     Low,
-    /// At least the reserve.
+    /// At least the reserve is free.
     Enough,
 }
 
-/// Watches one file system. Clones share it.
+/// Monitors the free space of one file system and manages its ballast. Clones share their state.
 #[derive(Clone)]
 pub struct DiskReserve {
     shared: Arc<DiskReserveInner>,
@@ -44,7 +47,7 @@ struct DiskReserveInner {
     bytes: u64,
     space_level: watch::Sender<DiskSpaceLevel>,
     state: Mutex<ReserveState>,
-    /// Notified when the wait for room is over for good.
+    /// Notified by [`DiskReserve::close`], to wake the threads that wait for free space.
     closed: Condvar,
 }
 
@@ -55,129 +58,126 @@ struct ReserveState {
 }
 
 impl DiskReserve {
-    /// Keeps `bytes` back, an eighth of the disk at most, on the file system of `dir`; 0 keeps nothing. A disk that is full already is no
-    /// error: it gets its ballast back.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Reserves `bytes` on the file system that contains `dir`, but at most an eighth of the disk. Zero disables the
+    /// reserve. Opening succeeds even on a full disk, where deleting the previous run's ballast frees some space.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> io::Result<DiskReserve> {
         let bytes = bytes.min(disk.space(dir)?.total_bytes / MAX_RESERVE_DIVISOR);
-        // One that was left may be full of holes (a copied directory), and on a full disk its room is wanted now.
+        // Delete the previous run's ballast. It may be sparse if the directory was copied, and on a full disk its space
+        // is needed now.
         if disk.list(dir)?.iter().any(|name| name == BALLAST_FILE) {
             disk.remove(&dir.join(BALLAST_FILE))?;
         }
-        let state = Mutex::default();
-        let room = watch::channel(DiskSpaceLevel::Enough).0;
-        let reserve = DiskReserve {
-            shared: Arc::new(DiskReserveInner {
-                disk,
-                dir: dir.to_owned(),
-                bytes,
-                space_level: room,
-                state,
-                closed: Condvar::new(),
-            }),
+
+        let inner = DiskReserveInner {
+            disk,
+            dir: dir.to_owned(),
+            bytes,
+            space_level: watch::Sender::new(DiskSpaceLevel::Enough),
+            state: Mutex::default(),
+            closed: Condvar::new(),
         };
+        let reserve = DiskReserve { shared: Arc::new(inner) };
         reserve.poll()?;
         Ok(reserve)
     }
 
-    /// The size of the reserve.
+    /// Returns the size of the reserve in bytes.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes
     }
 
-    /// The room as of the last look.
+    /// Returns the level as of the last poll or failed write.
     pub fn space_level(&self) -> DiskSpaceLevel {
         *self.shared.space_level.borrow()
     }
 
-    /// The room and its changes.
+    /// Subscribes to changes of the level.
     pub fn watch(&self) -> watch::Receiver<DiskSpaceLevel> {
         self.shared.space_level.subscribe()
     }
 
-    /// Looks how much room there is, and lets go of the ballast or takes it again. Blocks for moments.
-    ///
-    /// # Errors
-    /// What the operating system says.
+    /// Measures the free space, updates the level, and deletes or recreates the ballast as needed. Blocks briefly.
     pub fn poll(&self) -> io::Result<DiskSpace> {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         let space = self.shared.disk.space(&self.shared.dir)?;
-        let room = next_space_level(*self.shared.space_level.borrow(), space.free_bytes, self.shared.bytes);
-        match room {
+        let level = next_space_level(*self.shared.space_level.borrow(), space.free_bytes, self.shared.bytes);
+        match level {
             DiskSpaceLevel::Exhausted => self.shared.drop_ballast(&mut state)?,
             DiskSpaceLevel::Enough => self.shared.take_ballast(&mut state, space.free_bytes)?,
             DiskSpaceLevel::Low => {}
         }
-        self.shared.space_level.send_if_modified(|last| std::mem::replace(last, room) != room);
+        self.shared.set_space_level(level);
         Ok(space)
     }
 
-    /// Waits until `bytes` and a little more fit, or [`DiskReserve::close`] is called. Blocks the thread, unless it is the only one: nobody else could make
-    /// room then.
+    /// Blocks until `bytes` plus a margin of 1/16 of the reserve are free, or until [`DiskReserve::close`] is called.
     ///
-    /// # Errors
-    /// What the operating system says.
+    /// On a single-threaded runtime it returns without waiting, because no other task could run to free space.
     pub fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
-        let need = bytes + self.shared.bytes / 16;
-        if self.shared.bytes == 0 || self.shared.disk.space(&self.shared.dir)?.free_bytes >= need {
+        let needed_bytes = bytes + self.shared.bytes / 16;
+        if self.shared.bytes == 0 || self.shared.free_bytes()? >= needed_bytes {
             return Ok(());
         }
-        let is_alone = Handle::try_current().is_ok_and(|now| now.runtime_flavor() == RuntimeFlavor::CurrentThread);
-        // The ballast goes, and the wait starts only where that is not enough.
-        while self.poll()?.free_bytes < need && self.shared.disk.space(&self.shared.dir)?.free_bytes < need {
-            let state = self.shared.state();
-            if state.is_closed || is_alone {
+
+        let is_single_threaded =
+            Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread);
+        // Polling may delete the ballast, so measure again afterwards and wait only if that freed too little.
+        while self.poll()?.free_bytes < needed_bytes && self.shared.free_bytes()? < needed_bytes {
+            let mut state = self.shared.state.lock();
+            if state.is_closed || is_single_threaded {
                 return Ok(());
             }
-            drop(self.shared.closed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner));
+            self.shared.closed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// Ends every wait for room, now and from now on.
+    /// Makes all current and future calls of [`DiskReserve::wait_for_space`] return, so that the process can shut down.
     pub fn close(&self) {
-        self.shared.state().is_closed = true;
+        self.shared.state.lock().is_closed = true;
         self.shared.closed.notify_all();
     }
 
-    /// The disk, except that a write that finds it full lets go of the ballast and is made again.
+    /// Returns a wrapper of the disk that deletes the ballast and retries once when a write finds the disk full.
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(ReservedDisk(self.clone()))
     }
 
-    /// The disk ran full under a write: whether there may be room now.
+    /// Handles a write that found the disk full. Returns true if the ballast was deleted, so that a retry may succeed.
     fn handle_disk_full(&self) -> bool {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         let had_ballast = state.has_ballast;
         if self.shared.bytes == 0 {
             return false;
         }
-        self.shared
-            .space_level
-            .send_if_modified(|last| std::mem::replace(last, DiskSpaceLevel::Exhausted) != DiskSpaceLevel::Exhausted);
+        self.shared.set_space_level(DiskSpaceLevel::Exhausted);
         self.shared.drop_ballast(&mut state).is_ok() && had_ballast
     }
 }
 
-/// The next room; what comes back must be more than what went, so that it does not go to and fro.
-fn next_space_level(last: DiskSpaceLevel, free: u64, reserve: u64) -> DiskSpaceLevel {
-    let (low, out) = match last {
-        DiskSpaceLevel::Enough => (reserve, reserve / 2),
-        DiskSpaceLevel::Low => (reserve + reserve / 2, reserve / 2),
-        DiskSpaceLevel::Exhausted => (reserve + reserve / 2, reserve),
-    };
-    match free {
-        free if free < out => DiskSpaceLevel::Exhausted,
-        free if free < low => DiskSpaceLevel::Low,
-        _ => DiskSpaceLevel::Enough,
+/// Returns the level for `free_bytes`. The watermarks are higher on the way up than on the way down, so that the level
+/// does not flap.
+fn next_space_level(current: DiskSpaceLevel, free_bytes: u64, reserve_bytes: u64) -> DiskSpaceLevel {
+    let low_below = if current == DiskSpaceLevel::Enough { reserve_bytes } else { reserve_bytes + reserve_bytes / 2 };
+    let exhausted_below = if current == DiskSpaceLevel::Exhausted { reserve_bytes } else { reserve_bytes / 2 };
+
+    if free_bytes < exhausted_below {
+        DiskSpaceLevel::Exhausted
+    } else if free_bytes < low_below {
+        DiskSpaceLevel::Low
+    } else {
+        DiskSpaceLevel::Enough
     }
 }
 
 impl DiskReserveInner {
-    fn state(&self) -> MutexGuard<'_, ReserveState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn free_bytes(&self) -> io::Result<u64> {
+        Ok(self.disk.space(&self.dir)?.free_bytes)
+    }
+
+    /// Publishes the level. Subscribers are woken only if it has changed.
+    fn set_space_level(&self, level: DiskSpaceLevel) {
+        self.space_level.send_if_modified(|current| std::mem::replace(current, level) != level);
     }
 
     fn drop_ballast(&self, state: &mut ReserveState) -> io::Result<()> {
@@ -187,23 +187,25 @@ impl DiskReserveInner {
         Ok(())
     }
 
-    /// Takes a quarter of the reserve, where the rest stays above the first mark.
+    /// Creates a ballast of a quarter of the reserve, unless that would bring the free space close to the first
+    /// watermark.
     fn take_ballast(&self, state: &mut ReserveState, free_bytes: u64) -> io::Result<()> {
-        let bytes = self.bytes / 4;
-        if state.has_ballast || bytes == 0 || free_bytes < self.bytes + 2 * bytes {
+        let ballast_bytes = self.bytes / 4;
+        if state.has_ballast || ballast_bytes == 0 || free_bytes < self.bytes + 2 * ballast_bytes {
             return Ok(());
         }
         let path = self.dir.join(BALLAST_FILE);
         let file = self.disk.create(&path)?;
-        match file.allocate(bytes) {
+        match file.allocate(ballast_bytes) {
             Ok(()) => state.has_ballast = true,
-            // Somebody else was faster: the next look tells.
+            // Another writer has used the space since it was measured. The next poll tries again.
             Err(_) => self.disk.remove(&path)?,
         }
         Ok(())
     }
 }
 
+/// A [`Disk`] whose files fall back on the ballast's space when the disk is full.
 struct ReservedDisk(DiskReserve);
 
 impl ReservedDisk {
@@ -273,7 +275,7 @@ impl DiskFile for ReservedFile {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && self.reserve.handle_disk_full() => {
                 self.file.write_at(bytes, offset)
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -308,8 +310,8 @@ mod tests {
     }
 
     #[test]
-    fn room_goes_step_by_step_and_comes_back_later_than_it_went() {
-        let rooms = [
+    fn the_level_drops_at_lower_watermarks_than_it_recovers_at() {
+        let cases = [
             (DiskSpaceLevel::Enough, 99),
             (DiskSpaceLevel::Low, 149),
             (DiskSpaceLevel::Low, 49),
@@ -317,7 +319,7 @@ mod tests {
             (DiskSpaceLevel::Exhausted, 149),
             (DiskSpaceLevel::Exhausted, 150),
         ];
-        let next: Vec<DiskSpaceLevel> = rooms.iter().map(|(last, free)| next_space_level(*last, *free, 100)).collect();
+        let next: Vec<DiskSpaceLevel> = cases.iter().map(|(last, free)| next_space_level(*last, *free, 100)).collect();
         assert_eq!(
             next,
             [
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_runs_full_gets_its_ballast_and_takes_it_again_when_there_is_room() {
+    fn the_ballast_is_deleted_on_a_full_disk_and_recreated_when_space_returns() {
         let (fake, disk) = disk();
         let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 256 * MIB).unwrap();
         assert_eq!(
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_meets_a_full_disk_is_made_in_the_place_of_the_ballast() {
+    fn a_write_to_a_full_disk_uses_the_space_of_the_ballast() {
         let (_, disk) = disk();
         let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
         let file = reserve.disk().create(Path::new("/d/journal")).unwrap();
@@ -368,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_room_goes_on_when_it_is_there_or_the_process_ends() {
+    fn waiting_for_space_ends_when_space_is_freed_or_the_reserve_is_closed() {
         let (_, disk) = disk();
         let reserve = DiskReserve::open(Arc::clone(&disk), Path::new("/d"), 16 * MIB).unwrap();
         fill(&*disk, "/other", 124 * MIB);

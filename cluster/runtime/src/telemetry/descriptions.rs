@@ -1,4 +1,4 @@
-//! Every metric with its help text, in one place: Prometheus wants one for each, and a test holds this list against the sources.
+//! The help text of every metric. A test checks that every metric in the source code is listed here.
 
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 
@@ -9,101 +9,109 @@ pub enum MetricKind {
     Counter,
     /// Goes up and down.
     Gauge,
-    /// Counted in buckets.
+    /// Counts samples in buckets.
     Histogram,
 }
 
 use MetricKind::{Counter, Gauge, Histogram};
 
-/// Name, kind and help text.
+/// The name, type and help text of every metric, sorted by name.
 pub const METRICS: &[(&str, MetricKind, &str)] = &[
-    ("docent_responses_degraded_total", Counter, "Answers that lacked a shard, fresh items or the user's own data."),
-    ("docent_cluster_coordinators_alive", Gauge, "Coordinators that the leader of the coordinators hears."),
-    ("docent_cluster_metadata_index", Gauge, "Log index of the newest catalog here."),
-    ("docent_cluster_live_version", Gauge, "Version of the model that is live; 0 for none."),
-    ("docent_cluster_models", Gauge, "Model versions in the catalog."),
-    ("docent_cluster_nodes", Gauge, "Nodes in the catalog."),
-    ("docent_cluster_nodes_alive", Gauge, "Nodes that the leader of the coordinators hears."),
-    ("docent_connections", Gauge, "Connections of clients; on an internal port those of callers that are no members."),
+    ("docent_cluster_coordinators_alive", Gauge, "Number of coordinators that the leading coordinator can reach."),
+    ("docent_cluster_live_version", Gauge, "Version of the live model, or 0 if there is none."),
+    ("docent_cluster_metadata_index", Gauge, "Log index of this coordinator's latest cluster metadata."),
+    ("docent_cluster_models", Gauge, "Number of model versions in the cluster."),
+    ("docent_cluster_nodes", Gauge, "Number of nodes in the cluster."),
+    ("docent_cluster_nodes_alive", Gauge, "Number of nodes that the leading coordinator considers alive."),
+    ("docent_connections", Gauge, "Open client connections. On the internal port, connections from non-members."),
     (
         "docent_connections_evicted_total",
         Counter,
-        "Connections that were closed to make room or because their client kept the server waiting.",
+        "Connections closed because they timed out or the connection limit was reached.",
     ),
-    ("docent_coordinator_is_leader", Gauge, "1 where this coordinator leads the others."),
-    ("docent_coordinator_proposals_total", Counter, "Changes proposed to the catalog."),
-    ("docent_coordinator_requests_total", Counter, "Requests to this coordinator."),
-    ("docent_coordinator_watches_total", Counter, "Watches of the catalog that were begun."),
-    ("docent_coverage_shards_asked_total", Counter, "Item shards that answers needed."),
-    ("docent_coverage_shards_missing_total", Counter, "Item shards that answers needed and lacked."),
-    ("docent_digest_comparisons_total", Counter, "Comparisons of a shard's replicas by digest."),
-    ("docent_disk_free_bytes", Gauge, "Free bytes on the disk of the data directory."),
-    ("docent_disk_is_full", Gauge, "1 while this node takes no writes because its disk is nearly full."),
+    ("docent_coordinator_is_leader", Gauge, "1 if this coordinator is the leader, otherwise 0."),
+    ("docent_coordinator_proposals_total", Counter, "Changes to the cluster metadata proposed by this coordinator."),
+    ("docent_coordinator_requests_total", Counter, "Requests received by this coordinator."),
+    ("docent_coordinator_watches_total", Counter, "Watches of the cluster metadata started on this coordinator."),
+    ("docent_coverage_shards_asked_total", Counter, "Item shards that queries needed to search."),
+    ("docent_coverage_shards_missing_total", Counter, "Item shards that queries needed but got no results from."),
+    ("docent_digest_comparisons_total", Counter, "Comparisons of the digests of a shard's replicas, by outcome."),
+    ("docent_disk_free_bytes", Gauge, "Free space on the file system of the data directory."),
+    ("docent_disk_is_full", Gauge, "1 while this node rejects writes because its disk is nearly full, otherwise 0."),
     ("docent_events_total", Counter, "Events received, by outcome."),
     (
         "docent_freshness_seconds",
         Histogram,
-        "Time from a sampled write's acknowledgement until an answer could show it.",
+        "Time from the acknowledgement of a sampled write until queries could see it.",
     ),
-    ("docent_gateway_memory_bytes", Gauge, "Bytes of requests and answers of clients that are held now."),
-    ("docent_hedges_total", Counter, "Reads that were asked of a second replica because the first was slow."),
-    ("docent_index_search_seconds", Histogram, "Time of a search through the items of one node."),
-    ("docent_journal_batch_records", Histogram, "Records that one sync of the journal made durable."),
+    ("docent_gateway_memory_bytes", Gauge, "Memory currently reserved for client requests and responses."),
+    ("docent_hedges_total", Counter, "Reads sent to a second replica because the first was slow."),
+    ("docent_index_search_seconds", Histogram, "Duration of a search of one node's item index."),
+    ("docent_journal_batch_records", Histogram, "Records per batch written to the journal."),
     ("docent_journal_bytes_total", Counter, "Bytes written to the journal."),
-    ("docent_journal_cache_bytes", Gauge, "Bytes of the journal's entries that are held in memory."),
-    ("docent_journal_full", Gauge, "1 while the journal takes no writes because the disk is full."),
+    ("docent_journal_cache_bytes", Gauge, "Memory used by cached journal entries."),
+    ("docent_journal_full", Gauge, "1 while the journal has no disk space for new proposals, otherwise 0."),
     ("docent_journal_records_total", Counter, "Records written to the journal."),
-    ("docent_journal_segments", Gauge, "Files of the journal."),
-    ("docent_journal_sync_seconds", Histogram, "Time of a sync of the journal."),
-    ("docent_merges_pending", Gauge, "Merges and erasures that this node is finishing after their gateway stopped."),
-    ("docent_models_staged", Gauge, "Model versions that this node can answer with."),
-    ("docent_outcome_ratio", Gauge, "Clicks or purchases per shown item in the whole cluster, with the 95 % interval."),
-    ("docent_outcome_impressions", Gauge, "Shown items in the whole cluster that the outcomes are counted over."),
-    ("docent_popularity_counts_total", Counter, "Counts of what a user shard's users like."),
-    ("docent_raft_applied_index", Gauge, "Log index up to which this replica has applied."),
-    ("docent_raft_apply_batch_commands", Histogram, "Commands that were applied at once."),
-    ("docent_raft_is_leader", Gauge, "1 where this replica leads its shard."),
-    ("docent_raft_leader_changes_total", Counter, "Changes of the leader that this replica saw."),
-    ("docent_raft_proposals_total", Counter, "Proposals at this replica, by outcome."),
-    ("docent_raft_propose_seconds", Histogram, "Time from a proposal to its commit, at the leader."),
-    ("docent_raft_snapshots_total", Counter, "Snapshots that were built, sent, installed or failed."),
-    ("docent_raft_term", Gauge, "Term of this replica."),
-    ("docent_recommendations_dropped_total", Counter, "Answers that may be missing from the recommendation store."),
+    ("docent_journal_segments", Gauge, "Number of journal segment files."),
+    ("docent_journal_sync_seconds", Histogram, "Duration of a journal sync (fdatasync)."),
     (
-        "docent_recommendations_expired_total",
-        Counter,
-        "Answers that were removed from the recommendation store by age.",
+        "docent_merges_pending",
+        Gauge,
+        "User merges and erasures that this node is completing because their gateway stopped.",
     ),
-    ("docent_recommendations_written_total", Counter, "Answers that were delivered to the recommendation store."),
-    ("docent_replicas_lost_total", Counter, "Replicas whose state here could not be used any more."),
-    ("docent_request_seconds", Histogram, "Time of a client's request, without its transfer."),
-    ("docent_requests_total", Counter, "Requests of clients, by method and result."),
-    ("docent_rpc_peer_exits_total", Counter, "Processes of members that were found dead by their closed ports."),
-    ("docent_rpc_raft_stream_failures_total", Counter, "Streams to other members that broke."),
-    ("docent_store_cache_bytes", Gauge, "Bytes of the state's blocks that are held in memory."),
-    ("docent_store_disk_bytes", Gauge, "Bytes of the state on disk, its journals included."),
-    ("docent_store_memtable_bytes", Gauge, "Bytes of the state's write buffers in memory."),
-    ("docent_store_rebuilds_total", Counter, "Stores that were damaged and built anew."),
-    ("docent_train_bytes_exchanged", Gauge, "Bytes that the last pass of a training job moved between nodes."),
-    ("docent_train_epoch", Gauge, "Pass that a training job is in."),
+    ("docent_models_staged", Gauge, "Number of model versions that this node has loaded and can serve."),
+    ("docent_outcome_impressions", Gauge, "Impressions in the whole cluster on which docent_outcome_ratio is based."),
+    (
+        "docent_outcome_ratio",
+        Gauge,
+        "Clicks or purchases per impression in the whole cluster, with a 95% confidence interval.",
+    ),
+    ("docent_popularity_counts_total", Counter, "Recomputations of a user shard's popularity counts."),
+    ("docent_raft_applied_index", Gauge, "Index of the last log entry that this replica has applied."),
+    ("docent_raft_apply_batch_commands", Histogram, "Commands per batch applied to the state machine."),
+    ("docent_raft_is_leader", Gauge, "1 if this replica is the leader of its shard, otherwise 0."),
+    ("docent_raft_leader_changes_total", Counter, "Leader changes observed by this replica."),
+    ("docent_raft_proposals_total", Counter, "Proposals made at this replica, by outcome."),
+    ("docent_raft_propose_seconds", Histogram, "Time from a proposal to its commit, measured at the leader."),
+    ("docent_raft_snapshots_total", Counter, "Raft snapshots that were built, sent or installed, or that failed."),
+    ("docent_raft_term", Gauge, "Current Raft term of this replica."),
+    (
+        "docent_recommendations_dropped_total",
+        Counter,
+        "Recommendations that were served but may be missing from the recommendation store.",
+    ),
+    ("docent_recommendations_expired_total", Counter, "Stored recommendations deleted because of their age."),
+    ("docent_recommendations_written_total", Counter, "Recommendations written to the recommendation store."),
+    ("docent_replicas_lost_total", Counter, "Replicas on this node whose data became unusable."),
+    ("docent_request_seconds", Histogram, "Time spent handling a client request, excluding network transfer."),
+    ("docent_requests_total", Counter, "Client requests, by method and result."),
+    (
+        "docent_responses_degraded_total",
+        Counter,
+        "Responses computed without a shard, the newest items or the user's own data.",
+    ),
+    ("docent_rpc_peer_exits_total", Counter, "Exits of other members' processes, detected by their closed ports."),
+    ("docent_rpc_raft_stream_failures_total", Counter, "Raft streams to other members that failed."),
+    ("docent_store_cache_bytes", Gauge, "Memory used by the state store's block cache."),
+    ("docent_store_disk_bytes", Gauge, "Disk space used by the state store, including its write-ahead logs."),
+    ("docent_store_memtable_bytes", Gauge, "Memory used by the state store's write buffers."),
+    ("docent_store_rebuilds_total", Counter, "Rebuilds of the state store after corruption."),
+    ("docent_train_bytes_exchanged", Gauge, "Bytes transferred between nodes in the last training epoch."),
+    ("docent_train_epoch", Gauge, "Current epoch of the training job."),
     (
         "docent_train_gradient_gflops",
         Histogram,
-        "Speed of the matrix products of a gradient step, all threads together, GFLOP/s.",
+        "Throughput of the matrix products in a gradient step, in GFLOP/s over all threads.",
     ),
-    ("docent_train_items_read_total", Counter, "Items that training read from the store."),
-    ("docent_train_loss", Gauge, "What a training job minimises, after its last pass."),
-    ("docent_train_pulled_bytes_total", Counter, "Bytes that training took from other nodes."),
-    ("docent_train_seconds", Gauge, "Time of the last pass of a training job."),
-    ("docent_train_users_read_total", Counter, "Users whose histories training read from the store."),
-    (
-        "docent_train_waited_seconds",
-        Gauge,
-        "Time that nodes waited for the slowest in the last pass of a training job.",
-    ),
+    ("docent_train_items_read_total", Counter, "Items read from the state store for training."),
+    ("docent_train_loss", Gauge, "Training loss after the last epoch."),
+    ("docent_train_pulled_bytes_total", Counter, "Bytes fetched from other nodes for training."),
+    ("docent_train_seconds", Gauge, "Duration of the last training epoch."),
+    ("docent_train_users_read_total", Counter, "User histories read from the state store for training."),
+    ("docent_train_waited_seconds", Gauge, "Time that nodes waited for the slowest one in the last training epoch."),
 ];
 
-/// Gives every metric its help text.
+/// Registers the help texts with the global metrics recorder.
 pub(super) fn describe() {
     for (name, kind, help) in METRICS {
         match kind {
@@ -121,15 +129,15 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn names_are_as_prometheus_has_them() {
-        assert!(METRICS.is_sorted_by_key(|(name, ..)| name), "in order, so that two do not meet");
+    fn names_are_sorted_and_follow_prometheus_conventions() {
+        assert!(METRICS.is_sorted_by_key(|(name, ..)| name), "keep the table sorted by name");
         for (name, kind, help) in METRICS {
             assert_eq!(name.ends_with("_total"), *kind == Counter, "{name}");
             assert!(help.ends_with('.') && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{name}");
         }
     }
 
-    /// Names that the sources of the workspace give to macros of `metrics`.
+    /// Collects the metric names that source files under `dir` pass to the macros of the `metrics` crate.
     fn collect_metric_names(dir: &Path, names: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();

@@ -5,34 +5,62 @@ use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeVal;
 use std::fmt::Write;
 
-/// The text form, without what this system does not tell. `started_ms` is the start of the process, since 1970.
+/// Renders the process metrics in the Prometheus text format, omitting those that this system does not provide.
+/// `started_ms` is the start time of the process in milliseconds since the Unix epoch.
 pub(super) fn render(started_ms: i64) -> String {
-    let mut text = String::new();
-    let mut add = |name: &str, kind: &str, help: &str, value: Option<f64>| {
-        if let Some(value) = value {
-            // A string takes whatever is written.
-            let _ok = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n\n");
-        }
-    };
-    let seconds = |time: TimeVal| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6;
-    let cpu =
-        getrusage(UsageWho::RUSAGE_SELF).ok().map(|usage| seconds(usage.user_time()) + seconds(usage.system_time()));
-    add("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds.", cpu);
-    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft as f64);
-    add("process_max_fds", "gauge", "Maximum number of open file descriptors.", descriptors);
-    // Without the one that reads the directory.
-    let open = std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as f64 - 1.0);
-    add("process_open_fds", "gauge", "Number of open file descriptors.", open);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |key: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(key))?;
-        line.trim().strip_suffix(" kB")?.parse::<f64>().ok().map(|kib| kib * 1024.0)
-    };
-    add("process_resident_memory_bytes", "gauge", "Resident memory size in bytes.", bytes("VmRSS:"));
-    add("process_virtual_memory_bytes", "gauge", "Virtual memory size in bytes.", bytes("VmSize:"));
-    let started = Some(started_ms as f64 / 1e3);
-    add("process_start_time_seconds", "gauge", "Start time of the process since unix epoch in seconds.", started);
+    let resident_bytes = status_field_bytes(&status, "VmRSS:");
+    let virtual_bytes = status_field_bytes(&status, "VmSize:");
+    let start_seconds = Some(started_ms as f64 / 1e3);
+    let metrics = [
+        ("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds.", cpu_seconds()),
+        ("process_max_fds", "gauge", "Maximum number of open file descriptors.", max_descriptors()),
+        ("process_open_fds", "gauge", "Number of open file descriptors.", open_descriptors()),
+        ("process_resident_memory_bytes", "gauge", "Resident memory size in bytes.", resident_bytes),
+        ("process_virtual_memory_bytes", "gauge", "Virtual memory size in bytes.", virtual_bytes),
+        (
+            "process_start_time_seconds",
+            "gauge",
+            "Start time of the process since unix epoch in seconds.",
+            start_seconds,
+        ),
+    ];
+
+    let mut text = String::new();
+    for (name, kind, help, value) in metrics {
+        if let Some(value) = value {
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n\n");
+        }
+    }
     text
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
+    Some(to_seconds(usage.user_time()) + to_seconds(usage.system_time()))
+}
+
+fn to_seconds(time: TimeVal) -> f64 {
+    time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6
+}
+
+fn max_descriptors() -> Option<f64> {
+    let (soft_limit, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
+    Some(soft_limit as f64)
+}
+
+fn open_descriptors() -> Option<f64> {
+    let entries = std::fs::read_dir("/proc/self/fd").ok()?;
+    // Do not count the descriptor that reads the directory.
+    Some(entries.count() as f64 - 1.0)
+}
+
+/// Parses a line of `/proc/self/status` such as `VmRSS: 1234 kB` and returns its value in bytes.
+fn status_field_bytes(status: &str, key: &str) -> Option<f64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(key))?;
+    let kibibytes: f64 = value.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kibibytes * 1024.0)
 }
 
 #[cfg(test)]
@@ -40,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_is_told_under_standard_names() {
+    fn process_metrics_have_the_standard_names() {
         let text = render(1_500);
         for name in ["process_cpu_seconds_total ", "process_resident_memory_bytes ", "process_open_fds "] {
             let value = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();

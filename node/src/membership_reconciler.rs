@@ -278,5 +278,4 @@ pub(crate) fn to_raft_member(catalog: &ClusterMetadata, replica: &ReplicaPlaceme
 }
 
 #[cfg(test)]
-#[path = "steward_tests.rs"]
 mod tests;

@@ -1,7 +1,8 @@
-//! A shard's state out, for a backup, and what a shard is while one goes in.
+//! Streams a shard's state for a backup, and reports the status of a shard that is being restored.
 
 use crate::local_replica::LocalReplica;
 use crate::state_machine::applied_index;
+use bytes::Bytes;
 use docent_proto::internal::shard::{BackupTrailer, ExportPage, RestoreStatus, StateDigest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
@@ -14,48 +15,49 @@ use futures::StreamExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Payload of one page: with its frame it fits the 1 MiB of a chunk.
+/// The payload of one page. With its framing it fits into a chunk of 1 MiB.
 const PAGE_BYTES: usize = (1 << 20) - 64;
 
 /// Retry delay suggested to clients during a restore.
 const RETRY_AFTER_MS: u32 = 1_000;
 
-/// The error for a write to a shard under restore. The write went through the log, so no other replica would answer
-/// differently.
+/// Returns the error for a write to a shard that is being restored. The write went through the log, so every replica
+/// would reject it too.
 pub fn restoring_error(shard: ShardId) -> Error {
-    let message = format!("shard {shard} is being restored from a backup and answers when all of it is in");
+    let message =
+        format!("shard {shard} is being restored from a backup and is unavailable until the restore is complete");
     Error::unavailable_for(message, RETRY_AFTER_MS)
 }
 
-/// Refuses to read a shard of which a part is missing.
-pub fn ensure_not_restoring(hosted: &LocalReplica) -> Result<()> {
-    if hosted.is_complete.load(Ordering::Relaxed) {
+/// Fails with `Unavailable` while the replica holds only part of a backup.
+pub fn ensure_not_restoring(replica: &LocalReplica) -> Result<()> {
+    if replica.is_complete.load(Ordering::Relaxed) {
         return Ok(());
     }
-    let view = hosted.store.view().map_err(Error::from)?;
-    match restore::restore_status(&view, hosted.shard_id.keyspace)? {
-        // Another replica may be further.
+    let view = replica.store.view().map_err(Error::from)?;
+    match restore::restore_status(&view, replica.shard_id.keyspace)? {
+        // Without a retry delay the caller tries another replica, which may have finished already.
         restore::StoredRestoreStatus::Restoring(..) => {
-            return Err(Error { retry_after_ms: None, ..restoring_error(hosted.shard_id) });
+            return Err(Error { retry_after_ms: None, ..restoring_error(replica.shard_id) });
         }
         restore::StoredRestoreStatus::Empty => {}
         restore::StoredRestoreStatus::Restored(_) | restore::StoredRestoreStatus::Live => {
-            hosted.is_complete.store(true, Ordering::Relaxed)
+            replica.is_complete.store(true, Ordering::Relaxed)
         }
     }
     Ok(())
 }
 
-/// The offset from this shard's log indexes to the stamps of its records.
+/// Returns the offset from this shard's log indexes to the sequence numbers of its events; zero unless it was restored.
 pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
     Ok(restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base))
 }
 
 /// Reads the shard's restore status on the leader.
-pub async fn read_restore_status(hosted: &LocalReplica, deadline: Deadline) -> Result<RestoreStatus> {
-    let read = |view: &dyn StateView| restore::restore_status(view, hosted.shard_id.keyspace);
-    let (standing, _) = hosted.read_at_leader(deadline, read).await?;
-    Ok(match standing {
+pub async fn read_restore_status(replica: &LocalReplica, deadline: Deadline) -> Result<RestoreStatus> {
+    let read = |view: &dyn StateView| restore::restore_status(view, replica.shard_id.keyspace);
+    let (status, _) = replica.read_at_leader(deadline, read).await?;
+    Ok(match status {
         restore::StoredRestoreStatus::Empty => RestoreStatus::Empty,
         restore::StoredRestoreStatus::Restoring(backup, next) => RestoreStatus::Restoring(backup, next),
         restore::StoredRestoreStatus::Restored(backup) => RestoreStatus::Restored(backup),
@@ -65,41 +67,49 @@ pub async fn read_restore_status(hosted: &LocalReplica, deadline: Deadline) -> R
 
 /// The progress of streaming a shard's state.
 enum BackupCursor {
+    /// The next page holds the records after this key, or the first records if there is none.
     After(Option<Vec<u8>>, DigestBuilder),
+    /// All records have been sent, and the trailer with their digest is next.
     Trailer(DigestBuilder),
     End,
 }
 
-/// The whole state of a shard, as `view` shows it.
-pub fn state_pages(hosted: &LocalReplica, view: Arc<ShardView>) -> Result<ChunkStream> {
-    let position = applied_index(view.applied().map_err(Error::from)?)?;
-    let stamp = sequence_base(&*view, hosted.shard_id)?.saturating_add(position);
-    let pages = futures::stream::try_unfold(BackupCursor::After(None, DigestBuilder::default()), move |at| {
+/// Streams all records of `view` as encoded [`ExportPage`]s, followed by a trailer with their digest.
+pub fn state_pages(replica: &LocalReplica, view: Arc<ShardView>) -> Result<ChunkStream> {
+    let log_index = applied_index(view.applied().map_err(Error::from)?)?;
+    let max_sequence = sequence_base(&*view, replica.shard_id)?.saturating_add(log_index);
+    let start = BackupCursor::After(None, DigestBuilder::default());
+    let pages = futures::stream::try_unfold(start, move |cursor| {
         let view = view.clone();
-        async move {
-            let (page, next) = match at {
-                BackupCursor::After(after, mut digester) => {
-                    let mut visit = |key: &[u8], value: &[u8]| digester.add(key, value);
-                    let page = restore::read_backup_page(&*view, after.as_deref(), PAGE_BYTES, &mut visit)?;
-                    let next = match page.last_key {
-                        Some(last) => BackupCursor::After(Some(last), digester),
-                        None => BackupCursor::Trailer(digester),
-                    };
-                    (ExportPage::State(page.records), next)
-                }
-                BackupCursor::Trailer(digester) => {
-                    let docent_shard::ShardDigest { record_count: records, content, state } = digester.finish();
-                    let end = BackupTrailer {
-                        log_index: position,
-                        max_sequence: stamp,
-                        digest: StateDigest { records, content, state },
-                    };
-                    (ExportPage::BackupTrailer(end), BackupCursor::End)
-                }
-                BackupCursor::End => return Ok::<_, Error>(None),
-            };
-            Ok(Some((codec::encode(&page), next)))
-        }
+        async move { next_page(&*view, cursor, log_index, max_sequence) }
     });
     Ok(pages.boxed())
+}
+
+/// Returns the encoded page at `cursor` and the cursor after it, or `None` once the trailer has been sent.
+fn next_page(
+    view: &dyn StateView,
+    cursor: BackupCursor,
+    log_index: u64,
+    max_sequence: u64,
+) -> Result<Option<(Bytes, BackupCursor)>> {
+    match cursor {
+        BackupCursor::After(after, mut digest_builder) => {
+            let page = restore::read_backup_page(view, after.as_deref(), PAGE_BYTES, &mut |key, value| {
+                digest_builder.add(key, value)
+            })?;
+            let next = match page.last_key {
+                Some(last_key) => BackupCursor::After(Some(last_key), digest_builder),
+                None => BackupCursor::Trailer(digest_builder),
+            };
+            Ok(Some((codec::encode(&ExportPage::State(page.records)), next)))
+        }
+        BackupCursor::Trailer(digest_builder) => {
+            let docent_shard::ShardDigest { record_count, content, state } = digest_builder.finish();
+            let digest = StateDigest { records: record_count, content, state };
+            let trailer = BackupTrailer { log_index, max_sequence, digest };
+            Ok(Some((codec::encode(&ExportPage::BackupTrailer(trailer)), BackupCursor::End)))
+        }
+        BackupCursor::End => Ok(None),
+    }
 }

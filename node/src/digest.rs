@@ -1,4 +1,5 @@
-//! Digests of this node's replicas: taken when asked for, and compared by themselves once in a while.
+//! Computes digests of this node's replicas on request, and periodically compares the replicas of the shards that it
+//! leads.
 
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use docent_gateway::Gateway;
@@ -15,7 +16,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks for shards that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Takes digests, one at a time: each reads all of a shard.
+/// Computes digests one at a time, because each reads a whole shard.
 #[derive(Clone, Debug)]
 pub struct Digester {
     permit: Arc<Semaphore>,
@@ -23,36 +24,41 @@ pub struct Digester {
 }
 
 impl Digester {
-    /// Reads on these threads.
+    /// Creates a digester that reads on `threads`.
     pub fn new(threads: BlockingExecutor) -> Digester {
         Digester { permit: Arc::new(Semaphore::new(1)), threads }
     }
 
-    /// The digest of a replica's state at the `Digest` command of log index `index`, once it is applied here.
+    /// Waits until the replica has applied the `Digest` command at `log_index`, and returns the digest of its state at
+    /// that entry.
     ///
     /// # Errors
-    /// `NotFound` where this replica got past the index by a snapshot or a restart; `DeadlineExceeded`; the store's.
-    pub async fn compute(&self, hosted: &LocalReplica, index: u64, deadline: Deadline) -> Result<StateDigest> {
-        let shard = hosted.shard_id;
-        deadline.run_with_timeout("reaching the log index of a digest", hosted.wait_until_applied(index)).await?;
-        let turn = async { self.permit.clone().acquire_owned().await.map_err(|_| shard_closing_error(shard)) };
-        let turn = deadline.run_with_timeout("the digests before this one", turn).await?;
-        let store = hosted.store.clone();
-        let work = self.threads.run_blocking(move || {
-            let _turn = turn;
-            store.digests().get_or_compute(index, &|| deadline.has_passed())
+    /// Returns `NotFound` if the replica skipped the entry by installing a snapshot or by restarting, and
+    /// `DeadlineExceeded` on a timeout. Also fails if the store cannot be read.
+    pub async fn compute(&self, replica: &LocalReplica, log_index: u64, deadline: Deadline) -> Result<StateDigest> {
+        let shard = replica.shard_id;
+        deadline.run_with_timeout("reaching the log index of a digest", replica.wait_until_applied(log_index)).await?;
+        let acquire = async { self.permit.clone().acquire_owned().await.map_err(|_| shard_closing_error(shard)) };
+        let permit = deadline.run_with_timeout("waiting for earlier digests", acquire).await?;
+
+        let store = replica.store.clone();
+        let computation = self.threads.run_blocking(move || {
+            let _permit = permit;
+            store.digests().get_or_compute(log_index, &|| deadline.has_passed())
         });
-        match work.await.map_err(|_| shard_closing_error(shard))?.map_err(Error::from)? {
+        match computation.await.map_err(|_| shard_closing_error(shard))?.map_err(Error::from)? {
             Some(digest) => {
                 Ok(StateDigest { records: digest.record_count, content: digest.content, state: digest.state })
             }
             None if deadline.has_passed() => {
-                Err(Error::new(ErrorKind::DeadlineExceeded, format!("reading all of shard {shard} took too long")))
+                Err(Error::new(ErrorKind::DeadlineExceeded, format!("computing the digest of shard {shard} timed out")))
             }
-            None => Err(Error::new(
-                ErrorKind::NotFound,
-                format!("this replica of shard {shard} passed index {index} by a snapshot or a restart; verify again"),
-            )),
+            None => {
+                let message = format!(
+                    "this replica of shard {shard} skipped index {log_index} after a snapshot or restart; verify again"
+                );
+                Err(Error::new(ErrorKind::NotFound, message))
+            }
         }
     }
 }
@@ -69,42 +75,45 @@ struct VerifySchedule {
 }
 
 impl VerifySchedule {
-    fn is_due(&mut self, shard: ShardId, now: Duration, every: Duration) -> bool {
-        let at = *self.due_at.entry(shard).or_insert_with(|| now + every.mul_f64(stagger_fraction(shard)));
-        let is_due = at <= now;
+    /// Returns true if the shard is due for a comparison, and schedules the next one if so.
+    fn is_due(&mut self, shard: ShardId, now: Duration, interval: Duration) -> bool {
+        let due_at = *self.due_at.entry(shard).or_insert_with(|| now + interval.mul_f64(stagger_fraction(shard)));
+        let is_due = due_at <= now;
         if is_due {
-            self.due_at.insert(shard, now + every);
+            self.due_at.insert(shard, now + interval);
         }
         is_due
     }
 }
 
-/// A share of the interval, 0 to 1: golden-ratio steps spread any few numbers evenly.
+/// Returns the fraction of the interval, from 0 to 1, by which a shard's first run is delayed. Multiples of the golden
+/// ratio are spread evenly for any number of shards.
 fn stagger_fraction(shard: ShardId) -> f64 {
     (shard.group() as f64 * 0.618_033_988_749_894_9).fract()
 }
 
-/// Compares the replicas of every shard that this node leads, once in `every`. The gateway logs and counts what disagrees.
+/// Compares the replicas of every shard that this node leads once per `interval`. The gateway logs and counts
+/// divergences.
 pub async fn verify_periodically(
-    shards: Arc<LocalReplicas>,
+    replicas: Arc<LocalReplicas>,
     gateway: Gateway,
-    every: Duration,
+    interval: Duration,
     clock: Arc<dyn Clock>,
     supervisor: Supervisor,
 ) -> Result<()> {
-    let mut rhythm = VerifySchedule::default();
+    let mut schedule = VerifySchedule::default();
     while !supervisor.is_cancelled() {
-        for hosted in shards.all() {
-            if !hosted.group.status().is_leader() {
-                rhythm.due_at.remove(&hosted.shard_id);
-            } else if rhythm.is_due(hosted.shard_id, clock.monotonic(), every)
-                && let Err(error) = gateway.verify_shard(hosted.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
+        for replica in replicas.all() {
+            if !replica.group.status().is_leader() {
+                schedule.due_at.remove(&replica.shard_id);
+            } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
+                && let Err(error) = gateway.verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
             {
-                tracing::debug!(shard = %hosted.shard_id, %error, "the replicas were not compared; at the next interval");
+                tracing::debug!(shard = %replica.shard_id, %error, "could not compare replicas; retrying next interval");
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {} // between looks at the clock
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = supervisor.cancelled() => {}
         }
     }
@@ -117,22 +126,26 @@ mod tests {
     use docent_types::Keyspace;
 
     #[test]
-    fn shards_are_spread_over_the_interval_and_each_has_its_turn_once() {
-        let every = Duration::from_secs(3_600);
+    fn each_shard_runs_once_per_interval_and_runs_are_staggered() {
+        let interval = Duration::from_secs(3_600);
         let shard = |keyspace, index| ShardId { keyspace, index };
         let shards: Vec<ShardId> = (0..8)
             .map(|index| shard(Keyspace::Users, index))
             .chain((0..4).map(|index| shard(Keyspace::Items, index)))
             .collect();
-        let mut rhythm = VerifySchedule::default();
-        let mut turns: Vec<u64> = Vec::new();
+        let mut schedule = VerifySchedule::default();
+        let mut run_times: Vec<u64> = Vec::new();
         for second in 0..7_200 {
             let now = Duration::from_secs(second);
-            shards.iter().filter(|shard| rhythm.is_due(**shard, now, every)).for_each(|_| turns.push(second));
+            for shard in &shards {
+                if schedule.is_due(*shard, now, interval) {
+                    run_times.push(second);
+                }
+            }
         }
-        assert_eq!(turns.len(), 24, "{turns:?}");
-        turns.truncate(12);
-        let gaps: Vec<u64> = turns.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert!(gaps.iter().all(|gap| *gap < 1_500), "{turns:?}");
+        assert_eq!(run_times.len(), 24, "{run_times:?}");
+        run_times.truncate(12);
+        let gaps: Vec<u64> = run_times.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert!(gaps.iter().all(|gap| *gap < 1_500), "{run_times:?}");
     }
 }

@@ -1,6 +1,6 @@
-//! Exports of one shard, as a stream of pages; the leader gives them.
+//! Exports one shard as a stream of pages. The shard's leader serves the export.
 
-use crate::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use crate::local_replica::{LocalReplicas, UserReplicaState};
 use crate::user_query::UserQueryService;
 use crate::user_snapshots;
 use bytes::Bytes;
@@ -14,99 +14,124 @@ use docent_shard::item::scan_items;
 use docent_shard::view::StateView;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
-use docent_types::{Error, Result, Slot, SlotRange, TenantId, UserId, codec};
+use docent_types::{Result, Slot, SlotRange, TenantId, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Payload of one page.
+/// The approximate payload of one page.
 const PAGE_BYTES: usize = 1 << 20;
-/// Users solved for one page of vectors.
+/// The number of users whose vectors are computed for one page.
 const USERS_PER_PAGE: usize = 256;
-/// Timeout for solving one page.
+/// Timeout for computing one page of user vectors.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of items, or user ids, in one page.
+const ITEMS_PER_PAGE: usize = 512;
+/// The number of erasure marks in one page. A mark has at most 4 KiB.
+const ERASURE_MARKS_PER_PAGE: usize = 200;
 
+/// Serves exports of the shards on this node.
 #[derive(Clone)]
 pub struct ExportService {
-    shards: Arc<LocalReplicas>,
+    replicas: Arc<LocalReplicas>,
     user_queries: UserQueryService,
 }
 
 impl ExportService {
-    /// Exports of these shards.
-    pub fn new(shards: Arc<LocalReplicas>, personal: UserQueryService) -> ExportService {
-        ExportService { shards, user_queries: personal }
+    /// Creates the service. `user_queries` computes the vectors of users.
+    pub fn new(replicas: Arc<LocalReplicas>, user_queries: UserQueryService) -> ExportService {
+        ExportService { replicas, user_queries }
     }
 
-    async fn open(self, export: ExportShardRequest, deadline: Deadline) -> Result<ChunkStream> {
-        let hosted = self.shards.get(export.shard)?;
-        let view = match export.snapshot {
+    async fn open(self, request: ExportShardRequest, deadline: Deadline) -> Result<ChunkStream> {
+        let replica = self.replicas.get(request.shard)?;
+        let view = match request.snapshot {
             Some(snapshot) => {
-                let (_, users) = self.shards.user_replica(export.shard)?;
-                user_snapshots::snapshot_view(&hosted, &users, snapshot, deadline).await?
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                user_snapshots::snapshot_view(&replica, &users, snapshot, deadline).await?
             }
-            None => user_snapshots::current_view(&hosted, deadline).await?,
+            None => user_snapshots::current_view(&replica, deadline).await?,
         };
-        let tenant = export.tenant;
-        match export.kind {
-            ExportKind::State => crate::backup::state_pages(&hosted, view),
+
+        let tenant = request.tenant;
+        match request.kind {
+            ExportKind::State => crate::backup::state_pages(&replica, view),
             ExportKind::Erasures => {
-                Ok(erasure_pages(view, tenant, hosted.slots, self.shards.user_replica(export.shard)?.1))
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                Ok(erasure_pages(view, tenant, replica.slots, users))
             }
-            ExportKind::Events { import } => Ok(event_pages(view, tenant, hosted.slots, import)),
-            ExportKind::Items => Ok(item_pages(view, tenant, hosted.slots)),
-            ExportKind::UserIds => Ok(user_id_pages(view, tenant, hosted.slots)),
-            ExportKind::Users => Ok(user_pages(view, tenant, hosted.slots, self.shards.user_replica(export.shard)?.1)),
-            ExportKind::Vectors { version } => match self.shards.user_replica(export.shard) {
-                Ok((hosted, users)) => Ok(self.user_vector_pages(view, tenant, hosted, users, version)),
-                Err(_) => item_vector_pages(&self.shards, export.shard, version),
+            ExportKind::Events { import } => Ok(event_pages(view, tenant, replica.slots, import)),
+            ExportKind::Items => Ok(item_pages(view, tenant, replica.slots)),
+            ExportKind::UserIds => Ok(user_id_pages(view, tenant, replica.slots)),
+            ExportKind::Users => {
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                Ok(user_pages(view, tenant, replica.slots, users))
+            }
+            ExportKind::Vectors { version } => match self.replicas.user_replica(request.shard) {
+                Ok((replica, users)) => {
+                    let export = UserVectorExport { view, tenant, users, user_queries: self.user_queries, version };
+                    Ok(export.into_pages(replica.slots))
+                }
+                Err(_) => item_vector_pages(&self.replicas, request.shard, version),
             },
         }
     }
+}
 
-    fn user_vector_pages(
-        self,
-        view: Arc<dyn StateView>,
-        tenant: TenantId,
-        hosted: Arc<LocalReplica>,
-        users: Arc<UserReplicaState>,
-        version: u64,
-    ) -> ChunkStream {
-        let slots = (hosted.slots.first..hosted.slots.end).collect::<Vec<_>>();
-        let chunks = futures::stream::iter(slots).then(move |slot| {
-            let (view, tenant, users, personal) =
-                (view.clone(), tenant.clone(), users.clone(), self.user_queries.clone());
-            async move {
-                let ids = list_user_ids(&*view, &tenant, SlotRange { first: slot, end: slot + 1 })?;
-                let schema = personal.schema();
-                let mut pages = Vec::new();
-                for ids in ids.chunks(USERS_PER_PAGE) {
-                    let histories = ids.iter().map(|id| {
-                        let history =
-                            users.machine.history(&*view, &tenant, id, personal.event_interpretation(&schema))?;
-                        Ok(history.filter(|history| history.consent.recommend).map(|history| (id.clone(), history)))
-                    });
-                    let histories: Vec<_> = histories.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();
-                    let deadline = Deadline::after(PAGE_TIMEOUT);
-                    pages
-                        .push(ExportPage::Vectors(personal.user_vectors(histories, &tenant, version, deadline).await?));
-                }
-                Ok::<_, Error>(pages)
-            }
+/// Computes the vectors of a shard's users under one model version. Users who opted out of recommendations are
+/// skipped.
+struct UserVectorExport {
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    users: Arc<UserReplicaState>,
+    user_queries: UserQueryService,
+    version: u64,
+}
+
+impl UserVectorExport {
+    fn into_pages(self, slots: SlotRange) -> ChunkStream {
+        let export = Arc::new(self);
+        let pages = futures::stream::iter(slots.first..slots.end).then(move |slot| {
+            let export = export.clone();
+            async move { export.pages_for_slot(slot).await }
         });
-        flatten_pages(chunks.boxed())
+        flatten_pages(pages.boxed())
+    }
+
+    async fn pages_for_slot(&self, slot: u16) -> Result<Vec<ExportPage>> {
+        let user_ids = list_user_ids(&*self.view, &self.tenant, SlotRange { first: slot, end: slot + 1 })?;
+        let schema = self.user_queries.schema();
+        let mut pages = Vec::new();
+        for page_user_ids in user_ids.chunks(USERS_PER_PAGE) {
+            let mut histories = Vec::new();
+            for user_id in page_user_ids {
+                let interpretation = self.user_queries.event_interpretation(&schema);
+                if let Some(history) = self.users.machine.history(&*self.view, &self.tenant, user_id, interpretation)?
+                    && history.consent.recommend
+                {
+                    histories.push((user_id.clone(), history));
+                }
+            }
+            let deadline = Deadline::after(PAGE_TIMEOUT);
+            let vectors = self.user_queries.user_vectors(histories, &self.tenant, self.version, deadline).await?;
+            pages.push(ExportPage::Vectors(vectors));
+        }
+        Ok(pages)
     }
 }
 
-/// Pages in one stream, empty ones left out.
-fn flatten_pages(pages: futures::stream::BoxStream<'static, Result<Vec<ExportPage>>>) -> ChunkStream {
-    let flat = pages.flat_map(|pages| match pages {
-        Ok(pages) => futures::stream::iter(pages.into_iter().map(|page| Ok(codec::encode(&page))).collect::<Vec<_>>()),
-        Err(error) => futures::stream::iter(vec![Err(error)]),
+/// Flattens batches of pages into one stream of encoded pages.
+fn flatten_pages(batches: futures::stream::BoxStream<'static, Result<Vec<ExportPage>>>) -> ChunkStream {
+    let chunks = batches.flat_map(|batch| {
+        let encoded = match batch {
+            Ok(pages) => pages.into_iter().map(|page| Ok(codec::encode(&page))).collect(),
+            Err(error) => vec![Err(error)],
+        };
+        futures::stream::iter(encoded)
     });
-    flat.boxed()
+    chunks.boxed()
 }
 
 fn list_user_ids(view: &dyn StateView, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
@@ -125,18 +150,20 @@ enum EventExportCursor {
     End,
 }
 
+/// Streams the events of `slots`; with `import`, only those that this import created.
 fn event_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange, import: Option<u32>) -> ChunkStream {
-    let pages = futures::stream::try_unfold(EventExportCursor::Start, move |at| {
-        let (view, tenant) = (view.clone(), tenant.clone());
+    let pages = futures::stream::try_unfold(EventExportCursor::Start, move |position| {
+        let view = view.clone();
+        let tenant = tenant.clone();
         async move {
-            let after = match &at {
+            let after = match &position {
                 EventExportCursor::Start => None,
                 EventExportCursor::After(cursor) => Some(cursor),
                 EventExportCursor::End => return Ok(None),
             };
             let page = export_events(&*view, &tenant, slots, after, PAGE_BYTES)?;
             let next = page.next.map_or(EventExportCursor::End, EventExportCursor::After);
-            let events = page.events.into_iter().map(|kept| kept.event);
+            let events = page.events.into_iter().map(|sequenced| sequenced.event);
             let events = events.filter(|event| import.is_none() || event.import == import).collect();
             Ok(Some((codec::encode(&ExportPage::Events(events)), next)))
         }
@@ -144,27 +171,25 @@ fn event_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange, imp
     pages.boxed()
 }
 
-/// One page a slot: slots are small (a 4,096th of the keyspace), and a page is cut where one is not.
+/// Streams the pages that `read_slot` returns for each slot in turn. A slot is 1/4,096 of the keyspace, so it can be
+/// read into memory as a whole.
 fn slot_pages(
     slots: SlotRange,
-    page: impl Fn(SlotRange) -> Result<Vec<ExportPage>> + Send + Sync + 'static,
+    read_slot: impl Fn(SlotRange) -> Result<Vec<ExportPage>> + Send + Sync + 'static,
 ) -> ChunkStream {
     let slots = (slots.first..slots.end).map(|slot| SlotRange { first: slot, end: slot + 1 });
-    let pages = futures::stream::iter(slots.collect::<Vec<_>>()).map(page);
+    let pages = futures::stream::iter(slots.collect::<Vec<_>>()).map(read_slot);
     flatten_pages(pages.boxed())
 }
 
-/// Items of one page.
-const ITEMS_PER_PAGE: usize = 512;
-
 fn item_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
     slot_pages(slots, move |slot| {
-        let mut found: Vec<ItemState> = Vec::new();
+        let mut items: Vec<ItemState> = Vec::new();
         scan_items(&*view, &tenant, slot, &mut |state| {
-            found.push(state);
+            items.push(state);
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(found.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::Items(page.to_vec())).collect())
+        Ok(items.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::Items(page.to_vec())).collect())
     })
 }
 
@@ -175,7 +200,7 @@ fn user_id_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -
     })
 }
 
-/// Cut by bytes: a user may block thousands of items.
+/// Streams users in pages limited by size rather than by count, because a user may block thousands of items.
 fn user_pages(
     view: Arc<dyn StateView>,
     tenant: TenantId,
@@ -183,14 +208,16 @@ fn user_pages(
     users: Arc<UserReplicaState>,
 ) -> ChunkStream {
     slot_pages(slots, move |slot| {
-        let (mut pages, mut page, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for id in list_user_ids(&*view, &tenant, slot)? {
-            let Some(user) = users.machine.user(&*view, &tenant, &id)? else { continue };
-            bytes += codec::encode(&user).len();
+        let mut pages = Vec::new();
+        let mut page = Vec::new();
+        let mut page_bytes = 0;
+        for user_id in list_user_ids(&*view, &tenant, slot)? {
+            let Some(user) = users.machine.user(&*view, &tenant, &user_id)? else { continue };
+            page_bytes += codec::encode(&user).len();
             page.push(user);
-            if bytes >= PAGE_BYTES {
+            if page_bytes >= PAGE_BYTES {
                 pages.push(ExportPage::Users(std::mem::take(&mut page)));
-                bytes = 0;
+                page_bytes = 0;
             }
         }
         if !page.is_empty() {
@@ -199,9 +226,6 @@ fn user_pages(
         Ok(pages)
     })
 }
-
-/// Erasure marks of one page. A mark has at most 4 KiB.
-const ERASURE_MARKS_PER_PAGE: usize = 200;
 
 fn erasure_pages(
     view: Arc<dyn StateView>,
@@ -229,8 +253,9 @@ fn imported_mark_pages(view: Arc<dyn StateView>, tenant: TenantId) -> ChunkStrea
     pages.boxed()
 }
 
-fn item_vector_pages(shards: &LocalReplicas, shard: docent_types::ShardId, version: u64) -> Result<ChunkStream> {
-    let vectors = shards.item_replica(shard)?.1.serving.index(version)?.retriever().item_vectors()?;
+fn item_vector_pages(replicas: &LocalReplicas, shard: docent_types::ShardId, version: u64) -> Result<ChunkStream> {
+    let (_, items) = replicas.item_replica(shard)?;
+    let vectors = items.serving.index(version)?.retriever().item_vectors()?;
     let rows = vectors.map(|(id, row)| (id.to_string(), row));
     let pages = futures::stream::iter(rows).chunks(ITEMS_PER_PAGE);
     Ok(pages.map(|page| Ok(codec::encode(&ExportPage::Vectors(page)))).boxed())
@@ -240,8 +265,8 @@ impl RpcHandler for ExportService {
     fn fetch(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
         let service = self.clone();
         async move {
-            let export: ExportShardRequest = codec::decode("an export request", &body)?;
-            service.open(export, deadline).await
+            let request: ExportShardRequest = codec::decode("an export request", &body)?;
+            service.open(request, deadline).await
         }
         .boxed()
     }

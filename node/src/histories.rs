@@ -1,8 +1,9 @@
-//! Users' histories as queries need them: the newest positives, and what is hidden now as fingerprints. Events mean what the newest schema says.
+//! Reads and caches users' histories in the form that queries need: the newest likes and dislikes, and the fingerprints
+//! of hidden items. Events are interpreted under the newest schema.
 //!
-//! A history is kept until its user or the schema changes, or something that it hides is to be shown again. Most have some dozen events and are read on
-//! the thread that serves. A long one, of a crawler or of an account that many share, would hold up everybody else there: it is read on a thread of its
-//! own, one at a time.
+//! A cached history stays valid until the user or the schema changes, or a hidden item becomes visible again. Most
+//! histories have a few dozen events and are read on the serving thread. A long one, such as a crawler's or a shared
+//! account's, would delay other queries there, so long histories are read on a blocking thread, one at a time.
 
 use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, UserReplicaState};
@@ -20,19 +21,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// Events that are read on the thread that serves: less than half a millisecond.
+/// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
 const MAX_INLINE_EVENTS: usize = 1_000;
-/// Dislikes that count, the newest ones: each costs as much as a like.
+/// Only this many of the newest dislikes are used, because each costs as much in fold-in as a like.
 const MAX_DISLIKES: usize = 100;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.
 const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 
-/// A user as queries need one.
+/// The part of a user's history that queries use. It is what the history cache stores.
 #[derive(Debug, Default)]
 pub struct HistorySummary {
-    /// All but the history.
+    /// A copy of the user's restrictions, so that a cache hit needs no read from the store.
     restrictions: UserRestrictions,
-    /// Items that are hidden now, by item shard.
+    /// The fingerprints of the items that the user's events currently hide, by item shard.
     pub hidden: Vec<(ShardId, Fingerprints)>,
     /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     hidden_until_ms: i64,
@@ -44,7 +45,7 @@ pub struct HistorySummary {
 #[derive(Clone, Debug, Default)]
 pub struct UserRestrictions {
     pub consent: Consent,
-    /// The user to query instead of this one.
+    /// The account to query instead, if this id is an alias.
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
@@ -59,26 +60,40 @@ impl UserRestrictions {
 
 impl HeapSize for HistorySummary {
     fn heap_bytes(&self) -> usize {
-        // An id has its counts beside it.
-        let id = |id: &ItemId| 16 + id.as_str().len();
-        let prints = self.hidden.iter().map(|(_, prints)| size_of_val(prints.as_slice()));
-        let said = self.feedback.liked.iter().chain(&self.feedback.disliked);
-        let said = said.map(|said| size_of::<Interaction>() + id(&said.item_id));
-        let blocks = self.restrictions.blocks.iter().map(|blocked| size_of::<ItemId>() + id(blocked));
+        let hidden_bytes: usize =
+            self.hidden.iter().map(|(_, fingerprints)| size_of_val(fingerprints.as_slice())).sum();
+        let interactions = self.feedback.liked.iter().chain(&self.feedback.disliked);
+        let interaction_bytes: usize =
+            interactions.map(|interaction| size_of::<Interaction>() + id_heap_bytes(&interaction.item_id)).sum();
+        let block_bytes: usize =
+            self.restrictions.blocks.iter().map(|item_id| size_of::<ItemId>() + id_heap_bytes(item_id)).sum();
         size_of::<HistorySummary>()
             + size_of_val(&*self.feedback.attribute_features)
-            + prints.chain(said).chain(blocks).sum::<usize>()
+            + hidden_bytes
+            + interaction_bytes
+            + block_bytes
     }
 }
 
-/// A user's state and history summary.
+/// Returns the size of an id's allocation: two reference counts and the text.
+fn id_heap_bytes(item_id: &ItemId) -> usize {
+    16 + item_id.as_str().len()
+}
+
+/// Histories do not depend on the model, so they are cached by schema revision alone.
+fn history_cache_version(schema: &Schema) -> CacheVersion {
+    CacheVersion { schema_revision: schema.revision, model_version: 0 }
+}
+
+/// A user's restrictions and history, as returned by [`HistoryReader::read`].
 pub struct CachedUserState {
-    /// All but the history.
+    /// Consent and blocks. They are valid even if `history` is an error.
     pub restrictions: UserRestrictions,
-    /// The history; empty where `consent.recommend` is off. An error where a long one could not be read in time: the rest holds all the same.
+    /// Empty if the user opted out of recommendations, and an error if a long history could not be read in time.
     pub history: Result<Arc<HistorySummary>>,
 }
 
+/// Reads users' histories through the cache of their shard.
 #[derive(Clone)]
 pub struct HistoryReader {
     rows: ItemRowFetcher,
@@ -86,22 +101,22 @@ pub struct HistoryReader {
     clock: Arc<dyn Clock>,
     history_max: usize,
     threads: BlockingExecutor,
-    /// Long histories are read one after the other.
+    /// Lets only one long history be read at a time.
     long_read_permit: Arc<Semaphore>,
 }
 
 impl HistoryReader {
-    /// Reads at most the `history_max` newest positives, by the schema of the `catalog`.
+    /// Creates a reader that keeps at most the `history_max` newest likes of each user.
     pub fn new(
         rows: ItemRowFetcher,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         clock: Arc<dyn Clock>,
         history_max: usize,
         threads: BlockingExecutor,
     ) -> HistoryReader {
         HistoryReader {
             rows,
-            cluster_metadata: catalog,
+            cluster_metadata,
             clock,
             history_max,
             threads,
@@ -109,111 +124,133 @@ impl HistoryReader {
         }
     }
 
-    /// The newest schema that this node knows.
+    /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
         self.cluster_metadata.borrow().schema.clone()
     }
 
-    /// The same, of revision `at_least` or later where it comes soon: whoever asks has seen that one already.
-    pub async fn wait_for_schema(&self, at_least: u64, deadline: Deadline) -> Arc<Schema> {
-        let mut catalog = self.cluster_metadata.clone();
-        let is_there = catalog.wait_for(|catalog| catalog.schema.revision >= at_least);
-        // Without it the answer is as good as the gateway's a moment ago.
-        let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), is_there).await;
+    /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.
+    pub async fn wait_for_schema(&self, min_revision: u64, deadline: Deadline) -> Arc<Schema> {
+        let mut cluster_metadata = self.cluster_metadata.clone();
+        let schema_arrived =
+            cluster_metadata.wait_for(|cluster_metadata| cluster_metadata.schema.revision >= min_revision);
+        // A timeout is acceptable: the query then uses the schema that its gateway had a moment ago.
+        let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), schema_arrived).await;
         self.schema()
     }
 
-    /// The summary that is kept of a user's history, as long as it holds.
-    fn cached_summary(&self, users: &UserReplicaState, user: &UserId, schema: &Schema) -> Option<Arc<HistorySummary>> {
-        let kept =
-            users.history_cache.get(user.as_arc(), CacheVersion { schema_revision: schema.revision, model_version: 0 });
-        kept.filter(|kept| self.clock.now_ms() < kept.hidden_until_ms)
+    /// Returns the cached summary of a user's history if it is still valid.
+    fn cached_summary(
+        &self,
+        users: &UserReplicaState,
+        user_id: &UserId,
+        schema: &Schema,
+    ) -> Option<Arc<HistorySummary>> {
+        let summary = users.history_cache.get(user_id.as_arc(), history_cache_version(schema));
+        summary.filter(|summary| self.clock.now_ms() < summary.hidden_until_ms)
     }
 
-    /// Reads a user behind the leader's read barrier. Also returns the log index that the result reflects.
+    /// Reads a user behind the leader's read barrier. Returns the user's state, which is `None` for an unknown user,
+    /// and the log index that it reflects.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` on a follower. Also fails if the read barrier times out or the store cannot be read.
     pub async fn read(
         &self,
-        hosted: &LocalReplica,
+        replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         tenant: &TenantId,
-        user: &UserId,
+        user_id: &UserId,
         schema: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<(Option<CachedUserState>, u64)> {
-        let begun = users.history_cache.start_read();
-        let ((kept, found), index) = hosted
+        let read_start = users.history_cache.start_read();
+        let ((cached, stored), log_index) = replica
             .read_at_leader(deadline, |view| {
-                // Behind the barrier: whatever was acknowledged has been noted, and the summary of before is forgotten.
-                if let Some(kept) = self.cached_summary(users, user, schema) {
-                    return Ok((Some(kept), None));
+                // The cache must be checked behind the barrier: only then has every acknowledged write invalidated it.
+                if let Some(summary) = self.cached_summary(users, user_id, schema) {
+                    return Ok((Some(summary), None));
                 }
-                Ok((
-                    None,
-                    users.machine.bounded_history(
-                        view,
-                        tenant,
-                        user,
-                        self.event_interpretation(schema),
-                        MAX_INLINE_EVENTS,
-                    )?,
-                ))
+                let interpretation = self.event_interpretation(schema);
+                let stored = users.machine.bounded_history(view, tenant, user_id, interpretation, MAX_INLINE_EVENTS)?;
+                Ok((None, stored))
             })
             .await?;
-        let person =
-            kept.as_ref().map(|kept| kept.restrictions.clone()).or(found.as_ref().map(UserRestrictions::from_history));
-        let Some(person) = sabotage::with_cached_consent(users, user, person) else { return Ok((None, index)) };
-        let history = match (kept, found) {
-            _ if !person.consent.recommend => Ok(Arc::default()),
-            (Some(kept), _) => Ok(kept),
-            (None, Some(found)) if found.is_complete => {
-                let summary = self.summarize(tenant, found).map(Arc::new);
+
+        let restrictions = match &cached {
+            Some(summary) => Some(summary.restrictions.clone()),
+            None => stored.as_ref().map(UserRestrictions::from_history),
+        };
+        let restrictions = sabotage::with_cached_consent(users, user_id, restrictions);
+        let Some(restrictions) = restrictions else { return Ok((None, log_index)) };
+
+        let history = match (cached, stored) {
+            _ if !restrictions.consent.recommend => Ok(Arc::default()),
+            (Some(summary), _) => Ok(summary),
+            (None, Some(stored)) if stored.is_complete => {
+                let summary = self.summarize(tenant, stored).map(Arc::new);
                 if let Ok(summary) = &summary {
-                    let by = CacheVersion { schema_revision: schema.revision, model_version: 0 };
-                    users.history_cache.put(begun, user.as_arc().clone(), by, summary.clone());
+                    users.history_cache.put(
+                        read_start,
+                        user_id.as_arc().clone(),
+                        history_cache_version(schema),
+                        summary.clone(),
+                    );
                 }
                 summary
             }
-            (None, _) => self.read_long_history(hosted, users, (tenant, user), schema, deadline).await,
+            (None, _) => self.read_long_history(replica, users, tenant, user_id, schema, deadline).await,
         };
-        Ok((Some(CachedUserState { restrictions: person, history }), index))
+        Ok((Some(CachedUserState { restrictions, history }), log_index))
     }
 
-    /// The summary of a long history as it is at the user's turn, which is no older than at the barrier.
+    /// Reads a long history on a blocking thread. The state is read after the caller's read barrier, so it is at least
+    /// as new.
     async fn read_long_history(
         &self,
-        hosted: &LocalReplica,
+        replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
-        (tenant, user): (&TenantId, &UserId),
+        tenant: &TenantId,
+        user_id: &UserId,
         schema: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<Arc<HistorySummary>> {
-        let turn = async {
-            let turn = self.long_read_permit.clone().acquire_owned().await;
-            turn.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
+        let acquire = async {
+            let permit = self.long_read_permit.clone().acquire_owned().await;
+            permit.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
         };
-        let turn = deadline.run_with_timeout("waiting to read a long history", turn).await?;
-        // Somebody else may have asked for the same one.
-        if let Some(kept) = self.cached_summary(users, user, schema) {
-            return Ok(kept);
+        let permit = deadline.run_with_timeout("waiting to read a long history", acquire).await?;
+        // Another query may have read the same history while this one waited.
+        if let Some(summary) = self.cached_summary(users, user_id, schema) {
+            return Ok(summary);
         }
-        let begun = users.history_cache.start_read();
-        let (reader, users, view) = (self.clone(), users.clone(), hosted.view()?);
-        let (tenant, user, schema) = (tenant.clone(), user.clone(), schema.clone());
-        let work = move || {
-            // Kept also where whoever asked has given up by then: the next one finds it.
-            let _turn = turn;
-            let history = users.machine.history(&*view, &tenant, &user, reader.event_interpretation(&schema))?;
-            let summary = Arc::new(reader.summarize(&tenant, history.unwrap_or_default())?);
-            users.history_cache.put(
-                begun,
-                user.as_arc().clone(),
-                CacheVersion { schema_revision: schema.revision, model_version: 0 },
-                summary.clone(),
-            );
-            Ok(summary)
-        };
-        let read = async {
-            self.threads.run_blocking(work).await.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
+
+        let read_start = users.history_cache.start_read();
+        let view = replica.view()?;
+        let reader = self.clone();
+        let users = users.clone();
+        let tenant = tenant.clone();
+        let user_id = user_id.clone();
+        let schema = schema.clone();
+        // The read finishes and fills the cache even if the caller times out, so that the next query succeeds.
+        let read = async move {
+            let result = self
+                .threads
+                .run_blocking(move || {
+                    let _permit = permit;
+                    let history =
+                        users.machine.history(&*view, &tenant, &user_id, reader.event_interpretation(&schema))?;
+                    let summary = Arc::new(reader.summarize(&tenant, history.unwrap_or_default())?);
+                    users.history_cache.put(
+                        read_start,
+                        user_id.as_arc().clone(),
+                        history_cache_version(&schema),
+                        summary.clone(),
+                    );
+                    Ok(summary)
+                })
+                .await;
+            result.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
         };
         deadline.run_with_timeout("reading a long history", read).await
     }
@@ -221,12 +258,12 @@ impl HistoryReader {
     fn summarize(&self, tenant: &TenantId, history: UserHistoryView) -> Result<HistorySummary> {
         let hidden = self.rows.fingerprints(tenant, &history.hidden)?;
         let hidden_until_ms = history.hidden_until_ms;
-        let person = UserRestrictions::from_history(&history);
-        let said = UserFeedback {
+        let restrictions = UserRestrictions::from_history(&history);
+        let feedback = UserFeedback {
             attribute_features: history.attribute_features,
             ..self.build_feedback(history.positives, history.negatives)
         };
-        Ok(HistorySummary { restrictions: person, hidden, hidden_until_ms, feedback: said })
+        Ok(HistorySummary { restrictions, hidden, hidden_until_ms, feedback })
     }
 
     /// Keeps the newest likes and dislikes, up to their limits.
@@ -238,18 +275,18 @@ impl HistoryReader {
         }
     }
 
-    /// The context for interpreting events at the current time.
+    /// Returns the context for interpreting events under `schema` at the current time.
     pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
         EventInterpretation { schema, now_ms: self.clock.now_ms() }
     }
 }
 
-/// The newest `n`, by id.
-fn keep_newest(mut opinions: Vec<Interaction>, n: usize) -> Vec<Interaction> {
-    if opinions.len() > n {
-        opinions.sort_by(|a, b| b.last_ms.cmp(&a.last_ms).then_with(|| a.item_id.cmp(&b.item_id)));
-        opinions.truncate(n);
-        opinions.sort_by(|a, b| a.item_id.cmp(&b.item_id));
+/// Keeps the `limit` newest interactions. They stay sorted by item id, so that every node computes the same query.
+fn keep_newest(mut interactions: Vec<Interaction>, limit: usize) -> Vec<Interaction> {
+    if interactions.len() > limit {
+        interactions.sort_by(|a, b| b.last_ms.cmp(&a.last_ms).then_with(|| a.item_id.cmp(&b.item_id)));
+        interactions.truncate(limit);
+        interactions.sort_by(|a, b| a.item_id.cmp(&b.item_id));
     }
-    opinions
+    interactions
 }

@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// The number of replicas of a shard that are tried before a fetch fails.
+const MAX_FETCH_ATTEMPTS: usize = 3;
+
 /// Finds item rows anywhere in the cluster.
 #[derive(Clone)]
 pub struct ItemRowFetcher {
@@ -26,24 +29,27 @@ pub struct ItemRowFetcher {
 }
 
 impl ItemRowFetcher {
-    /// Rows from `shards` first and over `caller` else.
+    /// Creates a fetcher that reads from `replicas` where it can, and calls other nodes otherwise.
     pub fn new(
-        shards: Arc<LocalReplicas>,
-        caller: Arc<dyn PeerClient>,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        replicas: Arc<LocalReplicas>,
+        peer_client: Arc<dyn PeerClient>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         hasher: SlotHasher,
     ) -> ItemRowFetcher {
-        ItemRowFetcher { replicas: shards, peer_client: caller, cluster_metadata: catalog, hasher }
+        ItemRowFetcher { replicas, peer_client, cluster_metadata, hasher }
     }
 
-    /// Fetches the data that `version` stores for `ids`. Fails unless every shard answers: a vector from half a history
-    /// would describe a different user.
+    /// Fetches the data that model `version` stores for `ids`. Items that the model does not know are omitted.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` unless every shard responds: a vector computed from half a history would describe a
+    /// different user.
     pub async fn fetch(
         &self,
         tenant: &TenantId,
         version: u64,
         ids: &[ItemId],
-        kept: &ItemPayloadKind,
+        payload_kind: &ItemPayloadKind,
         deadline: Deadline,
     ) -> Result<RowsByItem> {
         let mut rows = RowsByItem::new();
@@ -51,76 +57,80 @@ impl ItemRowFetcher {
         for (shard, ids) in self.group_by_shard(tenant, ids)? {
             match self.replicas.item_replica(shard).and_then(|(_, items)| items.serving.index(version)) {
                 Ok(index) => {
-                    let found = index.item_payloads(&ids, kept)?;
-                    rows.extend(ids.into_iter().zip(found).filter_map(|(id, row)| Some((id, row?))));
+                    let payloads = index.item_payloads(&ids, payload_kind)?;
+                    insert_rows(&mut rows, ids, payloads);
                 }
-                Err(_) => drop(remote.insert(shard, ids)),
+                Err(_) => {
+                    remote.insert(shard, ids);
+                }
             }
         }
+
         let mut attempt = 0;
-        while !remote.is_empty() {
+        while let Some(missing_shard) = remote.keys().next() {
             if attempt == MAX_FETCH_ATTEMPTS || deadline.has_passed() {
-                let shard = remote.keys().next().copied();
-                let shard = shard.map(|shard| shard.to_string()).unwrap_or_default();
-                return Err(Error::new(
-                    ErrorKind::Unavailable,
-                    format!("no replica of shard {shard} gave its rows of model {version}"),
-                ));
+                let message =
+                    format!("no replica of shard {missing_shard} returned its rows of model version {version}");
+                return Err(Error::new(ErrorKind::Unavailable, message));
             }
-            let asked = self.group_by_node(&remote, attempt);
-            // A replica that hangs must leave time for the others.
-            let share =
-                deadline.at_most(deadline.remaining() / u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1));
-            let what = ReadKind::Payload { version, payload_kind: EncodedQuery::new(kept) };
-            let request = |shards| {
-                ShardRequest::ReadItems(ItemReadRequest { tenant: tenant.clone(), kind: what.clone(), shards })
-            };
-            let calls = asked.into_iter().map(|(node, shards)| self.fetch_from_node(node, request(shards), share));
-            for (id, row) in futures::future::join_all(calls).await.into_iter().flatten() {
-                let (shard, found) = (id, row);
-                let Some(ids) = remote.remove(&shard) else { continue };
-                rows.extend(ids.into_iter().zip(found).filter_map(|(id, row)| row.map(|row| (id, row))));
+            let shards_by_node = self.group_by_node(&remote, attempt);
+            // Split the remaining time, so that a replica that hangs leaves time for the others.
+            let attempts_left = u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1);
+            let attempt_deadline = deadline.at_most(deadline.remaining() / attempts_left);
+            let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
+            let calls = shards_by_node.into_iter().map(|(node, shards)| {
+                let request = ItemReadRequest { tenant: tenant.clone(), kind: kind.clone(), shards };
+                self.fetch_from_node(node, ShardRequest::ReadItems(request), attempt_deadline)
+            });
+            for (shard, payloads) in futures::future::join_all(calls).await.into_iter().flatten() {
+                if let Some(ids) = remote.remove(&shard) {
+                    insert_rows(&mut rows, ids, payloads);
+                }
             }
             attempt += 1;
         }
         Ok(rows)
     }
 
-    /// The fingerprints of items, by shard.
+    /// Returns the fingerprints of `ids`, grouped by item shard.
     pub fn fingerprints(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<Vec<(ShardId, Fingerprints)>> {
-        let catalog = self.cluster_metadata.borrow().clone();
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
         let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
         for id in ids {
-            by_shard.entry(self.shard_for_item(&catalog, tenant, id)?).or_default().push(fingerprint(id.as_str()));
+            by_shard
+                .entry(self.shard_for_item(&cluster_metadata, tenant, id)?)
+                .or_default()
+                .push(fingerprint(id.as_str()));
         }
-        Ok(by_shard.into_iter().map(|(shard, prints)| (shard, Fingerprints::new(prints))).collect())
+        Ok(by_shard.into_iter().map(|(shard, fingerprints)| (shard, Fingerprints::new(fingerprints))).collect())
     }
 
-    fn shard_for_item(&self, catalog: &ClusterMetadata, tenant: &TenantId, id: &ItemId) -> Result<ShardId> {
-        let shard = catalog.shard_for_slot(Keyspace::Items, self.hasher.slot(tenant, id.as_str()));
+    fn shard_for_item(&self, cluster_metadata: &ClusterMetadata, tenant: &TenantId, id: &ItemId) -> Result<ShardId> {
+        let shard = cluster_metadata.shard_for_slot(Keyspace::Items, self.hasher.slot(tenant, id.as_str()));
         shard.map(|shard| shard.id).ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))
     }
 
     fn group_by_shard(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<BTreeMap<ShardId, Vec<ItemId>>> {
-        let catalog = self.cluster_metadata.borrow().clone();
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
         let mut by_shard: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for id in ids {
-            by_shard.entry(self.shard_for_item(&catalog, tenant, id)?).or_default().push(id.clone());
+            by_shard.entry(self.shard_for_item(&cluster_metadata, tenant, id)?).or_default().push(id.clone());
         }
         Ok(by_shard)
     }
 
-    /// One node a shard, another with each attempt, living ones first.
+    /// Picks one replica of each shard and groups the shards by node. Each attempt picks the next replica, starting
+    /// with those on alive nodes.
     fn group_by_node(
         &self,
         remote: &BTreeMap<ShardId, Vec<ItemId>>,
         attempt: usize,
     ) -> BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> {
-        let catalog = self.cluster_metadata.borrow().clone();
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
         let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
         for (shard, ids) in remote {
-            let Some(replicas) = catalog.shards.get(shard).map(|shard| &shard.replicas) else { continue };
-            let is_alive = |node: NodeId| catalog.nodes.get(&node).is_some_and(|member| member.is_alive);
+            let Some(replicas) = cluster_metadata.shards.get(shard).map(|shard| &shard.replicas) else { continue };
+            let is_alive = |node: NodeId| cluster_metadata.nodes.get(&node).is_some_and(|member| member.is_alive);
             let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
             nodes.sort_by_key(|node| !is_alive(*node));
             if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {
@@ -130,6 +140,7 @@ impl ItemRowFetcher {
         by_node
     }
 
+    /// Returns the rows of the shards that the node could serve. The caller retries the others elsewhere.
     async fn fetch_from_node(
         &self,
         node: NodeId,
@@ -137,19 +148,21 @@ impl ItemRowFetcher {
         deadline: Deadline,
     ) -> Vec<(ShardId, Vec<Option<Vec<f32>>>)> {
         let body = codec::encode(&request);
-        let called = self.peer_client.call(node, ServiceId::Shard, body, deadline).await;
-        match called.and_then(|bytes| codec::decode("item rows", &bytes)) {
+        let response = self.peer_client.call(node, ServiceId::Shard, body, deadline).await;
+        match response.and_then(|bytes| codec::decode("item rows", &bytes)) {
             Ok(ShardResponse::Payloads(rows)) => {
                 rows.into_iter().filter_map(|(shard, rows)| Some((shard, rows.ok()?))).collect()
             }
             Ok(_) => Vec::new(),
             Err(error) => {
-                tracing::debug!(%node, %error, "item rows were not given");
+                tracing::debug!(%node, %error, "could not fetch item rows");
                 Vec::new()
             }
         }
     }
 }
 
-/// Rounds over a shard's replicas.
-const MAX_FETCH_ATTEMPTS: usize = 3;
+/// Adds the rows that exist. `payloads` has one entry for each of `ids`.
+fn insert_rows(rows: &mut RowsByItem, ids: Vec<ItemId>, payloads: Vec<Option<Vec<f32>>>) {
+    rows.extend(ids.into_iter().zip(payloads).filter_map(|(id, row)| Some((id, row?))));
+}

@@ -1,35 +1,38 @@
-//! A node: hosts replicas, answers clients, trains its share.
+//! A Docent node. It hosts shard replicas, serves clients through its gateway, and takes part in training.
 //!
-//! | module | owns |
+//! [`Node::start`] builds and connects all components, and is the best place to start reading.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`settings`] | the node's TOML tree |
-//! | [`start`] | composition and shutdown |
-//! | [`identity`] | who this node is, on disk |
-//! | [`membership`] | join, catalog watch, heartbeat |
-//! | `replicas` | opens and destroys the replicas that the catalog places here |
-//! | `steward` | makes a led group what the catalog says |
-//! | [`shards`] | the hosted replicas |
-//! | [`machine`] | a shard as raft's state machine |
-//! | [`service`] | requests of gateways to shards |
-//! | [`personal`] | answers about users |
-//! | `replica_blocks` | a user's blocks while the shard has no leader |
-//! | [`histories`] | users' histories as queries need them |
-//! | [`rows`] | item rows from anywhere |
+//! | [`settings`] | the node's configuration file |
+//! | [`startup`] | startup and graceful shutdown |
+//! | [`identity`] | the node's id, stored in its data directory |
+//! | [`membership`] | joining the cluster, watching the cluster metadata, and heartbeats |
+//! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
+//! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
+//! | [`local_replica`] | the replicas on this node |
+//! | [`state_machine`] | the adapter between a shard and Raft |
+//! | [`shard_service`] | handles gateways' requests to shards |
+//! | `stubs` | filters out requests to create items that already exist |
+//! | [`user_query`] | the user shard's part of a recommendation request |
+//! | `replica_blocks` | reads a user's blocks while the shard has no leader |
+//! | [`histories`] | reads and caches users' histories |
+//! | [`item_rows`] | fetches a model's item rows from local or remote replicas |
 //! | [`export`] | exports of a shard |
-//! | [`backup`] | a shard's state out, and what it is while one goes in |
-//! | [`snapshots`] | a user shard's pinned state for backups and exports |
-//! | `merge_recovery` | finishes merges and erasures that were left half done |
-//! | `copies` | whether the directory is an old copy |
-//! | `disk` | what a node does about a disk that is full or damaged |
-//! | [`digest`] | digests of replicas, compared once in a while |
-//! | `ready` | whether this node should get requests, and the next one of a rolling restart may be stopped |
-//! | [`tallies`], `popular` | likes counted on user shards, and fetched by item shards |
-//! | [`parts`] | model parts on disk and between nodes |
-//! | [`staging`] | model versions on their way to serving |
-//! | `sabotage` | known bugs of the node that take more than a line |
-//! | `served` | the leader's side of the recommendation store |
-//! | `outcomes` | clicks and purchases of a shard, counted on request |
-//! | [`training`] | cut, input, worker, driver |
+//! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
+//! | [`user_snapshots`] | pins a user shard's state for backups and exports |
+//! | `merge_recovery` | finishes interrupted merges and erasures |
+//! | `stale_data_dir` | detects a data directory that was rolled back |
+//! | `disk_monitor` | handles a full or corrupt disk |
+//! | [`digest`] | computes digests and compares replicas periodically |
+//! | `readiness` | decides whether this node is ready for requests |
+//! | [`popularity_counter`] | counts likes on user shards |
+//! | `popularity_refresher` | fetches those counts for item shards |
+//! | [`part_store`] | stores model parts and transfers them between nodes |
+//! | [`staging`] | loads model versions and builds their indexes |
+//! | `recommendation_store` | reads and expires stored recommendations on the leader |
+//! | `outcomes` | counts a shard's clicks and purchases on request |
+//! | [`training`] | training snapshots, the worker's input and transport, and the job runner |
 
 pub mod backup;
 pub mod digest;
@@ -64,3 +67,8 @@ pub mod user_snapshots;
 
 pub use settings::NodeSettings;
 pub use startup::Node;
+
+/// Wraps a failure of a local component as an `Internal` error.
+pub(crate) fn internal_error(error: impl std::fmt::Display) -> docent_types::Error {
+    docent_types::Error::new(docent_types::ErrorKind::Internal, error.to_string())
+}

@@ -1,10 +1,10 @@
-//! The replicas that this node hosts.
+//! The shard replicas on this node, and the registry through which requests find them.
 
 use crate::histories::HistorySummary;
 use crate::popularity_counter::ShardPopularity;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_proto::internal::shard::ReplicaLog;
-use docent_raft::{GroupStatus, ProposeError, RaftGroup, RaftMemberStatus, ReadError};
+use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError};
 use docent_runtime::Deadline;
 use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
 use docent_serving::change_tracker::ChangeTracker;
@@ -16,9 +16,10 @@ use docent_types::metadata::ReplicaPlacement;
 use docent_types::sabotage::PlantedBugState;
 use docent_types::user::Consent;
 use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange, UserId};
+use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -28,35 +29,41 @@ pub struct LocalReplica {
     pub shard_id: ShardId,
     pub replica_id: ReplicaId,
     pub slots: SlotRange,
-    /// Its raft group.
     pub group: RaftGroup,
-    /// Its materialised state.
+    /// The durable state that results from applying the log.
     pub store: ShardStore,
     pub state: ReplicaState,
-    /// Nodes whose replicas the group has left out lately.
+    /// Nodes whose replicas recently left the group.
     pub removed_nodes: RemovedReplicaNodes,
-    /// Whether it is known to have all of its records: it cannot be restored any more then.
+    /// Caches that the replica is not being restored. Once set it stays set, because only an empty shard can be
+    /// restored.
     pub is_complete: AtomicBool,
 }
 
-/// Upper bound on the time a removed replica keeps serving: it refuses after six seconds without hearing from a leader.
+/// An upper bound on how long a removed replica keeps serving. By default it stops six seconds after its last contact
+/// with a leader.
 const REMOVED_REPLICA_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Nodes whose replicas a group has left out lately, as its steward saw it.
+/// Nodes whose replicas recently left a Raft group, with the time of their removal. Such a replica may still serve
+/// items for a while, so a take-down must wait for it too.
 #[derive(Default)]
 pub struct RemovedReplicaNodes(Mutex<Vec<(NodeId, Instant)>>);
 
 impl RemovedReplicaNodes {
-    /// The members of a group changed.
-    pub fn record_membership_change(&self, before: &BTreeSet<NodeId>, now: &BTreeSet<NodeId>) {
-        let mut departed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        departed.retain(|(_, at)| at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD);
-        departed.extend(before.difference(now).map(|node| (*node, Instant::now())));
+    /// Records the nodes that are in `previous` but not in `current`.
+    pub fn record_membership_change(&self, previous: &BTreeSet<NodeId>, current: &BTreeSet<NodeId>) {
+        let mut removed = self.0.lock();
+        removed.retain(|(_, removed_at)| removed_at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD);
+        removed.extend(previous.difference(current).map(|node| (*node, Instant::now())));
     }
 
     fn recent(&self) -> Vec<NodeId> {
-        let departed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        departed.iter().filter(|(_, at)| at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD).map(|(node, _)| *node).collect()
+        let removed = self.0.lock();
+        removed
+            .iter()
+            .filter(|(_, removed_at)| removed_at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD)
+            .map(|(node, _)| *node)
+            .collect()
     }
 }
 
@@ -68,7 +75,7 @@ pub enum ReplicaState {
 }
 
 impl ReplicaState {
-    /// The replica's change tracker.
+    /// Returns the tracker of the replica's recent changes.
     pub fn changes(&self) -> &Arc<ChangeTracker> {
         match self {
             ReplicaState::Users(users) => &users.changes,
@@ -77,85 +84,86 @@ impl ReplicaState {
     }
 }
 
-/// A replica of a user shard.
+/// The in-memory state of a replica of a user shard.
 #[derive(Debug)]
 pub struct UserReplicaState {
-    /// The state machine.
     pub machine: UserShard,
     /// Tracks changes to users.
     pub changes: Arc<ChangeTracker>,
     /// Cached retrieval queries of recently requested users.
     pub query_cache: QueryCache,
-    /// The latest popularity tallies of these users.
+    /// The latest popularity counts over this shard's users.
     pub popularity: Arc<ShardPopularity>,
     /// The latest count of clicks and purchases.
     pub(crate) outcomes_cache: crate::outcomes::OutcomesCache,
-    /// Histories that were asked for.
+    /// Cached histories of recently requested users.
     pub history_cache: VersionedCache<Arc<HistorySummary>>,
     /// The snapshots for backups and exports that this replica takes part in.
     pub snapshots: crate::user_snapshots::ReplicaSnapshots,
-    /// For [`docent_types::sabotage::Bug::OptOutOnlyInCache`]; nothing in an ordinary build.
+    /// Used only by [`docent_types::sabotage::Bug::OptOutOnlyInCache`].
     pub sabotaged_consents: PlantedBugState<UserId, Consent>,
 }
 
-/// A replica of an item shard.
+/// The in-memory state of a replica of an item shard.
 #[derive(Debug)]
 pub struct ItemReplicaState {
-    /// The state machine.
     pub machine: ItemShard,
     /// Tracks item creation, removal and metadata changes, but not event counts.
     pub changes: Arc<ChangeTracker>,
-    /// Items that were asked for.
+    /// Cached records of recently requested items.
     pub record_cache: ItemRecordCache,
-    /// Popularity and indexes.
+    /// The items' popularity and their search indexes.
     pub serving: ItemTable,
 }
 
 impl LocalReplica {
-    /// The state as it is now.
+    /// Returns a snapshot of the replica's applied state. It may be stale; see [`Self::read_at_leader`].
     pub fn view(&self) -> Result<Arc<dyn StateView>> {
         Ok(Arc::new(self.store.view()?))
     }
 
-    /// The extent of the log, for an operator who must choose a survivor.
+    /// Describes the replica's log, so that an operator can choose which replica to recover a shard from.
     pub fn log_status(&self) -> ReplicaLog {
         let status = self.group.status();
-        let last = self.group.last_entry_id();
+        let last_entry = self.group.last_entry_id();
         ReplicaLog {
             replica: self.replica_id,
             term: status.term,
-            last_index: last.map_or(0, |last| last.index),
-            last_term: last.map_or(0, |last| last.term),
+            last_index: last_entry.map_or(0, |last_entry| last_entry.index),
+            last_term: last_entry.map_or(0, |last_entry| last_entry.term),
             commit_index: status.commit_index.unwrap_or(0),
             leader: status.leader.as_ref().map(|leader| NodeId(leader.node)),
             voters: voters(&status),
         }
     }
 
-    /// Nodes that may show this shard's items, by this replica's knowledge of its group.
+    /// Returns the nodes that may be serving this shard's items: the group's members and those recently removed.
     pub fn item_holders(&self) -> Vec<NodeId> {
         let status = self.group.status();
         let members = status.members.iter().map(|member| NodeId(member.member.node));
         members.chain(self.removed_nodes.recent()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Proposes and waits for the outcome.
+    /// Proposes a command and waits until it is applied. Returns its log position and its encoded outcome.
+    ///
+    /// # Errors
+    /// After `NotLeader`, `Overloaded` or `Invalid` the command was not applied. After `Unknown` it may have been.
     pub async fn propose(&self, payload: bytes::Bytes, deadline: Deadline) -> Result<(LogPosition, bytes::Bytes)> {
         let committed =
             self.group.propose(payload, deadline.remaining()).await.map_err(|error| self.proposal_error(error))?;
         Ok((LogPosition { shard: self.shard_id, index: committed.index }, committed.response))
     }
 
-    /// Waits until this replica has applied the entry of log index `index`.
+    /// Waits until this replica has applied the entry at `log_index`.
     ///
     /// # Errors
-    /// `Unavailable` where the shard is closing here.
-    pub async fn wait_until_applied(&self, index: u64) -> Result<()> {
+    /// Returns `Unavailable` if the replica is closed first.
+    pub async fn wait_until_applied(&self, log_index: u64) -> Result<()> {
         let mut status = self.group.watch_status();
-        let there = status.wait_for(|status| status.applied_index >= Some(index)).await;
-        let closing =
-            |_| Error::new(ErrorKind::Unavailable, format!("shard {} is closing on this node", self.shard_id));
-        there.map(|_| ()).map_err(closing)
+        if status.wait_for(|status| status.applied_index >= Some(log_index)).await.is_err() {
+            return Err(Error::new(ErrorKind::Unavailable, format!("shard {} is closing on this node", self.shard_id)));
+        }
+        Ok(())
     }
 
     fn proposal_error(&self, error: ProposeError) -> Error {
@@ -163,13 +171,9 @@ impl LocalReplica {
         match error {
             ProposeError::NotLeader { hint, .. } => self.not_leader_error(hint.map(|member| NodeId(member.node))),
             ProposeError::Overloaded { retry_after_ms, .. } => {
-                let wait = u32::try_from(retry_after_ms).unwrap_or(u32::MAX);
-                Error::overloaded(
-                    format!(
-                        "shard {shard} takes no writes now: too many are in flight, or the disks of its nodes are full"
-                    ),
-                    wait,
-                )
+                let message =
+                    format!("shard {shard} is rejecting writes: too many are in flight, or its disks are full");
+                Error::overloaded(message, u32::try_from(retry_after_ms).unwrap_or(u32::MAX))
             }
             ProposeError::TooLarge { bytes, bytes_max, .. } => Error::new(
                 ErrorKind::Invalid,
@@ -185,10 +189,16 @@ impl LocalReplica {
     }
 
     fn not_leader_error(&self, hint: Option<NodeId>) -> Error {
-        Error::new(ErrorKind::NotLeader, format!("shard {} is not led from here", self.shard_id)).with_hint(hint)
+        let message = format!("this node is not the leader of shard {}", self.shard_id);
+        Error::new(ErrorKind::NotLeader, message).with_hint(hint)
     }
 
-    /// Reads the newest state at the leader: `read` runs behind a barrier, and its result counts only if leadership still held after.
+    /// Performs a linearizable read, and returns its result with the log index that it reflects.
+    ///
+    /// `read` runs behind a Raft read barrier, and its result is discarded if leadership was lost in the meantime.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, or the error of `read`.
     pub async fn read_at_leader<T>(
         &self,
         deadline: Deadline,
@@ -199,18 +209,19 @@ impl LocalReplica {
             other => Error::new(ErrorKind::Unavailable, format!("shard {}: {other}", self.shard_id)),
         })?;
         let value = read(&*self.view()?)?;
-        match guard.is_still_leader().await {
-            true => Ok((value, guard.read_index())),
-            false => Err(self.not_leader_error(None)),
+        if !guard.is_still_leader().await {
+            return Err(self.not_leader_error(None));
         }
+        Ok((value, guard.read_index()))
     }
 }
 
 /// All replicas of this node, by shard.
 pub struct LocalReplicas {
     open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
+    /// Replicas that can never be opened again, each with the reason.
     lost_replicas: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
-    /// Counts changes that the coordinator wants to hear of.
+    /// Incremented to request an immediate heartbeat.
     heartbeat_trigger: watch::Sender<u64>,
     /// Sends operators' requests to the task that opens and closes replicas. The receiver is kept here until that task
     /// starts.
@@ -218,146 +229,153 @@ pub struct LocalReplicas {
     recovery_receiver: Mutex<Option<mpsc::Receiver<RecoveryRequest>>>,
 }
 
-/// An operator's order to make a replica its shard's only one.
+/// An operator's request to make a replica the only voter of its shard, after the majority was permanently lost.
 #[derive(Debug)]
 pub struct RecoveryRequest {
     pub shard: ShardId,
     pub replica: ReplicaId,
     /// The replica's last log index as seen by the operator.
     pub last_index: u64,
-    /// Takes the outcome: the index from which on it is alone.
+    /// Receives the log index from which the replica is the only voter.
     pub result_sender: oneshot::Sender<Result<u64>>,
 }
 
 impl Default for LocalReplicas {
     fn default() -> Self {
-        let (orders, taken) = mpsc::channel(1);
-        let taken = Mutex::new(Some(taken));
+        let (recovery_sender, recovery_receiver) = mpsc::channel(1);
         LocalReplicas {
             open_replicas: RwLock::default(),
             lost_replicas: RwLock::default(),
             heartbeat_trigger: watch::channel(0).0,
-            recovery_sender: orders,
-            recovery_receiver: taken,
+            recovery_sender,
+            recovery_receiver: Mutex::new(Some(recovery_receiver)),
         }
     }
 }
 
 impl LocalReplicas {
-    /// The replica of a shard; an error that sends the caller elsewhere where there is none.
-    pub fn get(&self, id: ShardId) -> Result<Arc<LocalReplica>> {
-        let found = self.open_replicas.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();
-        found.ok_or_else(|| Error::new(ErrorKind::WrongShard, format!("shard {id} is not on this node")))
+    /// Returns the replica of a shard, or `WrongShard`, which makes the caller try another node.
+    pub fn get(&self, shard: ShardId) -> Result<Arc<LocalReplica>> {
+        let replica = self.open_replicas.read().get(&shard).cloned();
+        replica.ok_or_else(|| Error::new(ErrorKind::WrongShard, format!("shard {shard} is not on this node")))
     }
 
-    /// A replica of an item shard.
-    pub fn item_replica(&self, id: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
-        let hosted = self.get(id)?;
-        match &hosted.state {
-            ReplicaState::Items(items) => Ok((hosted.clone(), items.clone())),
-            ReplicaState::Users(_) => Err(Error::invalid("shard", format!("shard {id} does not hold items"))),
+    /// Returns the replica of an item shard with its in-memory state.
+    pub fn item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
+        let replica = self.get(shard)?;
+        match &replica.state {
+            ReplicaState::Items(items) => Ok((replica.clone(), items.clone())),
+            ReplicaState::Users(_) => Err(Error::invalid("shard", format!("shard {shard} is not an item shard"))),
         }
     }
 
-    /// A replica of a user shard.
-    pub fn user_replica(&self, id: ShardId) -> Result<(Arc<LocalReplica>, Arc<UserReplicaState>)> {
-        let hosted = self.get(id)?;
-        match &hosted.state {
-            ReplicaState::Users(users) => Ok((hosted.clone(), users.clone())),
-            ReplicaState::Items(_) => Err(Error::invalid("shard", format!("shard {id} does not hold users"))),
+    /// Returns the replica of a user shard with its in-memory state.
+    pub fn user_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<UserReplicaState>)> {
+        let replica = self.get(shard)?;
+        match &replica.state {
+            ReplicaState::Users(users) => Ok((replica.clone(), users.clone())),
+            ReplicaState::Items(_) => Err(Error::invalid("shard", format!("shard {shard} is not a user shard"))),
         }
     }
 
-    /// All of them.
+    /// Returns all open replicas, ordered by shard.
     pub fn all(&self) -> Vec<Arc<LocalReplica>> {
-        self.open_replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.open_replicas.read().values().cloned().collect()
     }
 
-    /// Enters a replica that is ready to take part.
-    pub fn insert(&self, hosted: Arc<LocalReplica>) {
-        self.open_replicas.write().unwrap_or_else(PoisonError::into_inner).insert(hosted.shard_id, hosted);
+    /// Registers a replica that has been opened.
+    pub fn insert(&self, replica: Arc<LocalReplica>) {
+        self.open_replicas.write().insert(replica.shard_id, replica);
         self.trigger_heartbeat();
     }
 
-    /// Takes a replica out: from now on requests for it are sent elsewhere.
-    pub fn remove(&self, id: ShardId) -> Option<Arc<LocalReplica>> {
-        self.open_replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&id)
+    /// Unregisters a replica, so that further requests for its shard go to other nodes.
+    pub fn remove(&self, shard: ShardId) -> Option<Arc<LocalReplica>> {
+        self.open_replicas.write().remove(&shard)
     }
 
-    /// Notes that a replica can never take part again; its place is made anew under another id.
-    pub fn mark_lost(&self, id: ShardId, replica: ReplicaId, reason: String) {
-        self.remove(id);
-        self.lost_replicas.write().unwrap_or_else(PoisonError::into_inner).insert(id, (replica, reason));
+    /// Records that a replica is permanently unusable. The coordinators then replace it with one that has a new id.
+    pub fn mark_lost(&self, shard: ShardId, replica_id: ReplicaId, reason: String) {
+        self.remove(shard);
+        self.lost_replicas.write().insert(shard, (replica_id, reason));
         metrics::counter!("docent_replicas_lost_total").increment(1);
         self.trigger_heartbeat();
     }
 
-    /// The lost replica of a shard.
-    pub fn lost_replica(&self, id: ShardId) -> Option<ReplicaId> {
-        self.lost_replicas.read().unwrap_or_else(PoisonError::into_inner).get(&id).map(|(replica, _)| *replica)
+    /// Returns the id of the shard's lost replica on this node, if there is one.
+    pub fn lost_replica(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.lost_replicas.read().get(&shard).map(|(replica_id, _)| *replica_id)
     }
 
-    /// A lost replica's remains are gone.
-    pub fn clear_lost(&self, id: ShardId) {
-        self.lost_replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
+    /// Stops reporting a lost replica, once its data has been deleted.
+    pub fn clear_lost(&self, shard: ShardId) {
+        self.lost_replicas.write().remove(&shard);
         self.trigger_heartbeat();
     }
 
-    /// Makes a replica its shard's only one, by the task that opens and closes replicas.
-    pub async fn recover(&self, shard: ShardId, replica: ReplicaId, last: u64, deadline: Deadline) -> Result<u64> {
-        let (done, outcome) = oneshot::channel();
-        let gone = || Error::new(ErrorKind::Unavailable, "this node is shutting down");
-        let ordered = async {
-            self.recovery_sender
-                .send(RecoveryRequest { shard, replica, last_index: last, result_sender: done })
-                .await
-                .map_err(|_| gone())?;
-            outcome.await.map_err(|_| gone())?
+    /// Asks the replica manager to make a replica the only voter of its shard. Returns the log index of that change.
+    pub async fn recover(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        last_index: u64,
+        deadline: Deadline,
+    ) -> Result<u64> {
+        let (result_sender, result_receiver) = oneshot::channel();
+        let request = RecoveryRequest { shard, replica, last_index, result_sender };
+        let shutting_down = || Error::new(ErrorKind::Unavailable, "this node is shutting down");
+        let recovery = async {
+            self.recovery_sender.send(request).await.map_err(|_| shutting_down())?;
+            result_receiver.await.map_err(|_| shutting_down())?
         };
-        deadline.run_with_timeout("the recovery", ordered).await
+        deadline.run_with_timeout("the recovery", recovery).await
     }
 
-    /// The orders, for the one task that carries them out.
+    /// Hands the queue of recovery requests to the replica manager. Later calls return `None`.
     pub(crate) fn take_recovery_receiver(&self) -> Option<mpsc::Receiver<RecoveryRequest>> {
-        self.recovery_receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.recovery_receiver.lock().take()
     }
 
-    /// Something happened that the coordinator should not wait for.
+    /// Requests a heartbeat now, so that the coordinator learns of a change without waiting for the interval.
     pub fn trigger_heartbeat(&self) {
         self.heartbeat_trigger.send_modify(|count| *count += 1);
     }
 
-    /// Wakes with each [`LocalReplicas::beat_now`].
+    /// Returns a receiver that is notified by each [`Self::trigger_heartbeat`].
     pub fn subscribe_to_heartbeat_trigger(&self) -> watch::Receiver<u64> {
         self.heartbeat_trigger.subscribe()
     }
 
-    /// Every replica as it is, for the heartbeat.
+    /// Returns the condition of every open or lost replica, for the heartbeat.
     pub fn replica_reports(&self) -> Vec<ReplicaReport> {
-        let hosted = self.all().into_iter().map(|hosted| ReplicaReport {
-            shard: hosted.shard_id,
-            replica: hosted.replica_id,
-            condition: replica_condition(&hosted.group.status()),
+        let open_reports = self.all().into_iter().map(|replica| ReplicaReport {
+            shard: replica.shard_id,
+            replica: replica.replica_id,
+            condition: replica_condition(&replica.group.status()),
         });
-        let lost = self.lost_replicas.read().unwrap_or_else(PoisonError::into_inner);
-        let lost = lost.iter().map(|(shard, (replica, reason))| ReplicaReport {
+        let lost_replicas = self.lost_replicas.read();
+        let lost_reports = lost_replicas.iter().map(|(shard, (replica_id, reason))| ReplicaReport {
             shard: *shard,
-            replica: *replica,
+            replica: *replica_id,
             condition: ReplicaCondition::Lost(reason.clone()),
         });
-        hosted.chain(lost).collect()
+        open_reports.chain(lost_reports).collect()
     }
 
-    /// The number of events that each user shard led by this node has ever accepted.
+    /// Returns the number of events that each user shard led by this node has ever accepted. A shard that cannot be
+    /// read is omitted.
     pub fn event_counts(&self) -> Vec<(ShardId, u64)> {
-        let led = self.all().into_iter().filter(|hosted| hosted.group.status().is_leader());
-        led.filter_map(|hosted| match &hosted.state {
-            ReplicaState::Users(_) => {
-                Some((hosted.shard_id, docent_shard::ingest_count::read(&*hosted.view().ok()?).ok()?))
+        let mut counts = Vec::new();
+        for replica in self.all() {
+            if replica.group.status().is_leader()
+                && matches!(replica.state, ReplicaState::Users(_))
+                && let Ok(view) = replica.view()
+                && let Ok(count) = docent_shard::ingest_count::read(&*view)
+            {
+                counts.push((replica.shard_id, count));
             }
-            ReplicaState::Items(_) => None,
-        })
-        .collect()
+        }
+        counts
     }
 }
 
@@ -376,10 +394,11 @@ fn replica_condition(status: &GroupStatus) -> ReplicaCondition {
 }
 
 fn voters(status: &GroupStatus) -> Vec<ReplicaPlacement> {
-    let is_voter = |member: &&RaftMemberStatus| status.voters.contains(&member.member.replica);
-    let replica = |member: &RaftMemberStatus| ReplicaPlacement {
-        id: ReplicaId(member.member.replica),
-        node: NodeId(member.member.node),
-    };
-    status.members.iter().filter(is_voter).map(replica).collect()
+    status
+        .members
+        .iter()
+        .map(|member_status| &member_status.member)
+        .filter(|member| status.voters.contains(&member.replica))
+        .map(|member| ReplicaPlacement { id: ReplicaId(member.replica), node: NodeId(member.node) })
+        .collect()
 }

@@ -1,6 +1,8 @@
-//! Being a member: join or return, hear every catalog, be heard.
+//! The node's communication with the coordinators: joining the cluster, watching the cluster metadata, and sending
+//! heartbeats.
 
 use crate::identity::{IdentityRecord, NodeIdentity};
+use crate::internal_error;
 use crate::local_replica::LocalReplicas;
 use crate::settings::NodeSettings;
 use bytes::Bytes;
@@ -13,13 +15,13 @@ use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::sabotage::{Bug, is_active};
-use docent_types::schedule::ScheduleState;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use std::collections::BTreeSet;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -27,19 +29,24 @@ use tokio::sync::watch;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for one attempt at one coordinator.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a watch may lag behind the index that the leader reports before it switches to another coordinator.
+const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
 
-/// The coordinator as a node sees it: asks any, follows the hint to its leader.
+/// The meta store's key for the last cluster metadata. The value is part of the on-disk format.
+pub const CLUSTER_METADATA_KEY: &str = "catalog";
+
+/// A client for the coordinators. It tries them in turn and follows their hints to the leader.
 #[derive(Clone, Debug)]
 pub struct RemoteCoordinators {
     peers: GrpcPeerClient,
     addresses: Arc<Vec<String>>,
     last_good_address: Arc<Mutex<Option<String>>>,
-    /// The highest catalog index that a leader told.
+    /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
     newest_metadata_index: Arc<watch::Sender<u64>>,
 }
 
 impl RemoteCoordinators {
-    /// The coordinators at these internal addresses.
+    /// Creates a client for the coordinators at these internal addresses.
     pub fn new(peers: GrpcPeerClient, addresses: Vec<String>) -> RemoteCoordinators {
         RemoteCoordinators {
             peers,
@@ -49,117 +56,130 @@ impl RemoteCoordinators {
         }
     }
 
-    /// Asks until the leader answers or the deadline is over. Most requests may be repeated: each carries what makes a repeat harmless (a
-    /// nonce, an epoch) or replaces one value by another. One that may not ends `Unknown` where its outcome is.
+    /// Sends a request to the coordinator leader, retrying until it responds or the deadline passes.
+    ///
+    /// Most requests are safe to retry, because they carry a nonce or an epoch, or overwrite a value.
+    ///
+    /// # Errors
+    /// Returns `Unknown` if a request that is not idempotent may have been applied, `Unavailable` if no leader
+    /// responded, and otherwise the leader's own error.
     pub async fn call(&self, request: &CoordinatorRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
         let body = codec::encode(request);
-        let mut last = Error::new(ErrorKind::Unavailable, "no coordinator answered");
+        let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
         while !deadline.has_passed() {
             let candidates = self.candidate_addresses();
-            for (i, addr) in candidates.iter().enumerate() {
-                // One that hangs must leave time for the others.
-                let share = deadline.remaining() / u32::try_from(candidates.len() - i).unwrap_or(1);
-                match self.call_following_hint(addr, body.clone(), deadline.at_most(share)).await {
+            for (i, address) in candidates.iter().enumerate() {
+                // Split the remaining time, so that a coordinator that hangs leaves time for the others.
+                let timeout = deadline.remaining() / u32::try_from(candidates.len() - i).unwrap_or(1);
+                match self.call_following_hint(address, body.clone(), deadline.at_most(timeout)).await {
                     Ok(response) => return Ok(response),
                     Err(error) if is_permanent_error(error.kind) || is_queue_full(&error) => return Err(error),
                     Err(error) if is_outcome_unknown(error.kind) && !is_idempotent(request) => {
-                        let message =
-                            format!("whether the coordinator did it is unknown; look before you ask again: {error}");
+                        let message = format!(
+                            "the coordinator may or may not have applied the request; check before retrying: {error}"
+                        );
                         return Err(Error::new(ErrorKind::Unknown, message));
                     }
-                    Err(error) => last = error,
+                    Err(error) => last_error = error,
                 }
                 if deadline.has_passed() {
                     break;
                 }
             }
-            tokio::time::sleep(RETRY_INTERVAL.min(deadline.remaining())).await; // a pause between rounds
+            tokio::time::sleep(RETRY_INTERVAL.min(deadline.remaining())).await;
         }
-        match last.kind {
-            // The leader's own answer.
-            ErrorKind::Overloaded => Err(last),
-            _ => Err(Error::new(ErrorKind::Unavailable, format!("the coordinator has no leader that answers: {last}"))),
+        // Only a leader reports overload, so this error is a real response.
+        if last_error.kind == ErrorKind::Overloaded {
+            return Err(last_error);
         }
+        Err(Error::new(ErrorKind::Unavailable, format!("the coordinators have no leader that responds: {last_error}")))
     }
 
-    /// One attempt, following at most one hint.
-    async fn call_following_hint(&self, addr: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let first = self.call_address(addr, body.clone(), deadline).await;
-        let hinted = match &first {
+    /// Calls one coordinator, and then the leader if the response names one.
+    async fn call_following_hint(&self, address: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
+        let response = self.call_address(address, body.clone(), deadline).await;
+        let leader_address = match &response {
             Err(error) if error.kind == ErrorKind::NotLeader => {
                 error.hint.and_then(|node| self.peers.identity().address(node))
             }
             _ => None,
         };
-        match hinted {
-            Some(leader) if leader != addr => self.call_address(&leader, body, deadline).await,
-            _ => first,
+        match leader_address {
+            Some(leader) if leader != address => self.call_address(&leader, body, deadline).await,
+            _ => response,
         }
     }
 
-    async fn call_address(&self, addr: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let reply =
-            self.peers.call_address(addr, ServiceId::Coordinator, body, deadline.at_most(ATTEMPT_TIMEOUT)).await;
-        let is_good = reply.is_ok();
-        let mut last_good = self.last_good_address.lock().unwrap_or_else(PoisonError::into_inner);
-        match is_good {
-            true => *last_good = Some(addr.to_owned()),
-            false if last_good.as_deref() == Some(addr) => *last_good = None,
-            false => {}
-        }
-        drop(last_good);
-        codec::decode("the coordinator's answer", &reply?)
+    async fn call_address(&self, address: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
+        let response =
+            self.peers.call_address(address, ServiceId::Coordinator, body, deadline.at_most(ATTEMPT_TIMEOUT)).await;
+        self.update_last_good_address(address, response.is_ok());
+        codec::decode("the coordinator's response", &response?)
     }
 
-    /// All addresses, the one that answered last first.
+    fn update_last_good_address(&self, address: &str, has_succeeded: bool) {
+        let mut last_good = self.last_good_address.lock();
+        if has_succeeded {
+            *last_good = Some(address.to_owned());
+        } else if last_good.as_deref() == Some(address) {
+            *last_good = None;
+        }
+    }
+
+    /// Returns all addresses, starting with the one that last responded.
     fn candidate_addresses(&self) -> Vec<String> {
-        let good = self.last_good_address.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let rest = self.addresses.iter().filter(|addr| Some(*addr) != good.as_ref()).cloned();
-        good.clone().into_iter().chain(rest).collect()
+        let last_good = self.last_good_address.lock().clone();
+        let others = self.addresses.iter().filter(|address| Some(*address) != last_good.as_ref());
+        last_good.iter().chain(others).cloned().collect()
     }
 
-    /// Streams catalogs newer than `after` from whichever coordinator answers; another one first with each `attempt`.
-    async fn open_metadata_stream(&self, after: u64, attempt: usize) -> Result<docent_rpc::peer_client::ChunkStream> {
-        let body = codec::encode(&WatchRequest { after_index: after });
-        let mut last = Error::new(ErrorKind::Unavailable, "no coordinator answered");
+    /// Opens a stream of cluster metadata newer than `after_index`. Each `attempt` starts with a different coordinator.
+    async fn open_metadata_stream(
+        &self,
+        after_index: u64,
+        attempt: usize,
+    ) -> Result<docent_rpc::peer_client::ChunkStream> {
+        let body = codec::encode(&WatchRequest { after_index });
+        let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
         let mut candidates = self.candidate_addresses();
         let first = attempt % candidates.len().max(1);
         candidates.rotate_left(first);
-        for addr in candidates {
+        for address in candidates {
             let deadline = Deadline::after(ATTEMPT_TIMEOUT);
-            match self.peers.fetch_address(&addr, ServiceId::MetadataWatch, body.clone(), deadline).await {
+            match self.peers.fetch_address(&address, ServiceId::MetadataWatch, body.clone(), deadline).await {
                 Ok(chunks) => return Ok(chunks),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
-/// Whether asking again would get the same answer.
+/// Returns true if a retry would fail in the same way.
 fn is_permanent_error(kind: ErrorKind) -> bool {
     !kind.is_retryable() && !is_outcome_unknown(kind)
 }
 
-/// Whether the leader has no room for so long that asking again is for whoever asked first: a full queue of jobs.
+/// Returns true if the leader suggests a longer wait than this client would retry for, as it does when the job queue is
+/// full. The original caller should then decide whether to retry.
 fn is_queue_full(error: &Error) -> bool {
     error.kind == ErrorKind::Overloaded
         && error.retry_after_ms.is_some_and(|ms| u128::from(ms) > ATTEMPT_TIMEOUT.as_millis())
 }
 
-/// Whether the request may have been carried out.
+/// Returns true if the request may have been applied despite the error.
 fn is_outcome_unknown(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::DeadlineExceeded | ErrorKind::Unknown)
 }
 
-/// Whether carrying a request out twice is the same as once.
+/// Returns true if applying the request twice has the same effect as applying it once.
 fn is_idempotent(request: &CoordinatorRequest) -> bool {
     match request {
         CoordinatorRequest::StartTraining(_)
         | CoordinatorRequest::Rollback
         | CoordinatorRequest::RemoveSchedule(_)
         | CoordinatorRequest::RemoveStudy(_) => false,
-        // Each would have a number of its own.
+        // An import without a number would be assigned a new one on each attempt.
         CoordinatorRequest::RecordImport(import) => import.number != 0,
         _ => true,
     }
@@ -172,25 +192,36 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
     }
 }
 
-/// Joins the cluster for the first time, or tells it the addresses of a known node. A known node goes on without an answer: it serves
-/// with the catalog that it has kept. Also gives whether there was an answer.
+/// The result of [`join`].
+#[derive(Clone, Copy, Debug)]
+pub struct JoinOutcome {
+    pub node_id: NodeId,
+    /// False if no coordinator responded and the node continues with its stored cluster metadata.
+    pub has_reached_coordinators: bool,
+}
+
+/// Joins the cluster, or reports the current addresses of a node that is already a member.
+///
+/// # Errors
+/// Fails if the coordinators reject the node, or if a new node cannot reach them within `timeout`. An existing member
+/// starts without them, so that shards stay available while the coordinators are down.
 pub async fn join(
     settings: &NodeSettings,
     coordinators: &RemoteCoordinators,
     identity: &mut NodeIdentity,
-    wait: Duration,
-) -> Result<(NodeId, bool)> {
+    timeout: Duration,
+) -> Result<JoinOutcome> {
     let request = CoordinatorRequest::Join(join_request(settings, &identity.record)?);
-    match coordinators.call(&request, Deadline::after(wait)).await {
+    match coordinators.call(&request, Deadline::after(timeout)).await {
         Ok(CoordinatorResponse::Joined { cluster, node }) => {
             identity.record_join(cluster, node)?;
-            Ok((node, true))
+            Ok(JoinOutcome { node_id: node, has_reached_coordinators: true })
         }
-        Ok(other) => Err(Error::new(ErrorKind::Internal, format!("the coordinator answered a join with {other:?}"))),
-        Err(error) => match (identity.record.member, is_permanent_error(error.kind)) {
-            (Some((_, node)), false) => {
-                tracing::warn!(%error, "the coordinator does not answer; serving with the catalog of the last run");
-                Ok((node, false))
+        Ok(other) => Err(internal_error(format!("unexpected response to a join request: {other:?}"))),
+        Err(error) => match identity.record.member {
+            Some((_, node_id)) if !is_permanent_error(error.kind) => {
+                tracing::warn!(%error, "the coordinators are unreachable; serving with the stored cluster metadata");
+                Ok(JoinOutcome { node_id, has_reached_coordinators: false })
             }
             _ => Err(error),
         },
@@ -218,66 +249,74 @@ fn join_request(settings: &NodeSettings, record: &IdentityRecord) -> Result<Join
 }
 
 fn read_token(path: &std::path::Path) -> Result<String> {
-    let failed = |error: std::io::Error| {
+    let read_error = |error: std::io::Error| {
         Error::invalid("token_file", format!("cannot read token file {}: {error}", path.display()))
     };
-    let mode = std::fs::metadata(path).map_err(failed)?.permissions().mode() & 0o777;
+    let mode = std::fs::metadata(path).map_err(read_error)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         let message =
             format!("token file {} can be read by others (mode {mode:04o}); run `chmod 600` on it", path.display());
         return Err(Error::invalid("token_file", message));
     }
-    Ok(std::fs::read_to_string(path).map_err(failed)?.trim().to_owned())
+    Ok(std::fs::read_to_string(path).map_err(read_error)?.trim().to_owned())
 }
 
-/// Follows the catalog for the life of the process: each newer one is kept on disk, entered into the address book, and given to
-/// whoever watches.
+/// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored if a
+/// restart would need it, and published through `publisher`.
 pub async fn watch_cluster_metadata(
     coordinators: RemoteCoordinators,
-    meta: LocalMetaStore,
-    catalog: watch::Sender<Arc<ClusterMetadata>>,
+    meta_store: LocalMetaStore,
+    publisher: watch::Sender<Arc<ClusterMetadata>>,
 ) -> Result<()> {
     for attempt in 0.. {
-        let followed = async {
-            let after = if is_active(Bug::CatalogGoesBack) { 0 } else { catalog.borrow().index };
-            let mut chunks = coordinators.open_metadata_stream(after, attempt).await?;
-            while let Some(chunk) = chunks.next().await {
-                apply_metadata_update(&coordinators, &meta, &catalog, &chunk?)?;
+        let result = tokio::select! {
+            result = follow_metadata_stream(&coordinators, &meta_store, &publisher, attempt) => result,
+            () = wait_until_watch_lags(&coordinators, &publisher) => {
+                Err(Error::new(ErrorKind::Unavailable, "the watched coordinator lags behind its leader"))
             }
-            Ok(())
         };
-        let ended: Result<()> = tokio::select! {
-            ended = followed => ended,
-            () = wait_until_watch_lags(&coordinators, &catalog) => Err(Error::new(ErrorKind::Unavailable, "that coordinator is cut off")),
-        };
-        match ended {
+        match result {
             Err(error) if matches!(error.kind, ErrorKind::Unsupported | ErrorKind::Conflict) => {
-                tracing::warn!(%error, "the catalog cannot be used");
+                tracing::warn!(%error, "ignoring unusable cluster metadata");
             }
-            Err(error) => tracing::debug!(%error, "catalog watch ended; asking another coordinator"),
+            Err(error) => tracing::debug!(%error, "the metadata watch ended; trying another coordinator"),
             Ok(()) => {}
         }
-        tokio::time::sleep(RETRY_INTERVAL).await; // a pause between attempts
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Maximum time a watch may lag behind the leader's reports before switching to another coordinator.
-const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
+/// Applies the updates from one coordinator until its stream ends.
+async fn follow_metadata_stream(
+    coordinators: &RemoteCoordinators,
+    meta_store: &LocalMetaStore,
+    publisher: &watch::Sender<Arc<ClusterMetadata>>,
+    attempt: usize,
+) -> Result<()> {
+    let after_index = if is_active(Bug::CatalogGoesBack) { 0 } else { publisher.borrow().index };
+    let mut chunks = coordinators.open_metadata_stream(after_index, attempt).await?;
+    while let Some(chunk) = chunks.next().await {
+        apply_metadata_update(coordinators, meta_store, publisher, &chunk?)?;
+    }
+    Ok(())
+}
 
-/// Ends when the leader has told of a newer catalog and the watch has not brought it within [`MAX_WATCH_LAG`].
-async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, catalog: &watch::Sender<Arc<ClusterMetadata>>) {
-    let (mut told, mut here) = (coordinators.newest_metadata_index.subscribe(), catalog.subscribe());
+/// Returns once the leader has reported a metadata index that the watch has not delivered within [`MAX_WATCH_LAG`].
+/// This happens when the watched coordinator is partitioned from its leader.
+async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, publisher: &watch::Sender<Arc<ClusterMetadata>>) {
+    let mut reported_index = coordinators.newest_metadata_index.subscribe();
+    let mut local_metadata = publisher.subscribe();
     loop {
-        let newest = *told.borrow_and_update();
-        let caught_up = async {
-            // The sender is borrowed by the caller: it cannot be gone.
-            let _caught_up = here.wait_for(|catalog| catalog.index >= newest).await;
+        let newest_index = *reported_index.borrow_and_update();
+        let catch_up = async {
+            // This cannot fail, because the sender is borrowed for the whole call.
+            let _caught_up = local_metadata.wait_for(|metadata| metadata.index >= newest_index).await;
         };
-        if tokio::time::timeout(MAX_WATCH_LAG, caught_up).await.is_err() {
+        if tokio::time::timeout(MAX_WATCH_LAG, catch_up).await.is_err() {
             return;
         }
-        if told.changed().await.is_err() {
+        if reported_index.changed().await.is_err() {
             return std::future::pending().await;
         }
     }
@@ -285,33 +324,37 @@ async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, catalog: &watc
 
 fn apply_metadata_update(
     coordinators: &RemoteCoordinators,
-    meta: &LocalMetaStore,
-    catalog: &watch::Sender<Arc<ClusterMetadata>>,
+    meta_store: &LocalMetaStore,
+    publisher: &watch::Sender<Arc<ClusterMetadata>>,
     bytes: &[u8],
 ) -> Result<()> {
-    let newer: ClusterMetadata = codec::decode("the catalog", bytes)?;
-    let current = catalog.borrow().clone();
-    if newer.index <= current.index && !is_active(Bug::CatalogGoesBack) {
+    let received: ClusterMetadata = codec::decode("the cluster metadata", bytes)?;
+    let current = publisher.borrow().clone();
+    if received.index <= current.index && !is_active(Bug::CatalogGoesBack) {
         return Ok(());
     }
-    let birth = |catalog: &ClusterMetadata| catalog.cluster.as_ref().map(|cluster| cluster.placement_key);
-    if birth(&current).is_some_and(|ours| birth(&newer) != Some(ours)) {
-        let message = "the coordinators have another cluster's catalog: were all of them started on empty directories? This node keeps \
-                       what it has; see docs/operations.md, Replace a coordinator";
+    if is_from_another_cluster(&received, &current) {
+        let message = "the coordinators have another cluster's metadata; were they all started on empty directories? \
+                       This node keeps its data. See docs/operations.md, Replace a coordinator";
         return Err(Error::new(ErrorKind::Conflict, message));
     }
-    coordinators.peers.identity().update_addresses(&newer);
-    if !has_same_placement(&newer, &current) {
-        meta.put(CLUSTER_METADATA_KEY, &newer).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+
+    coordinators.peers.identity().update_addresses(&received);
+    if !has_same_placement(&received, &current) {
+        meta_store.put(CLUSTER_METADATA_KEY, &received).map_err(internal_error)?;
     }
-    catalog.send_replace(Arc::new(newer));
+    publisher.send_replace(Arc::new(received));
     Ok(())
 }
 
-/// The key of the kept catalog.
-pub const CLUSTER_METADATA_KEY: &str = "catalog";
+/// Compares placement keys, which are fixed when a cluster is bootstrapped.
+fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata) -> bool {
+    let Some(current_cluster) = &current.cluster else { return false };
+    received.cluster.as_ref().is_none_or(|cluster| cluster.placement_key != current_cluster.placement_key)
+}
 
-/// Whether a restart could do with the older catalog: jobs change often and do not matter to it.
+/// Returns true if the two agree on everything that a restart needs. Jobs change often and are not needed, so they do
+/// not cause a write to disk.
 fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
     a.cluster == b.cluster
         && a.nodes == b.nodes
@@ -325,16 +368,16 @@ fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
 /// The models staged on this node, as reported in heartbeats.
 pub type StagedModelsReceiver = watch::Receiver<StagedModels>;
 
-/// Versions that this node's replicas hold, and versions that they cannot.
+/// The model versions that this node has staged, and those that it has failed to stage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StagedModels {
-    /// By version, the shards that are ready.
-    pub ready_shards: std::collections::BTreeMap<u64, BTreeSet<ShardId>>,
-    /// By version, why not.
-    pub failed_versions: std::collections::BTreeMap<u64, String>,
+    /// For each version, the local shards that can serve it.
+    pub ready_shards: BTreeMap<u64, BTreeSet<ShardId>>,
+    /// For each version that cannot be loaded, the reason.
+    pub failed_versions: BTreeMap<u64, String>,
 }
 
-/// Tells the coordinators how this node is.
+/// Reports this node's liveness, replicas and staged models to the coordinators.
 pub(crate) struct HeartbeatSender {
     pub(crate) node: NodeId,
     pub(crate) interval: Duration,
@@ -344,59 +387,76 @@ pub(crate) struct HeartbeatSender {
 }
 
 impl HeartbeatSender {
-    /// Says that this node lives and how its replicas are, at an interval and whenever there are news.
+    /// Sends a heartbeat at every interval, and immediately when replicas or staged models change.
     pub(crate) async fn send_heartbeats(
         self,
         mut staged: StagedModelsReceiver,
-        buried: watch::Receiver<BTreeSet<ReplicaId>>,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        deleted_replicas: watch::Receiver<BTreeSet<ReplicaId>>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<()> {
-        let HeartbeatSender { node, interval: every, coordinators, replicas: shards, recent_alerts: hits } = self;
-        let mut pulse = shards.subscribe_to_heartbeat_trigger();
+        let mut trigger = self.replicas.subscribe_to_heartbeat_trigger();
         loop {
-            let models = staged.borrow_and_update().clone();
-            pulse.mark_unchanged();
-            let heartbeat = Heartbeat {
-                node,
-                staged_versions: models
-                    .ready_shards
-                    .into_iter()
-                    .map(|(version, shards)| (version, shards.into_iter().collect()))
-                    .collect(),
-                failed_versions: models.failed_versions.into_iter().collect(),
-                replicas: shards.replica_reports(),
-                deleted_replicas: buried.borrow().iter().copied().collect(),
-                reached_limits: hits.reached_limits().into_iter().map(str::to_owned).collect(),
-                undeclared_types: hits.undeclared_types(),
-            };
-            match coordinators.call(&CoordinatorRequest::Heartbeat(heartbeat), Deadline::after(ATTEMPT_TIMEOUT)).await {
-                Ok(CoordinatorResponse::MetadataIndex(index)) => {
-                    coordinators.newest_metadata_index.send_if_modified(|newest| {
-                        let is_news = index > *newest;
-                        *newest = index.max(*newest);
-                        is_news
-                    })
-                }
-                Ok(_) => false,
-                Err(error) => {
-                    tracing::debug!(%error, "heartbeat was not heard");
-                    false
-                }
-            };
-            let waits = |scheduled: &ScheduleState| scheduled.schedule.after_events.is_some();
-            let is_asked = catalog.borrow().schedules.values().any(waits);
-            let events = if is_asked { shards.event_counts() } else { Vec::new() };
-            if !events.is_empty() {
-                let told = CoordinatorRequest::ReportEventCounts { node, events };
-                if let Err(error) = coordinators.call(&told, Deadline::after(ATTEMPT_TIMEOUT)).await {
-                    tracing::debug!(%error, "the number of events was not heard");
-                }
+            let staged_models = staged.borrow_and_update().clone();
+            trigger.mark_unchanged();
+            let heartbeat = self.build_heartbeat(staged_models, &deleted_replicas);
+            self.send_heartbeat(heartbeat).await;
+            let needs_event_counts = has_schedule_triggered_by_events(&cluster_metadata.borrow());
+            if needs_event_counts {
+                self.report_event_counts().await;
             }
             tokio::select! {
-                () = tokio::time::sleep(every) => {} // the interval
+                () = tokio::time::sleep(self.interval) => {}
                 changed = staged.changed() => if changed.is_err() { return Ok(()) },
-                changed = pulse.changed() => if changed.is_err() { return Ok(()) },
+                changed = trigger.changed() => if changed.is_err() { return Ok(()) },
             }
         }
     }
+
+    fn build_heartbeat(
+        &self,
+        staged_models: StagedModels,
+        deleted_replicas: &watch::Receiver<BTreeSet<ReplicaId>>,
+    ) -> Heartbeat {
+        let ready_shards = staged_models.ready_shards.into_iter();
+        Heartbeat {
+            node: self.node,
+            staged_versions: ready_shards.map(|(version, shards)| (version, shards.into_iter().collect())).collect(),
+            failed_versions: staged_models.failed_versions.into_iter().collect(),
+            replicas: self.replicas.replica_reports(),
+            deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
+            reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
+            undeclared_types: self.recent_alerts.undeclared_types(),
+        }
+    }
+
+    /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.
+    async fn send_heartbeat(&self, heartbeat: Heartbeat) {
+        let request = CoordinatorRequest::Heartbeat(heartbeat);
+        match self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
+            Ok(CoordinatorResponse::MetadataIndex(index)) => {
+                self.coordinators.newest_metadata_index.send_if_modified(|newest_index| {
+                    let is_newer = index > *newest_index;
+                    *newest_index = index.max(*newest_index);
+                    is_newer
+                });
+            }
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "could not send a heartbeat"),
+        }
+    }
+
+    async fn report_event_counts(&self) {
+        let events = self.replicas.event_counts();
+        if events.is_empty() {
+            return;
+        }
+        let request = CoordinatorRequest::ReportEventCounts { node: self.node, events };
+        if let Err(error) = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
+            tracing::debug!(%error, "could not report event counts");
+        }
+    }
+}
+
+fn has_schedule_triggered_by_events(cluster_metadata: &ClusterMetadata) -> bool {
+    cluster_metadata.schedules.values().any(|state| state.schedule.after_events.is_some())
 }

@@ -1,8 +1,9 @@
-//! The steward of one replica: while it leads, it makes the group what the catalog says, one step at a time.
+//! Reconciles a shard's Raft membership with the cluster metadata, one step at a time, while this node's replica is the
+//! leader.
 //!
-//! [`next`] is pure: (group's status, catalog) -> step. Each step can be taken again, by whoever leads then, so that nothing is lost
-//! with a leader, and a leader with an old catalog does no harm: it swaps voters only from the set that its catalog names, and no set
-//! ever comes back because replica ids are never reused.
+//! [`next_step`] is a pure function of the group's status and the metadata. Any later leader can repeat a step, so a
+//! change of leader loses nothing. A leader with stale metadata does no harm either: it changes the voters only if they
+//! equal the set in its metadata, and an old set never recurs because replica ids are never reused.
 
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use docent_gateway::Gateway;
@@ -15,98 +16,128 @@ use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{NodeState, ReplicaMove};
 use docent_types::sabotage::{Bug, is_active};
 use docent_types::{NodeId, Result, ShardId};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A new replica is caught up when it lacks at most so many entries: it gets the rest while it already votes.
+/// A replica counts as caught up when it is at most this many entries behind. It receives the rest as a voter.
 const MAX_CAUGHT_UP_LAG: u64 = 64;
 /// Timeout for one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a step that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A leader stays for so long before it hands over only to even the load: after a restart leaderships must not go to and fro.
+/// How long a leader stays before it transfers leadership merely to balance load. This stops leadership from flapping
+/// after a restart.
 const MIN_LEADER_TENURE: Duration = Duration::from_secs(10);
 
 /// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReconcileStep {
-    /// Nothing, or something that has to become true first.
+    /// There is nothing to do, or a precondition is not met yet.
     Wait,
-    /// Ask again for the voters to which a change that is half done leads.
+    /// Leave joint consensus by proposing its target voters again.
     FinishJointConsensus(BTreeSet<u64>),
-    /// Let a replica catch up without a vote.
+    /// Add a replica as a learner, so that it can catch up.
     AddLearner(ReplicaPlacement),
-    /// Forget a replica that has no vote and that the catalog does not want.
+    /// Remove a learner that is not part of an active move.
     RemoveLearner(u64),
-    /// Change the voters in one joint step.
+    /// Change the voters through joint consensus.
     ChangeVoters(BTreeSet<u64>),
-    /// Give the leadership to a replica, because this one goes or its node drains.
+    /// Transfer leadership, because this replica is being removed or its node is draining.
     TransferLeadership(u64),
-    /// The same, only to even the load.
+    /// Transfer leadership to balance load. This waits for [`MIN_LEADER_TENURE`].
     BalanceLeadership(u64),
 }
 
-/// The next step of a leader, by its group's `status`, its shard in the catalog, whether the replica that comes can answer with the live
-/// model, which node should lead, and which nodes live: a group that is handed to one that hangs takes no writes until it elects another.
+/// Returns the leader's next step towards the placement `shard`.
+///
+/// - `is_new_replica_ready`: whether the target of the active move has staged the live model.
+/// - `preferred_leader`: the node that should lead the shard.
+/// - `is_leaving`: whether this node is being drained or removed.
+/// - `is_alive`: whether a node is alive. Leadership goes only to such nodes, because a group that is handed to an
+///   unresponsive one accepts no writes until the next election.
 pub(crate) fn next_step(
     status: &GroupStatus,
     shard: &ShardPlacement,
-    is_ready: bool,
-    wished: Option<NodeId>,
+    is_new_replica_ready: bool,
+    preferred_leader: Option<NodeId>,
     is_leaving: bool,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> ReconcileStep {
     if !status.is_leader() || status.membership_index > status.commit_index {
         return ReconcileStep::Wait;
     }
-    if status.is_joint {
-        return ReconcileStep::FinishJointConsensus(status.voters.iter().copied().collect());
-    }
     let voters: BTreeSet<u64> = status.voters.iter().copied().collect();
-    let change = shard.active_move.filter(|change| !change.is_cancelled);
-    let unwanted = status
-        .members
-        .iter()
-        .find(|member| !member.is_voter && change.is_none_or(|change| change.new.id.0 != member.member.replica));
-    if let Some(unwanted) = unwanted {
-        return ReconcileStep::RemoveLearner(unwanted.member.replica);
+    if status.is_joint {
+        return ReconcileStep::FinishJointConsensus(voters);
     }
-    let goes = |change: &ReplicaMove| change.old.is_some_and(|old| old.0 == status.replica);
-    let known: BTreeSet<u64> = shard.replicas.iter().map(|replica| replica.id.0).collect();
-    if let Some(change) = change.filter(|_| voters == known) {
-        let is_member = status.members.iter().any(|member| member.member.replica == change.new.id.0);
-        return match is_member {
-            false => ReconcileStep::AddLearner(change.new),
-            true if !is_caught_up(status, change.new.id.0) || !is_ready => ReconcileStep::Wait,
-            // Nobody to hand over to: the new one votes first, then takes over.
-            true if goes(&change) && voters.len() == 1 && !is_active(Bug::SoleReplicaNeverMoves) => {
-                ReconcileStep::ChangeVoters(voters.into_iter().chain([change.new.id.0]).collect())
-            }
-            true if goes(&change) => choose_successor(status, |node| is_alive(NodeId(node))),
-            true => ReconcileStep::ChangeVoters(shard.target_replicas().iter().map(|replica| replica.id.0).collect()),
-        };
+
+    let active_move = shard.active_move.filter(|replica_move| !replica_move.is_cancelled);
+    let new_replica_id = active_move.map(|replica_move| replica_move.new.id.0);
+    let stray_learner =
+        status.members.iter().find(|member| !member.is_voter && Some(member.member.replica) != new_replica_id);
+    if let Some(learner) = stray_learner {
+        return ReconcileStep::RemoveLearner(learner.member.replica);
     }
-    let is_wished = |node: u64| wished.is_some_and(|wished| wished.0 == node) && is_alive(NodeId(node));
-    match status.leader.as_ref().is_some_and(|me| is_wished(me.node)) || wished.is_none() {
-        true => ReconcileStep::Wait,
-        false => match choose_successor(status, is_wished) {
-            ReconcileStep::TransferLeadership(to) if !is_leaving => ReconcileStep::BalanceLeadership(to),
-            step => step,
-        },
+
+    let placed_replicas: BTreeSet<u64> = shard.replicas.iter().map(|replica| replica.id.0).collect();
+    if let Some(replica_move) = active_move
+        && voters == placed_replicas
+    {
+        return next_move_step(status, shard, replica_move, is_new_replica_ready, is_alive);
+    }
+
+    let Some(preferred_leader) = preferred_leader.filter(|node| is_alive(*node)) else { return ReconcileStep::Wait };
+    if status.leader.as_ref().is_some_and(|leader| leader.node == preferred_leader.0) {
+        return ReconcileStep::Wait;
+    }
+    match choose_successor(status, |node| node == preferred_leader) {
+        Some(successor) if is_leaving => ReconcileStep::TransferLeadership(successor),
+        Some(successor) => ReconcileStep::BalanceLeadership(successor),
+        None => ReconcileStep::Wait,
     }
 }
 
-/// Hands over to the voter that has most of the log, of those on nodes that `may` lead.
-fn choose_successor(status: &GroupStatus, may: impl Fn(u64) -> bool) -> ReconcileStep {
-    let others = status.members.iter().filter(|member| {
-        let replica = member.member.replica;
-        member.is_voter && replica != status.replica && may(member.member.node) && is_caught_up(status, replica)
-    });
-    let best = others.max_by_key(|member| status.matched_indexes.get(&member.member.replica).copied().flatten());
-    best.map_or(ReconcileStep::Wait, |member| ReconcileStep::TransferLeadership(member.member.replica))
+/// Returns the next step of a move: add the new replica as a learner, let it catch up, then swap it in for the old one.
+fn next_move_step(
+    status: &GroupStatus,
+    shard: &ShardPlacement,
+    replica_move: ReplicaMove,
+    is_new_replica_ready: bool,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> ReconcileStep {
+    let new_replica_id = replica_move.new.id.0;
+    if !status.members.iter().any(|member| member.member.replica == new_replica_id) {
+        return ReconcileStep::AddLearner(replica_move.new);
+    }
+    if !is_caught_up(status, new_replica_id) || !is_new_replica_ready {
+        return ReconcileStep::Wait;
+    }
+
+    let removes_leader = replica_move.old.is_some_and(|old| old.0 == status.replica);
+    if !removes_leader {
+        return ReconcileStep::ChangeVoters(shard.target_replicas().iter().map(|replica| replica.id.0).collect());
+    }
+    // A sole voter has no successor yet, so the new replica must become a voter first.
+    if status.voters.len() == 1 && !is_active(Bug::SoleReplicaNeverMoves) {
+        return ReconcileStep::ChangeVoters(status.voters.iter().copied().chain([new_replica_id]).collect());
+    }
+    choose_successor(status, is_alive).map_or(ReconcileStep::Wait, ReconcileStep::TransferLeadership)
+}
+
+/// Returns the id of the other voter with the longest log, among those that are caught up and on a node that
+/// `may_lead`.
+fn choose_successor(status: &GroupStatus, may_lead: impl Fn(NodeId) -> bool) -> Option<u64> {
+    status
+        .members
+        .iter()
+        .filter(|member| member.is_voter && may_lead(NodeId(member.member.node)))
+        .map(|member| member.member.replica)
+        .filter(|&replica| replica != status.replica && is_caught_up(status, replica))
+        .max_by_key(|replica| status.matched_indexes.get(replica).copied().flatten())
 }
 
 fn is_caught_up(status: &GroupStatus, replica: u64) -> bool {
@@ -117,45 +148,58 @@ fn is_caught_up(status: &GroupStatus, replica: u64) -> bool {
     matched.is_some_and(|matched| status.last_index.unwrap_or(0).saturating_sub(matched) <= MAX_CAUGHT_UP_LAG)
 }
 
-/// The preferred leader of each shard under the newest catalog, computed once for all stewards of a node.
+/// Caches the preferred leader of each shard, so that the reconcilers of a node compute it once per metadata update.
 #[derive(Default)]
 pub(crate) struct PreferredLeaders {
-    cached: Mutex<(u64, Arc<BTreeMap<ShardId, NodeId>>)>,
+    cached: Mutex<CachedLeaders>,
+}
+
+#[derive(Default)]
+struct CachedLeaders {
+    metadata_index: u64,
+    leaders: Arc<BTreeMap<ShardId, NodeId>>,
 }
 
 impl PreferredLeaders {
-    fn for_metadata(&self, catalog: &ClusterMetadata) -> Arc<BTreeMap<ShardId, NodeId>> {
-        let mut known = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 != catalog.index {
-            *known = (catalog.index, Arc::new(compute_preferred_leaders(catalog)));
+    fn for_metadata(&self, cluster_metadata: &ClusterMetadata) -> Arc<BTreeMap<ShardId, NodeId>> {
+        let mut cached = self.cached.lock();
+        if cached.metadata_index != cluster_metadata.index {
+            cached.leaders = Arc::new(compute_preferred_leaders(cluster_metadata));
+            cached.metadata_index = cluster_metadata.index;
         }
-        known.1.clone()
+        cached.leaders.clone()
     }
 }
 
-/// Only a replica that can answer with the live model is worth leading.
-fn compute_preferred_leaders(catalog: &ClusterMetadata) -> BTreeMap<ShardId, NodeId> {
-    let able = catalog.nodes.values().filter(|node| node.is_alive && node.state == NodeState::Active);
-    let able: BTreeSet<NodeId> = able.map(|node| node.id).collect();
-    let placed = |shard: &ShardPlacement| {
+/// Balances leadership over the alive, active nodes. A replica is a candidate only if it can serve the live model.
+fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<ShardId, NodeId> {
+    let eligible_nodes: BTreeSet<NodeId> = cluster_metadata
+        .nodes
+        .values()
+        .filter(|node| node.is_alive && node.state == NodeState::Active)
+        .map(|node| node.id)
+        .collect();
+    let mut assignments = Vec::new();
+    for shard in cluster_metadata.shards.values() {
         let nodes = shard
             .replicas
             .iter()
             .map(|replica| replica.node)
-            .filter(|node| has_staged_live_model(catalog, shard.id, *node));
-        ShardAssignment { shard: shard.id, nodes: nodes.collect() }
-    };
-    let placed: Vec<ShardAssignment> = catalog.shards.values().map(placed).collect();
-    leaders::preferred_leaders(&placed, &able)
+            .filter(|node| has_staged_live_model(cluster_metadata, shard.id, *node));
+        assignments.push(ShardAssignment { shard: shard.id, nodes: nodes.collect() });
+    }
+    leaders::preferred_leaders(&assignments, &eligible_nodes)
 }
 
-fn has_staged_live_model(catalog: &ClusterMetadata, shard: ShardId, node: NodeId) -> bool {
-    catalog
+/// Returns true if the node's replica of the shard has staged every version that is being served.
+fn has_staged_live_model(cluster_metadata: &ClusterMetadata, shard: ShardId, node: NodeId) -> bool {
+    cluster_metadata
         .serving_versions()
-        .filter_map(|version| catalog.models.get(&version))
+        .filter_map(|version| cluster_metadata.models.get(&version))
         .all(|model| model.staged.contains(&(shard, node)))
 }
 
+/// The task that runs [`next_step`] for one local replica.
 pub(crate) struct MembershipReconciler {
     pub(crate) local_replica: Arc<LocalReplica>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
@@ -167,92 +211,98 @@ pub(crate) struct MembershipReconciler {
 }
 
 impl MembershipReconciler {
-    /// Follows the group and the catalog until the group is closed.
+    /// Reacts to changes of the group and of the cluster metadata until the group is closed.
     pub(crate) async fn run(mut self, supervisor: Supervisor) -> Result<()> {
-        let mut status = self.local_replica.group.watch_status();
-        let mut told = None;
-        let mut led_since = None;
-        let mut is_kept = false;
-        let mut members: BTreeSet<NodeId> = BTreeSet::new();
+        let mut status_watch = self.local_replica.group.watch_status();
+        let mut last_reported = None;
+        let mut leader_since = None;
+        let mut has_recorded_log = false;
+        let mut member_nodes: BTreeSet<NodeId> = BTreeSet::new();
         loop {
-            let now = status.borrow_and_update().clone();
-            if now.is_closed {
+            let status = status_watch.borrow_and_update().clone();
+            if status.is_closed {
                 return Ok(());
             }
-            if let Some(leader) = &now.leader {
+            if let Some(leader) = &status.leader {
                 self.gateway.record_leader(self.local_replica.shard_id, NodeId(leader.node));
             }
-            if !is_kept && now.last_index.is_some() {
-                // From now on an empty log under this id is a lost one.
-                let kept =
-                    self.meta_store.put(&replica_key(self.local_replica.shard_id), &self.local_replica.replica_id);
-                is_kept = kept.is_ok();
+            if !has_recorded_log && status.last_index.is_some() {
+                // From now on, finding this replica with an empty log at startup means that the log was lost.
+                let key = replica_key(self.local_replica.shard_id);
+                has_recorded_log = self.meta_store.put(&key, &self.local_replica.replica_id).is_ok();
             }
-            let news = (now.is_leader(), now.membership_index.filter(|_| now.membership_index <= now.commit_index));
-            if told != Some(news) {
-                told = Some(news);
+
+            // The coordinator should learn at once of a new leader or a newly committed membership.
+            let committed_membership =
+                status.membership_index.filter(|_| status.membership_index <= status.commit_index);
+            let report = Some((status.is_leader(), committed_membership));
+            if last_reported != report {
+                last_reported = report;
                 self.replicas.trigger_heartbeat();
-                let next = now.members.iter().map(|member| NodeId(member.member.node)).collect();
-                self.local_replica.removed_nodes.record_membership_change(&members, &next);
-                members = next;
+                let current_nodes = status.members.iter().map(|member| NodeId(member.member.node)).collect();
+                self.local_replica.removed_nodes.record_membership_change(&member_nodes, &current_nodes);
+                member_nodes = current_nodes;
             }
-            led_since = now.is_leader().then(|| led_since.unwrap_or_else(Instant::now));
-            let pause = self.execute_next_step(&now, led_since).await;
+
+            leader_since = if status.is_leader() { Some(leader_since.unwrap_or_else(Instant::now)) } else { None };
+            let pause = self.execute_next_step(&status, leader_since).await;
             tokio::select! {
                 () = supervisor.cancelled() => return Ok(()),
-                changed = status.changed() => if changed.is_err() { return Ok(()) },
+                changed = status_watch.changed() => if changed.is_err() { return Ok(()) },
                 changed = self.cluster_metadata.changed() => if changed.is_err() { return Ok(()) },
-                () = sleep_or_wait_forever(pause) => {} // the next try, or the end of a tenure
+                () = sleep_or_wait_forever(pause) => {}
             }
         }
     }
 
-    /// Takes the next step; how long to wait for the one after, where nothing else may wake this steward.
-    async fn execute_next_step(&mut self, status: &GroupStatus, led_since: Option<Instant>) -> Option<Duration> {
-        let led_for = led_since?.elapsed();
-        let catalog = self.cluster_metadata.borrow_and_update().clone();
-        let shard = catalog.shards.get(&self.local_replica.shard_id)?;
-        let is_ready =
-            shard.active_move.is_none_or(|change| has_staged_live_model(&catalog, shard.id, change.new.node));
-        let wished = self.preferred_leaders.for_metadata(&catalog).get(&shard.id).copied();
-        let is_leaving = catalog.nodes.get(&self.node).is_none_or(|node| node.state != NodeState::Active);
+    /// Executes the next step. Returns the time after which to run again even if nothing changes, or `None` to wait for
+    /// a change.
+    async fn execute_next_step(&mut self, status: &GroupStatus, leader_since: Option<Instant>) -> Option<Duration> {
+        let tenure = leader_since?.elapsed();
+        let cluster_metadata = self.cluster_metadata.borrow_and_update().clone();
+        let shard = cluster_metadata.shards.get(&self.local_replica.shard_id)?;
+        let is_new_replica_ready = shard
+            .active_move
+            .is_none_or(|replica_move| has_staged_live_model(&cluster_metadata, shard.id, replica_move.new.node));
+        let preferred_leader = self.preferred_leaders.for_metadata(&cluster_metadata).get(&shard.id).copied();
+        let is_leaving = cluster_metadata.nodes.get(&self.node).is_none_or(|node| node.state != NodeState::Active);
         let group = &self.local_replica.group;
-        let is_alive = |node: NodeId| catalog.nodes.get(&node).is_some_and(|node| node.is_alive);
-        let step = next_step(status, shard, is_ready, wished, is_leaving, is_alive);
-        let began = Instant::now();
-        let done = match &step {
+        let is_alive = |node: NodeId| cluster_metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
+        let step = next_step(status, shard, is_new_replica_ready, preferred_leader, is_leaving, is_alive);
+        let started_at = Instant::now();
+        let result = match &step {
             ReconcileStep::Wait => return None,
-            ReconcileStep::BalanceLeadership(_) if led_for < MIN_LEADER_TENURE => {
-                return Some(MIN_LEADER_TENURE - led_for);
+            ReconcileStep::BalanceLeadership(_) if tenure < MIN_LEADER_TENURE => {
+                return Some(MIN_LEADER_TENURE - tenure);
             }
             ReconcileStep::FinishJointConsensus(voters) | ReconcileStep::ChangeVoters(voters) => {
                 group.change_voters(voters.clone(), STEP_TIMEOUT).await
             }
             ReconcileStep::AddLearner(replica) => {
-                group.add_learner(to_raft_member(&catalog, replica), STEP_TIMEOUT).await
+                group.add_learner(to_raft_member(&cluster_metadata, replica), STEP_TIMEOUT).await
             }
             ReconcileStep::RemoveLearner(replica) => group.remove_learner(*replica, STEP_TIMEOUT).await,
-            ReconcileStep::TransferLeadership(to) | ReconcileStep::BalanceLeadership(to) => {
-                group.transfer_leadership(*to, STEP_TIMEOUT).await
+            ReconcileStep::TransferLeadership(successor) | ReconcileStep::BalanceLeadership(successor) => {
+                group.transfer_leadership(*successor, STEP_TIMEOUT).await
             }
         };
-        self.log_step_result(&step, done, began.elapsed())
+        self.log_step_result(&step, result, started_at.elapsed())
     }
 
     fn log_step_result(
         &self,
         step: &ReconcileStep,
-        done: std::result::Result<(), GroupError>,
-        took: Duration,
+        result: std::result::Result<(), GroupError>,
+        elapsed: Duration,
     ) -> Option<Duration> {
         let shard = self.local_replica.shard_id;
-        match done {
+        match result {
             Ok(()) => {
-                tracing::info!(%shard, ?step, ?took, "the group was changed");
+                tracing::info!(%shard, ?step, ?elapsed, "changed the Raft group");
                 Some(Duration::ZERO)
             }
             Err(error) => {
-                tracing::debug!(%shard, ?step, %error, "the group was not changed yet");
+                tracing::debug!(%shard, ?step, %error, "could not change the Raft group; retrying");
                 Some(RETRY_INTERVAL)
             }
         }
@@ -266,14 +316,14 @@ async fn sleep_or_wait_forever(pause: Option<Duration>) {
     }
 }
 
-/// The key under which the replica of a shard is kept once it has a log.
+/// Returns the meta store's key under which the id of a shard's replica is recorded once it has a log.
 pub(crate) fn replica_key(shard: ShardId) -> String {
     format!("replica/{shard}")
 }
 
-/// A replica as raft wants it.
-pub(crate) fn to_raft_member(catalog: &ClusterMetadata, replica: &ReplicaPlacement) -> RaftMember {
-    let addr = catalog.nodes.get(&replica.node).map(|node| node.internal_addr.clone()).unwrap_or_default();
+/// Converts a replica's placement to a Raft member, looking up its node's address.
+pub(crate) fn to_raft_member(cluster_metadata: &ClusterMetadata, replica: &ReplicaPlacement) -> RaftMember {
+    let addr = cluster_metadata.nodes.get(&replica.node).map(|node| node.internal_addr.clone()).unwrap_or_default();
     RaftMember { replica: replica.id.0, node: replica.node.0, addr }
 }
 

@@ -9,26 +9,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two looks at the shards. A merge that is pending at two looks in a row is taken over.
+/// The interval between polls of the shards. A merge that is pending at two consecutive polls is taken over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Merges and erasures that are continued at the same time.
+/// The number of merges and erasures that are continued concurrently.
 const CONCURRENT_RECOVERIES: usize = 64;
 
-/// Runs for the life of the node. Besides finishing pending work, it ends the snapshots whose time is over.
-pub(crate) async fn run(shards: Arc<LocalReplicas>, gateway: Gateway) -> Result<()> {
+/// Runs for the life of the node. Besides finishing pending work, it releases expired user snapshots.
+pub(crate) async fn run(replicas: Arc<LocalReplicas>, gateway: Gateway) -> Result<()> {
     let mut pending_before = BTreeSet::new();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await; // a crashed gateway sends no signal that could be waited for
+        // A crashed gateway sends no signal, so the only way to notice its unfinished work is to poll.
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let mut pending = BTreeSet::new();
-        for hosted in shards.all() {
-            let ReplicaState::Users(users) = &hosted.state else { continue };
+        for replica in replicas.all() {
+            let ReplicaState::Users(users) = &replica.state else { continue };
             users.snapshots.expire();
-            if !hosted.group.status().is_leader() {
+            if !replica.group.status().is_leader() {
                 continue;
             }
-            match pending_ids(&hosted) {
+            match pending_ids(&replica) {
                 Ok(user_ids) => pending.extend(user_ids),
-                Err(error) => tracing::debug!(shard = %hosted.shard_id, %error, "could not read the pending merges"),
+                Err(error) => tracing::debug!(shard = %replica.shard_id, %error, "could not read the pending merges"),
             }
         }
 
@@ -40,8 +41,8 @@ pub(crate) async fn run(shards: Arc<LocalReplicas>, gateway: Gateway) -> Result<
     }
 }
 
-fn pending_ids(hosted: &LocalReplica) -> Result<Vec<UserId>> {
-    let activity = merge::read_merge_activity(&*hosted.view()?)?;
+fn pending_ids(replica: &LocalReplica) -> Result<Vec<UserId>> {
+    let activity = merge::read_merge_activity(&*replica.view()?)?;
     Ok(activity.pending.into_iter().map(|(_tenant, user_id)| user_id).collect())
 }
 

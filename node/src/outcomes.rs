@@ -1,4 +1,5 @@
-//! Counts a shard's clicks and purchases on request. A count reads the whole recommendation store, so it is reused.
+//! Counts a shard's clicks and purchases on request. A count reads the whole recommendation store, so its result is
+//! cached.
 
 use crate::local_replica::{LocalReplica, UserReplicaState};
 use crate::recommendation_store;
@@ -11,10 +12,11 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// A count is reused for so many times as long as it took, which keeps a shard's counting to 2 % of a core.
+/// A result is cached for this many times as long as it took to compute, which limits counting to 2 % of a core per
+/// shard.
 const CACHE_TIME_FACTOR: u32 = 50;
 
-/// A shard's latest count, locked while the next one is made.
+/// A shard's latest count. The lock is held while the next one is computed.
 pub(crate) type OutcomesCache = Arc<Mutex<Option<CachedOutcomes>>>;
 
 #[derive(Debug)]
@@ -25,30 +27,31 @@ pub(crate) struct CachedOutcomes {
     outcomes: OutcomesByGroup,
 }
 
-/// The outcomes of a shard's answers. A count that outlasts its caller is finished for the next one.
+/// Counts the outcomes of a shard's stored recommendations. If the caller times out, the count still finishes and is
+/// cached for the next call.
 pub(crate) async fn count_outcomes(
-    (hosted, users): (Arc<LocalReplica>, Arc<UserReplicaState>),
+    (replica, users): (Arc<LocalReplica>, Arc<UserReplicaState>),
     (tenant, since_ms): (TenantId, i64),
-    personal: UserQueryService,
+    user_queries: UserQueryService,
     threads: BlockingExecutor,
     deadline: Deadline,
 ) -> Result<OutcomesByGroup> {
-    let turn = async { Ok(users.outcomes_cache.clone().lock_owned().await) };
-    let mut latest = deadline.run_with_timeout("counting clicks and purchases", turn).await?;
-    let (schema, slots) = (personal.schema(), hosted.slots);
-    let work = move |view: &dyn StateView| {
-        let (key, started) = ((tenant.clone(), since_ms, schema.revision), Instant::now());
-        if let Some(count) = latest.as_ref().filter(|count| count.key == key && started < count.valid_until) {
+    let lock = async { Ok(users.outcomes_cache.clone().lock_owned().await) };
+    let mut cached = deadline.run_with_timeout("counting clicks and purchases", lock).await?;
+    let (schema, slots) = (user_queries.schema(), replica.slots);
+    let count_or_reuse = move |view: &dyn StateView| {
+        let (key, started_at) = ((tenant.clone(), since_ms, schema.revision), Instant::now());
+        if let Some(count) = cached.as_ref().filter(|count| count.key == key && started_at < count.valid_until) {
             return Ok(count.outcomes.clone());
         }
         let outcomes =
-            users.machine.outcomes(view, &tenant, slots, personal.event_interpretation(&schema), since_ms)?;
-        *latest = Some(CachedOutcomes {
+            users.machine.outcomes(view, &tenant, slots, user_queries.event_interpretation(&schema), since_ms)?;
+        *cached = Some(CachedOutcomes {
             key,
-            valid_until: started + started.elapsed() * CACHE_TIME_FACTOR,
+            valid_until: started_at + started_at.elapsed() * CACHE_TIME_FACTOR,
             outcomes: outcomes.clone(),
         });
         Ok(outcomes)
     };
-    recommendation_store::read_blocking_at_leader(&hosted, threads, deadline, work).await
+    recommendation_store::read_blocking_at_leader(&replica, threads, deadline, count_or_reuse).await
 }

@@ -1,5 +1,7 @@
-//! Model parts on disk: immutable files named by their blake3, verified whenever they come in.
+//! Stores model parts on disk and transfers them between nodes. A part is an immutable file named by its BLAKE3 hash,
+//! which is verified on every download and read.
 
+use crate::internal_error;
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::parts::FetchPartRequest;
@@ -10,20 +12,21 @@ use docent_runtime::{BlockingExecutor, Deadline, Platform};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes of one chunk on the wire.
+/// The size of one chunk of a transfer.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Bytes of the largest part.
+/// The size limit of a part.
 const MAX_PART_BYTES: u64 = 4 << 30;
 /// Maximum wait for the next chunk of a stream.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The parts of one node. Clones share them.
+/// The model parts on this node. Clones share the same store.
 #[derive(Clone)]
 pub struct PartStore {
     disk: Arc<dyn Disk>,
@@ -36,30 +39,39 @@ pub struct PartStore {
 
 impl std::fmt::Debug for PartStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Parts").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("PartStore").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 
-fn io_error(what: &str, path: &Path, error: &std::io::Error) -> Error {
-    Error::new(ErrorKind::Internal, format!("cannot {what} {}: {error}", path.display()))
+fn io_error(action: &str, path: &Path, error: &std::io::Error) -> Error {
+    Error::new(ErrorKind::Internal, format!("cannot {action} {}: {error}", path.display()))
 }
 
-/// blake3 in hexadecimal.
+/// Returns the name of a part's file: its hash in hexadecimal.
 pub fn part_file_name(hash: &[u8; 32]) -> String {
     blake3::Hash::from_bytes(*hash).to_hex().to_string()
 }
 
+/// Returns true for a file that is being written, or whose write was interrupted. Only those have an extension.
+fn is_temporary_file(name: &str) -> bool {
+    name.contains('.')
+}
+
 impl PartStore {
-    /// Opens or creates the directory; leftovers of interrupted writes are removed.
+    /// Opens or creates the directory, and removes the leftovers of interrupted writes.
     pub fn open(platform: &Platform, dir: &Path) -> Result<PartStore> {
-        let (disk, threads) = (platform.disk.clone(), platform.threads);
-        disk.create_dir_all(dir).map_err(|error| io_error("create", dir, &error))?;
-        let parts =
-            PartStore { disk, threads, dir: dir.to_owned(), received_at: Arc::default(), opened_at: Instant::now() };
-        for name in parts.list()?.iter().filter(|name| name.contains('.')) {
-            parts.remove_file(name)?;
+        platform.disk.create_dir_all(dir).map_err(|error| io_error("create", dir, &error))?;
+        let store = PartStore {
+            disk: platform.disk.clone(),
+            threads: platform.threads,
+            dir: dir.to_owned(),
+            received_at: Arc::default(),
+            opened_at: Instant::now(),
+        };
+        for name in store.list()?.iter().filter(|name| is_temporary_file(name)) {
+            store.remove_file(name)?;
         }
-        Ok(parts)
+        Ok(store)
     }
 
     fn list(&self) -> Result<Vec<String>> {
@@ -75,47 +87,46 @@ impl PartStore {
         self.dir.join(part_file_name(hash))
     }
 
-    /// Whether the part is here.
+    /// Returns true if the part is stored on this node.
     pub fn contains(&self, hash: &[u8; 32]) -> bool {
         self.disk.open(&self.path(hash)).is_ok()
     }
 
-    /// Keeps `bytes` durably; returns their hash. A part that is here already is left alone.
+    /// Stores a part durably, unless it already exists, and returns its hash.
     pub fn put(&self, bytes: &[u8]) -> Result<[u8; 32]> {
         let hash = *blake3::hash(bytes).as_bytes();
         self.put_all([(hash, bytes)])?;
         Ok(hash)
     }
 
-    /// Keeps parts, each with its hash; durable when this returns.
+    /// Stores several parts durably, syncing the directory once. The given hashes are not verified.
     pub fn put_all<B: AsRef<[u8]>>(&self, parts: impl IntoIterator<Item = ([u8; 32], B)>) -> Result<()> {
         for (hash, bytes) in parts {
             if !self.contains(&hash) {
                 let path = self.path(&hash);
                 atomic_file::write_without_dir_sync(self.disk.as_ref(), &path, bytes.as_ref())
                     .map_err(|error| io_error("write", &path, &error))?;
-                self.received_at
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert(part_file_name(&hash), Instant::now());
+                self.received_at.lock().insert(part_file_name(&hash), Instant::now());
             }
         }
         self.disk.sync_dir(&self.dir).map_err(|error| io_error("write", &self.dir, &error))
     }
 
-    /// The verified bytes of a part.
+    /// Reads a local part and verifies its hash.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the part is missing, `Corrupt` if its hash differs, and `Internal` if it cannot be read.
     pub fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>> {
         let path = self.path(hash);
         let bytes = atomic_file::read(self.disk.as_ref(), &path, MAX_PART_BYTES);
         let bytes = bytes.map_err(|error| io_error("read model part", &path, &error))?;
-        let bytes =
-            bytes.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no model part {}", path.display())))?;
-        match blake3::hash(&bytes).as_bytes() == hash {
-            true => Ok(bytes),
-            false => {
-                Err(Error::new(ErrorKind::Corrupt, format!("model part {} does not match its name", path.display())))
-            }
+        let bytes = bytes
+            .ok_or_else(|| Error::new(ErrorKind::NotFound, format!("model part {} does not exist", path.display())))?;
+        if blake3::hash(&bytes).as_bytes() != hash {
+            let message = format!("model part {} is corrupt: its hash does not match its name", path.display());
+            return Err(Error::new(ErrorKind::Corrupt, message));
         }
+        Ok(bytes)
     }
 
     /// Removes a part.
@@ -123,104 +134,127 @@ impl PartStore {
         self.remove_file(&part_file_name(hash))
     }
 
-    /// Removes every part that `keep` does not name and that came more than `grace` ago (where it was found at the start: since then): a new
-    /// one may not be in this node's catalog yet.
-    pub fn retain(&self, keep: impl Fn(&str) -> bool, grace: Duration) -> Result<()> {
-        for name in self.list()?.iter().filter(|name| !keep(name) && !name.contains('.')) {
-            let mut came = self.received_at.lock().unwrap_or_else(PoisonError::into_inner);
-            if came.get(name).unwrap_or(&self.opened_at).elapsed() >= grace {
-                came.remove(name);
+    /// Removes the parts whose file names `should_keep` rejects and that arrived at least `grace_period` ago. Parts
+    /// found at startup count as having arrived then.
+    ///
+    /// The grace period protects a new part whose model is not yet in this node's cluster metadata.
+    pub fn retain(&self, should_keep: impl Fn(&str) -> bool, grace_period: Duration) -> Result<()> {
+        for name in self.list()?.iter().filter(|name| !should_keep(name) && !is_temporary_file(name)) {
+            let mut received_at = self.received_at.lock();
+            if received_at.get(name).unwrap_or(&self.opened_at).elapsed() >= grace_period {
+                received_at.remove(name);
                 self.remove_file(name)?;
             }
         }
         Ok(())
     }
 
-    /// The verified bytes of a part, brought here first from whoever has it. One that is damaged here is removed: the next call brings it anew.
+    /// Returns the verified bytes of a part, first downloading it from one of `holders` if it is not stored here.
+    ///
+    /// # Errors
+    /// Returns the last holder's error if no download succeeds. Returns `Corrupt` if the local copy is corrupt, and
+    /// removes that copy so that the next call downloads it again.
     pub async fn fetch(
         &self,
         hash: &[u8; 32],
-        bytes: u64,
-        from: &[NodeId],
-        caller: &dyn PeerClient,
+        size_bytes: u64,
+        holders: &[NodeId],
+        peer_client: &dyn PeerClient,
     ) -> Result<Vec<u8>> {
-        self.download(hash, bytes, from, caller).await?;
-        let (parts, wanted) = (self.clone(), *hash);
-        let read = self.threads.run_blocking(move || parts.get(&wanted)).await;
-        let read = read.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-        if read.as_ref().is_err_and(|error| error.kind == ErrorKind::Corrupt) {
-            self.remove(hash)?;
+        self.download_if_missing(hash, size_bytes, holders, peer_client).await?;
+        let store = self.clone();
+        let hash = *hash;
+        let result = self.threads.run_blocking(move || store.get(&hash)).await.map_err(internal_error)?;
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Corrupt) {
+            self.remove(&hash)?;
         }
-        read
+        result
     }
 
-    async fn download(&self, hash: &[u8; 32], bytes: u64, from: &[NodeId], caller: &dyn PeerClient) -> Result<()> {
+    async fn download_if_missing(
+        &self,
+        hash: &[u8; 32],
+        size_bytes: u64,
+        holders: &[NodeId],
+        peer_client: &dyn PeerClient,
+    ) -> Result<()> {
         if self.contains(hash) {
             return Ok(());
         }
-        let mut last = Error::new(ErrorKind::Unavailable, format!("nobody has model part {}", part_file_name(hash)));
-        for &node in from {
-            match self.download_from(hash, bytes, node, caller).await {
+        let mut last_error =
+            Error::new(ErrorKind::Unavailable, format!("no node has model part {}", part_file_name(hash)));
+        for &node in holders {
+            match self.download_from(hash, size_bytes, node, peer_client).await {
                 Ok(()) => return Ok(()),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    async fn download_from(&self, hash: &[u8; 32], length: u64, node: NodeId, caller: &dyn PeerClient) -> Result<()> {
-        if length > MAX_PART_BYTES {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                format!("model part of {length} bytes; at most {MAX_PART_BYTES}"),
-            ));
+    async fn download_from(
+        &self,
+        hash: &[u8; 32],
+        size_bytes: u64,
+        node: NodeId,
+        peer_client: &dyn PeerClient,
+    ) -> Result<()> {
+        if size_bytes > MAX_PART_BYTES {
+            let message = format!("a model part of {size_bytes} bytes is over the limit of {MAX_PART_BYTES}");
+            return Err(Error::new(ErrorKind::Invalid, message));
         }
+
         let body = codec::encode(&FetchPartRequest { hash: *hash, offset: 0 });
-        let mut chunks = caller.fetch(node, ServiceId::Parts, body, Deadline::after(STALL_TIMEOUT)).await?;
+        let mut chunks = peer_client.fetch(node, ServiceId::Parts, body, Deadline::after(STALL_TIMEOUT)).await?;
         let mut bytes = Vec::new();
-        while let Some(chunk) = tokio::time::timeout(STALL_TIMEOUT, chunks.next()).await.map_err(|_| {
-            Error::new(ErrorKind::DeadlineExceeded, format!("node {node} stalled while sending a model part"))
-        })? {
+        loop {
+            let Ok(chunk) = tokio::time::timeout(STALL_TIMEOUT, chunks.next()).await else {
+                let message = format!("node {node} stalled while sending a model part");
+                return Err(Error::new(ErrorKind::DeadlineExceeded, message));
+            };
+            let Some(chunk) = chunk else { break };
             bytes.extend_from_slice(&chunk?);
-            if bytes.len() as u64 > length {
-                return Err(Error::new(
-                    ErrorKind::Corrupt,
-                    format!("node {node} sends more of a model part than there is"),
-                ));
+            if bytes.len() as u64 > size_bytes {
+                let message = format!("node {node} sent more than the expected {size_bytes} bytes of a model part");
+                return Err(Error::new(ErrorKind::Corrupt, message));
             }
         }
         if blake3::hash(&bytes).as_bytes() != hash {
-            return Err(Error::new(
-                ErrorKind::Corrupt,
-                format!("model part {} from node {node} has another hash", part_file_name(hash)),
-            ));
+            let message = format!("model part {} from node {node} has the wrong hash", part_file_name(hash));
+            return Err(Error::new(ErrorKind::Corrupt, message));
         }
-        let parts = self.clone();
-        let put = self.threads.run_blocking(move || parts.put(&bytes));
-        put.await.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?.map(drop)
+
+        let store = self.clone();
+        self.threads.run_blocking(move || store.put(&bytes)).await.map_err(internal_error)??;
+        Ok(())
     }
 }
 
-/// Gives parts to other nodes.
+/// Streams this node's model parts to other nodes.
 #[derive(Debug)]
 pub struct PartsHandler(pub Arc<PartStore>);
 
 impl RpcHandler for PartsHandler {
     fn fetch(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
-        let parts = self.0.clone();
+        let store = self.0.clone();
         Box::pin(async move {
             let request: FetchPartRequest = codec::decode("a request for a model part", &body)?;
-            let path = parts.path(&request.hash);
-            let missing =
-                |_| Error::new(ErrorKind::NotFound, format!("no model part {} here", part_file_name(&request.hash)));
-            let file = parts.disk.open(&path).map_err(missing)?;
+            let path = store.path(&request.hash);
+            let Ok(file) = store.disk.open(&path) else {
+                let message = format!("model part {} is not on this node", part_file_name(&request.hash));
+                return Err(Error::new(ErrorKind::NotFound, message));
+            };
             let chunks = futures::stream::try_unfold((file, request.offset), move |(file, offset)| {
                 let path = path.clone();
                 async move {
                     let mut chunk = vec![0; CHUNK_BYTES];
-                    let read = file.read_at(&mut chunk, offset).map_err(|error| io_error("read", &path, &error))?;
-                    chunk.truncate(read);
-                    Ok((read > 0).then(|| (Bytes::from(chunk), (file, offset + read as u64))))
+                    let bytes_read =
+                        file.read_at(&mut chunk, offset).map_err(|error| io_error("read", &path, &error))?;
+                    chunk.truncate(bytes_read);
+                    if bytes_read == 0 {
+                        return Ok(None);
+                    }
+                    Ok(Some((Bytes::from(chunk), (file, offset + bytes_read as u64))))
                 }
             });
             Ok(chunks.boxed())
@@ -233,14 +267,14 @@ mod tests {
     use super::*;
     use docent_runtime::disk::MemDisk;
 
-    fn parts() -> PartStore {
+    fn in_memory_store() -> PartStore {
         let platform = Platform { disk: Arc::new(MemDisk::default()), ..Platform::real() };
         PartStore::open(&platform, Path::new("/data/parts")).unwrap()
     }
 
     #[test]
-    fn a_changed_part_is_refused() {
-        let parts = parts();
+    fn a_corrupt_part_is_rejected() {
+        let parts = in_memory_store();
         let hash = parts.put(b"rows").unwrap();
         assert_eq!(parts.get(&hash).unwrap(), b"rows");
         parts.disk.open(&parts.path(&hash)).unwrap().write_at(b"r0ws", 0).unwrap();
@@ -248,9 +282,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_named_is_retained() {
-        let parts = parts();
-        let (kept, dropped) = (parts.put(b"a").unwrap(), parts.put(b"b").unwrap());
+    fn unreferenced_parts_are_removed_after_the_grace_period() {
+        let parts = in_memory_store();
+        let kept = parts.put(b"a").unwrap();
+        let dropped = parts.put(b"b").unwrap();
         let keep = part_file_name(&kept);
         parts.retain(|name| name == keep, Duration::from_secs(600)).unwrap();
         assert!(parts.contains(&dropped), "a new part is spared");
@@ -259,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_interrupted_write_left_is_removed_at_the_next_start() {
+    fn leftovers_of_an_interrupted_write_are_removed_at_startup() {
         let disk = MemDisk::default();
         let platform = Platform { disk: Arc::new(disk.clone()), ..Platform::real() };
         let dir = Path::new("/data/parts");
@@ -268,6 +303,6 @@ mod tests {
         let parts = PartStore::open(&platform, dir).unwrap();
         assert_eq!(parts.list().unwrap(), [part_file_name(&hash)]);
         parts.retain(|_| false, Duration::from_secs(600)).unwrap();
-        assert!(parts.contains(&hash), "what was found counts as new at the start");
+        assert!(parts.contains(&hash), "a part found at startup gets the full grace period");
     }
 }

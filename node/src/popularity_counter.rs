@@ -1,8 +1,9 @@
-//! Counts how many people like each item, for the user shards that this node leads, when another node asks.
+//! Counts how many users like each item, on the user shards that this node leads, when an item shard requests it.
 //!
-//! The events are the only record: a count reads all of a shard's, in about half a microsecond each, and replaces the one before. So a changed meaning of events,
-//! an erasure or an event that was taken back needs no correction, and writing an event costs nothing here. Counting is kept to a small share of one core:
-//! where there are many events and more keep coming, counts are older.
+//! The events are the only source of truth. Each count scans all of a shard's events, at about half a microsecond each,
+//! and replaces the previous count. Schema changes, erasures and deleted events therefore need no correction, and
+//! ingestion does no extra work. Counting is limited to a small share of one core, so on a large shard under constant
+//! writes the counts are less fresh.
 
 use crate::local_replica::LocalReplica;
 use docent_placement::SlotHasher;
@@ -10,51 +11,57 @@ use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_shard::StateView;
-use docent_shard::popularity_counts::{PopularityCounts, UserItemSignal, day_number, scan_user_item_signals};
+use docent_shard::popularity_counts::{PopularityCounts, day_number, scan_user_item_signals};
 use docent_shard::record::encode;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, Result, SlotRange, TenantId};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Counting may take one part in so many of a core's time while events keep coming.
+/// While events keep arriving, counting may use one core's time divided by this number.
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// Burst allowance on top of that share, so that quick counts do not wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
-/// Bytes of an answer, about: whoever asks asks again for the rest.
+/// The approximate size of one response. The caller requests the remaining chunks separately.
 const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 
-/// The newest count of a user shard.
+/// The latest popularity counts of a user shard.
 #[derive(Debug, Default)]
 pub struct ShardPopularity(Mutex<LatestCounts>);
 
 #[derive(Clone, Debug, Default)]
 struct LatestCounts {
-    /// The log index that was counted, and the revision of the schema; `None` before the first count.
+    /// The log index and schema revision of the latest count; `None` before the first.
     counted_at: Option<(u64, u64)>,
-    /// The log index at the last look, counted or not.
+    /// The log index at the latest request, whether or not it led to a count.
     last_polled_index: u64,
-    /// By virtual worker of the items; none for those without events.
+    /// One chunk for each virtual worker whose items have events, sorted by virtual worker.
     chunks: Arc<Vec<PopularityCountsChunk>>,
 }
 
 impl ShardPopularity {
     fn latest(&self) -> LatestCounts {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
-    fn set(&self, last: LatestCounts) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = last;
+    fn set(&self, counts: LatestCounts) {
+        *self.0.lock() = counts;
     }
 
-    /// Whether there is something to count: right away where nothing changed since the last look, else when there `is_time`.
-    fn is_due(&self, index: u64, schema: u64, is_time: bool) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_quiet = std::mem::replace(&mut last.last_polled_index, index) == index;
-        last.counted_at != Some((index, schema)) && (last.counted_at.is_none() || is_quiet || is_time)
+    /// Records a request, and returns true if the shard should be counted again.
+    ///
+    /// The first count, and a count after writes have stopped, run regardless of the CPU budget, so that an idle
+    /// shard always converges to exact counts.
+    fn is_due(&self, log_index: u64, schema_revision: u64, has_budget: bool) -> bool {
+        let mut latest = self.0.lock();
+        let is_idle = latest.last_polled_index == log_index;
+        latest.last_polled_index = log_index;
+        let is_outdated = latest.counted_at != Some((log_index, schema_revision));
+        is_outdated && (latest.counted_at.is_none() || is_idle || has_budget)
     }
 }
 
@@ -65,60 +72,75 @@ pub struct PopularityCounter {
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     threads: BlockingExecutor,
     clock: Arc<dyn Clock>,
-    /// Until when counting has used its share.
+    /// The monotonic time up to which past counts have used the CPU budget. The lock also serializes counts.
     budget_used_until: Arc<tokio::sync::Mutex<Duration>>,
 }
 
 impl PopularityCounter {
-    /// Counts by the schema of the `catalog`.
+    /// Creates a counter that interprets events under the schema in `cluster_metadata`.
     pub fn new(
         hasher: SlotHasher,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         threads: BlockingExecutor,
         clock: Arc<dyn Clock>,
     ) -> PopularityCounter {
-        PopularityCounter { hasher, cluster_metadata: catalog, threads, clock, budget_used_until: Arc::default() }
+        PopularityCounter { hasher, cluster_metadata, threads, clock, budget_used_until: Arc::default() }
     }
 
-    /// The parts of a shard's tallies that differ from the `known` ones, given by virtual worker and digest; some of them where they are large.
+    /// Recounts the shard if that is due, and returns the chunks that differ from the caller's.
+    ///
+    /// `known_digests` holds a virtual worker and the digest of the caller's chunk for it. A large result is truncated,
+    /// so the caller repeats the request until it is empty.
     ///
     /// # Errors
-    /// `NotLeader`; `DeadlineExceeded` where other shards are counted first; the store's.
+    /// Returns `NotLeader` on a follower, and `DeadlineExceeded` if this or another shard's count takes too long. Also
+    /// fails if the store cannot be read.
     pub async fn changed_counts(
         &self,
-        hosted: &LocalReplica,
-        counted: &Arc<ShardPopularity>,
-        known: &[(u16, u64)],
+        replica: &LocalReplica,
+        popularity: &Arc<ShardPopularity>,
+        known_digests: &[(u16, u64)],
         deadline: Deadline,
     ) -> Result<Vec<PopularityCountsChunk>> {
-        // Entries that change no user, such as stored answers, call for no new count.
-        let ((index, view), _) = hosted
-            .read_at_leader(deadline, |_| Ok((hosted.state.changes().last_change_index(), hosted.view()?)))
+        // Use the index of the last change to a user, so that other entries, such as stored recommendations, do not trigger
+        // a count.
+        let ((log_index, view), _) = replica
+            .read_at_leader(deadline, |_| Ok((replica.state.changes().last_change_index(), replica.view()?)))
             .await?;
-        let turn = async { Ok(self.budget_used_until.clone().lock_owned().await) };
-        let mut used = deadline.run_with_timeout("the counts before this one", turn).await?;
-        let (started, schema) = (self.clock.monotonic(), self.cluster_metadata.borrow().schema.clone());
-        if counted.is_due(index, schema.revision, *used < started + CPU_BURST_ALLOWANCE) {
-            let (counting, counted, slots) = (self.clone(), counted.clone(), hosted.slots);
-            let work = move || {
-                // Finished also where whoever asked has given up by then: the next one finds the result.
-                let parts = counting.count_shard(&*view, slots, &schema, day_number(counting.clock.now_ms()))?;
-                let took = counting.clock.monotonic().saturating_sub(started);
-                *used = started.max(*used) + took * CPU_BUDGET_DIVISOR;
-                counted.set(LatestCounts {
-                    counted_at: Some((index, schema.revision)),
-                    last_polled_index: index,
-                    chunks: Arc::new(parts),
-                });
-                Ok(())
+        let lock = async { Ok(self.budget_used_until.clone().lock_owned().await) };
+        let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
+
+        let started_at = self.clock.monotonic();
+        let schema = self.cluster_metadata.borrow().schema.clone();
+        let has_budget = *budget_used_until < started_at + CPU_BURST_ALLOWANCE;
+        if popularity.is_due(log_index, schema.revision, has_budget) {
+            let counter = self.clone();
+            let popularity = popularity.clone();
+            let slots = replica.slots;
+            // The count finishes even if the caller times out, so that the next request finds its result.
+            let count = async move {
+                let result = self
+                    .threads
+                    .run_blocking(move || {
+                        let chunks = counter.count_shard(&*view, slots, &schema, day_number(counter.clock.now_ms()))?;
+                        let elapsed = counter.clock.monotonic().saturating_sub(started_at);
+                        *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
+                        popularity.set(LatestCounts {
+                            counted_at: Some((log_index, schema.revision)),
+                            last_polled_index: log_index,
+                            chunks: Arc::new(chunks),
+                        });
+                        Ok(())
+                    })
+                    .await;
+                result.map_err(|_| node_stopping_error())?
             };
-            let count = async { self.threads.run_blocking(work).await.map_err(|_| node_stopping_error())? };
-            deadline.run_with_timeout("counting what people like", count).await?;
+            deadline.run_with_timeout("counting popularity", count).await?;
         }
-        Ok(changed_chunks(&counted.latest().chunks, known))
+        Ok(changed_chunks(&popularity.latest().chunks, known_digests))
     }
 
-    /// The tallies of a shard.
+    /// Counts all events of a shard, and returns one chunk for each virtual worker, in order.
     fn count_shard(
         &self,
         view: &dyn StateView,
@@ -127,67 +149,94 @@ impl PopularityCounter {
         today: i32,
     ) -> Result<Vec<PopularityCountsChunk>> {
         let tenant = TenantId::default();
-        let mut numbers: HashMap<Arc<str>, u32> = HashMap::new();
-        let mut ids: Vec<Arc<str>> = Vec::new();
-        let mut number = |id: &str| {
-            Ok(match numbers.get(id) {
-                Some(number) => *number,
-                None => {
-                    let (id, number) = (Arc::<str>::from(id), ids.len() as u32);
-                    ids.push(id.clone());
-                    numbers.insert(id, number);
-                    number
+        let mut numbering = ItemNumbering::default();
+        let mut counts_by_number: Vec<PopularityCounts> = Vec::new();
+        scan_user_item_signals(
+            view,
+            &tenant,
+            slots,
+            schema,
+            &mut |id| Ok(numbering.number(id)),
+            &mut |number, signal| {
+                let index = number as usize;
+                if counts_by_number.len() <= index {
+                    counts_by_number.resize(index + 1, PopularityCounts::default());
                 }
-            })
-        };
-        let mut tallies: Vec<PopularityCounts> = Vec::new();
-        let mut add = |item: u32, said: UserItemSignal| {
-            let item = item as usize;
-            if tallies.len() <= item {
-                tallies.resize(item + 1, PopularityCounts::default());
-            }
-            tallies[item].add(said, today);
-            Ok(())
-        };
-        scan_user_item_signals(view, &tenant, slots, schema, &mut number, &mut add)?;
+                counts_by_number[index].add(signal, today);
+                Ok(())
+            },
+        )?;
         metrics::counter!("docent_popularity_counts_total").increment(1);
-        let placed = ids.into_iter().zip(tallies);
-        let placed = placed.map(|(id, tally)| (self.hasher.slot(&tenant, &id).0 / SLOTS_PER_VIRTUAL_WORKER, id, tally));
-        let mut placed: Vec<(u16, Arc<str>, PopularityCounts)> = placed.collect();
-        placed.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
-        let part = |items: &[(u16, Arc<str>, PopularityCounts)]| {
-            let items_of = items.iter().map(|(_, id, tally)| (&**id, tally)).collect::<Vec<_>>();
-            let items_of = encode(&items_of).to_vec();
-            PopularityCountsChunk { virtual_worker: items[0].0, digest: chunk_digest(&items_of), items: items_of }
-        };
-        Ok(placed.chunk_by(|a, b| a.0 == b.0).map(part).collect())
+
+        let mut items = Vec::with_capacity(counts_by_number.len());
+        for (id, counts) in numbering.ids.into_iter().zip(counts_by_number) {
+            let virtual_worker = self.hasher.slot(&tenant, &id).0 / SLOTS_PER_VIRTUAL_WORKER;
+            items.push(CountedItem { virtual_worker, id, counts });
+        }
+        items.sort_unstable_by(|a, b| (a.virtual_worker, &a.id).cmp(&(b.virtual_worker, &b.id)));
+        Ok(items.chunk_by(|a, b| a.virtual_worker == b.virtual_worker).map(encode_chunk).collect())
     }
+}
+
+/// Numbers item ids in order of first appearance.
+#[derive(Default)]
+struct ItemNumbering {
+    numbers: HashMap<Arc<str>, u32>,
+    ids: Vec<Arc<str>>,
+}
+
+impl ItemNumbering {
+    fn number(&mut self, id: &str) -> u32 {
+        if let Some(number) = self.numbers.get(id) {
+            return *number;
+        }
+        let number = self.ids.len() as u32;
+        let id = Arc::<str>::from(id);
+        self.ids.push(id.clone());
+        self.numbers.insert(id, number);
+        number
+    }
+}
+
+struct CountedItem {
+    virtual_worker: u16,
+    id: Arc<str>,
+    counts: PopularityCounts,
+}
+
+/// Encodes the items of one virtual worker. `items` must not be empty.
+fn encode_chunk(items: &[CountedItem]) -> PopularityCountsChunk {
+    let entries: Vec<(&str, &PopularityCounts)> = items.iter().map(|item| (&*item.id, &item.counts)).collect();
+    let bytes = encode(&entries).to_vec();
+    PopularityCountsChunk { virtual_worker: items[0].virtual_worker, digest: chunk_digest(&bytes), items: bytes }
 }
 
 fn node_stopping_error() -> Error {
     Error::new(ErrorKind::Unavailable, "this node is stopping")
 }
 
-/// Tells two parts apart that one virtual worker had at different times.
+/// Returns a 64-bit hash by which a caller can tell whether its copy of a chunk is current.
 fn chunk_digest(bytes: &[u8]) -> u64 {
-    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |eight| u64::from_le_bytes(*eight))
+    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |prefix| u64::from_le_bytes(*prefix))
 }
 
-/// The parts whose digests differ from `known`, with an empty part for each that is gone. Large results are truncated.
-fn changed_chunks(parts: &[PopularityCountsChunk], known: &[(u16, u64)]) -> Vec<PopularityCountsChunk> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    for &(worker, digest) in known {
-        let part = match parts.binary_search_by_key(&worker, |part| part.virtual_worker) {
-            Ok(at) => parts[at].clone(),
-            Err(_) => PopularityCountsChunk { virtual_worker: worker, digest: 0, items: Vec::new() },
+/// Returns the chunks whose digests differ from `known_digests`, up to about [`TARGET_RESPONSE_BYTES`]. A virtual
+/// worker without events has an empty chunk with digest 0.
+fn changed_chunks(chunks: &[PopularityCountsChunk], known_digests: &[(u16, u64)]) -> Vec<PopularityCountsChunk> {
+    let mut changed = Vec::new();
+    let mut response_bytes = 0;
+    for &(virtual_worker, known_digest) in known_digests {
+        let chunk = match chunks.binary_search_by_key(&virtual_worker, |chunk| chunk.virtual_worker) {
+            Ok(index) => chunks[index].clone(),
+            Err(_) => PopularityCountsChunk { virtual_worker, digest: 0, items: Vec::new() },
         };
-        if part.digest != digest {
-            bytes += part.items.len();
-            found.push(part);
+        if chunk.digest != known_digest {
+            response_bytes += chunk.items.len();
+            changed.push(chunk);
         }
-        if bytes >= TARGET_RESPONSE_BYTES {
+        if response_bytes >= TARGET_RESPONSE_BYTES {
             break;
         }
     }
-    found
+    changed
 }

@@ -1,7 +1,9 @@
-//! Keeps the popularity of the item shards that are here up to date: asks the leader of each user shard what its users said that is not known here yet.
+//! Keeps the popularity counts of this node's item shards current, by polling the leader of each user shard for the
+//! chunks that have changed.
 
 use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
+use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::command::ItemCommand;
 use docent_types::metadata::ClusterMetadata;
@@ -11,45 +13,38 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Timeout for a user shard's answer. A count that takes longer is picked up in the next round.
+/// Timeout for a user shard's response. A count that takes longer is picked up in the next round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between rounds while a replica here knows nothing yet: until then others answer for it.
+/// The time between rounds while a local replica has no counts yet, and so cannot serve popular items.
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Records made in one round for items that have events and no record.
+/// The maximum number of stubs that one round creates for each shard.
 const MAX_STUBS_PER_ROUND: usize = 10_000;
 
-type LocalItemReplica = (Arc<LocalReplica>, Arc<ItemReplicaState>);
+struct LocalItemReplica {
+    replica: Arc<LocalReplica>,
+    items: Arc<ItemReplicaState>,
+}
 
 /// The task that refreshes popularity.
 pub(crate) struct PopularityRefresher {
-    /// This node's replicas.
     pub(crate) replicas: Arc<LocalReplicas>,
     /// Finds the leaders of user shards.
     pub(crate) gateway: Gateway,
     /// Lists the user shards.
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
-    /// Says what time it is: old likes count less, and items may have a time of their own.
+    /// Drives the decay of old likes and the availability windows of items.
     pub(crate) clock: Arc<dyn Clock>,
     /// Time between rounds.
     pub(crate) interval: Duration,
 }
 
 impl PopularityRefresher {
-    /// Goes round until the node ends.
+    /// Refreshes the counts in rounds until the node stops.
     pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
         while !supervisor.is_cancelled() {
-            let items: Vec<LocalItemReplica> = self.replicas.all().into_iter().filter_map(as_item_replica).collect();
-            if !items.is_empty() {
-                let now_ms = self.clock.now_ms();
-                items.iter().for_each(|(_, role)| role.serving.advance_to(now_ms));
-                let from: Vec<ShardId> =
-                    self.cluster_metadata.borrow().shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
-                let is_heard = join_all(from.into_iter().map(|shard| self.fetch_counts(shard, &items))).await;
-                items.iter().for_each(|(_, role)| role.serving.record_count_fetch_round(!is_heard.contains(&false)));
-                join_all(items.iter().map(create_orphan_stubs)).await;
-            }
+            self.refresh().await;
             tokio::select! {
-                () = tokio::time::sleep(self.interval) => {} // the interval
+                () = tokio::time::sleep(self.interval) => {}
                 () = self.wait_for_replica_without_counts() => {}
                 () = supervisor.cancelled() => {}
             }
@@ -57,57 +52,92 @@ impl PopularityRefresher {
         Ok(())
     }
 
-    /// Waits until a replica here has no counts. One that was opened during a round or since must not wait an interval: in a new cluster nobody can answer for it.
+    async fn refresh(&self) {
+        let item_replicas = self.item_replicas();
+        if item_replicas.is_empty() {
+            return;
+        }
+        let now_ms = self.clock.now_ms();
+        for local in &item_replicas {
+            local.items.serving.advance_to(now_ms);
+        }
+
+        let user_shards: Vec<ShardId> =
+            self.cluster_metadata.borrow().shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
+        let results = join_all(user_shards.into_iter().map(|shard| self.fetch_counts(shard, &item_replicas))).await;
+        let is_complete = results.iter().all(Result::is_ok);
+        for local in &item_replicas {
+            local.items.serving.record_count_fetch_round(is_complete);
+        }
+        join_all(item_replicas.iter().map(create_orphan_stubs)).await;
+    }
+
+    fn item_replicas(&self) -> Vec<LocalItemReplica> {
+        let mut item_replicas = Vec::new();
+        for replica in self.replicas.all() {
+            if let ReplicaState::Items(items) = &replica.state {
+                let items = items.clone();
+                item_replicas.push(LocalItemReplica { replica, items });
+            }
+        }
+        item_replicas
+    }
+
+    /// Returns once a local replica has no counts. A newly opened replica must not wait a full interval, because in a
+    /// new cluster no other replica can serve in its place.
     async fn wait_for_replica_without_counts(&self) {
         loop {
-            tokio::time::sleep(INITIAL_POLL_INTERVAL).await; // between looks at the replicas
-            if self
-                .replicas
-                .all()
-                .into_iter()
-                .filter_map(as_item_replica)
-                .any(|(_, role)| !role.serving.has_popularity_counts())
-            {
+            tokio::time::sleep(INITIAL_POLL_INTERVAL).await;
+            if self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts()) {
                 return;
             }
         }
     }
 
-    /// Hears what a user shard's users said; whether all of it was heard.
-    async fn fetch_counts(&self, from: ShardId, items: &[LocalItemReplica]) -> bool {
+    /// Fetches changed chunks from one user shard until the local replicas have all of its counts.
+    async fn fetch_counts(&self, user_shard: ShardId, item_replicas: &[LocalItemReplica]) -> Result<()> {
         let deadline = Deadline::after(REQUEST_TIMEOUT);
         loop {
-            let known = items.iter().flat_map(|(_, role)| role.serving.received_count_digests(from)).collect();
-            let told = match self.gateway.fetch_popularity_counts(from, known, deadline).await {
-                Ok(parts) if parts.is_empty() => return true,
-                Ok(parts) => parts.into_iter().try_for_each(|part| {
-                    let whose = items.iter().find(|(_, role)| role.serving.has_virtual_worker(part.virtual_worker));
-                    whose.map_or(Ok(()), |(_, role)| role.serving.merge_counts(from, part))
-                }),
+            let known_digests =
+                item_replicas.iter().flat_map(|local| local.items.serving.received_count_digests(user_shard)).collect();
+            let result = match self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await {
+                Ok(chunks) if chunks.is_empty() => return Ok(()),
+                Ok(chunks) => merge_chunks(user_shard, chunks, item_replicas),
                 Err(error) => Err(error),
             };
-            if let Err(error) = told {
-                tracing::debug!(shard = %from, %error, "what its users like is not known; asking again");
-                return false;
+            if let Err(error) = result {
+                tracing::debug!(shard = %user_shard, %error, "could not fetch popularity counts; retrying");
+                return Err(error);
             }
         }
     }
 }
 
-fn as_item_replica(hosted: Arc<LocalReplica>) -> Option<LocalItemReplica> {
-    let ReplicaState::Items(role) = &hosted.state else { return None };
-    let role = role.clone();
-    Some((hosted, role))
+/// Passes each chunk to the replica that owns its virtual worker.
+fn merge_chunks(
+    user_shard: ShardId,
+    chunks: Vec<PopularityCountsChunk>,
+    item_replicas: &[LocalItemReplica],
+) -> Result<()> {
+    for chunk in chunks {
+        if let Some(owner) =
+            item_replicas.iter().find(|local| local.items.serving.has_virtual_worker(chunk.virtual_worker))
+        {
+            owner.items.serving.merge_counts(user_shard, chunk)?;
+        }
+    }
+    Ok(())
 }
 
-/// Makes records for items that have events and none: the gateway that took the first event may have died before it did.
-async fn create_orphan_stubs((hosted, role): &LocalItemReplica) {
-    let item_ids = role.serving.orphan_items(MAX_STUBS_PER_ROUND);
-    if item_ids.is_empty() || !hosted.group.status().is_leader() {
+/// Creates stubs for items that have events but no record. The gateway that accepted an item's first event normally
+/// does this, but it may have crashed first.
+async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
+    let item_ids = items.serving.orphan_items(MAX_STUBS_PER_ROUND);
+    if item_ids.is_empty() || !replica.group.status().is_leader() {
         return;
     }
     let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
-    if let Err(error) = hosted.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
-        tracing::debug!(shard = %hosted.shard_id, %error, "items that have events still have no record; trying again");
+    if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
+        tracing::debug!(shard = %replica.shard_id, %error, "could not create stubs for orphan items; retrying");
     }
 }

@@ -1,8 +1,9 @@
-//! Readiness: every replica that the catalog places here is open, has caught up, and can serve the live model.
+//! Decides whether this node is ready for requests.
 //!
-//! A rolling restart stops the next node as soon as this one is ready: a group of three would be without a quorum if its replica here
-//! were still behind. Later a node is not ready while one of its shards has had no leader for as long as its replica refuses to answer:
-//! that shard takes no writes.
+//! A node first becomes ready when every replica assigned to it is open, has caught up, and can serve the live model. A
+//! rolling restart stops the next node at that point, so reporting ready too early could leave a group of three without
+//! a quorum. From then on the node is not ready only while one of its shards has had no leader for
+//! `serving.refuse_after_ms`.
 
 use crate::local_replica::{LocalReplicas, ReplicaState};
 use crate::membership::StagedModelsReceiver;
@@ -13,87 +14,106 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Between two looks, until the node is ready for the first time, and after.
-const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(500)];
+/// The interval between checks until the node is ready for the first time.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between later checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks at one node.
+/// The task that keeps the gateway's readiness up to date.
 pub(crate) struct ReadinessMonitor {
     pub(crate) node: NodeId,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) staged: StagedModelsReceiver,
     pub(crate) gateway: Gateway,
-    /// A replica is caught up if it had everything of its leader so lately.
+    /// A replica counts as caught up if it had all of its leader's committed entries this recently.
     pub(crate) max_lag_ms: u64,
-    /// After that a replica without a leader refuses to answer.
+    /// A replica without contact to a leader stops serving after this long.
     pub(crate) refuse_after_ms: u64,
 }
 
 impl ReadinessMonitor {
-    /// Tells the gateway what is lacking, for the life of the node.
+    /// Tells the gateway why the node is not ready, or that it is, for the life of the node.
     pub(crate) async fn run(self) -> Result<()> {
-        let (mut was_ready, mut is_ready) = (false, false);
+        let mut has_been_ready = false;
+        let mut is_ready = false;
         loop {
-            let catalog = self.cluster_metadata.borrow().clone();
-            let lack = if was_ready { self.leaderless_reason() } else { self.not_ready_reason(&catalog) };
-            match (&lack, is_ready) {
-                (None, false) => tracing::info!("everything placed on this node is caught up"),
-                (Some(lack), true) => tracing::info!(lack, "this node is not ready any more"),
+            let cluster_metadata = self.cluster_metadata.borrow().clone();
+            let reason =
+                if has_been_ready { self.leaderless_reason() } else { self.not_ready_reason(&cluster_metadata) };
+            match &reason {
+                None if !is_ready => tracing::info!("this node is ready: all of its replicas have caught up"),
+                Some(reason) if is_ready => tracing::info!(reason, "this node is no longer ready"),
                 _ => {}
             }
-            is_ready = lack.is_none();
-            was_ready |= is_ready;
-            self.gateway.set_local_not_ready_reason(lack);
-            tokio::time::sleep(POLL_INTERVALS[usize::from(was_ready)]).await; // until the next look
+            is_ready = reason.is_none();
+            has_been_ready |= is_ready;
+            self.gateway.set_local_not_ready_reason(reason);
+            tokio::time::sleep(if has_been_ready { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
         }
     }
 
-    /// A shard of this node that takes no writes, or whose replica here is cut off from those that do.
+    /// Names a shard that has no leader, or whose local replica is partitioned from the leader.
     fn leaderless_reason(&self) -> Option<String> {
-        self.replicas.all().into_iter().find_map(|hosted| {
-            let ms = hosted.group.millis_since_leader_contact().filter(|ms| *ms > self.refuse_after_ms)?;
-            let shard = hosted.shard_id;
-            Some(format!(
-                "shard {shard} has had no leader here for {} s: through this node it takes no writes",
-                ms / 1_000
-            ))
-        })
+        for replica in self.replicas.all() {
+            if let Some(elapsed_ms) = replica.group.millis_since_leader_contact()
+                && elapsed_ms > self.refuse_after_ms
+            {
+                let shard = replica.shard_id;
+                let seconds = elapsed_ms / 1_000;
+                return Some(format!("shard {shard} has had no leader for {seconds} s, as seen from this node"));
+            }
+        }
+        None
     }
 
-    fn not_ready_reason(&self, catalog: &ClusterMetadata) -> Option<String> {
-        let placed: Vec<ShardId> =
-            catalog.shards.values().filter(|shard| shard.is_on_node(self.node)).map(|shard| shard.id).collect();
-        placed
+    /// Returns the first reason why the node has not finished starting.
+    fn not_ready_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+        let local_shards: Vec<ShardId> = cluster_metadata
+            .shards
+            .values()
+            .filter(|shard| shard.is_on_node(self.node))
+            .map(|shard| shard.id)
+            .collect();
+        local_shards
             .iter()
             .find_map(|shard| self.replica_not_ready_reason(*shard))
-            .or_else(|| self.model_not_ready_reason(catalog, &placed))
+            .or_else(|| self.model_not_ready_reason(cluster_metadata, &local_shards))
     }
 
     fn replica_not_ready_reason(&self, shard: ShardId) -> Option<String> {
-        let Ok(hosted) = self.replicas.get(shard) else {
+        let Ok(replica) = self.replicas.get(shard) else {
             return Some(match self.replicas.lost_replica(shard) {
-                Some(replica) => format!("replica {replica} of shard {shard} is lost and is being made anew"),
+                Some(replica_id) => format!("replica {replica_id} of shard {shard} is lost and is being recreated"),
                 None => format!("the replica of shard {shard} is not open yet"),
             });
         };
-        match hosted.group.millis_since_leader_contact() {
-            Some(ms) if ms <= self.max_lag_ms => match &hosted.state {
-                ReplicaState::Items(items) if !items.serving.has_popularity_counts() => {
-                    Some(format!("what is popular in shard {shard} is still being counted"))
-                }
-                _ => None,
-            },
-            _ => Some(format!("the replica of shard {shard} has not caught up with its leader yet")),
+        if replica.group.millis_since_leader_contact().is_none_or(|elapsed_ms| elapsed_ms > self.max_lag_ms) {
+            return Some(format!("the replica of shard {shard} has not caught up with its leader yet"));
         }
+        if let ReplicaState::Items(items) = &replica.state
+            && !items.serving.has_popularity_counts()
+        {
+            return Some(format!("shard {shard} has not received its popularity counts yet"));
+        }
+        None
     }
 
-    /// A version that this node has refused will never be here; the coordinator knows.
-    fn model_not_ready_reason(&self, catalog: &ClusterMetadata, placed: &[ShardId]) -> Option<String> {
+    /// Names a shard that has not staged a served version. Versions that failed to load here are skipped: they would
+    /// never become ready, and the coordinator has been told.
+    fn model_not_ready_reason(&self, cluster_metadata: &ClusterMetadata, local_shards: &[ShardId]) -> Option<String> {
         let staged = self.staged.borrow();
-        catalog.serving_versions().filter(|version| !staged.failed_versions.contains_key(version)).find_map(|version| {
-            let ready = staged.ready_shards.get(&version);
-            let lacking = placed.iter().find(|shard| ready.is_none_or(|ready| !ready.contains(shard)));
-            lacking.map(|shard| format!("shard {shard} cannot answer with model version {version} yet"))
-        })
+        for version in cluster_metadata.serving_versions() {
+            if staged.failed_versions.contains_key(&version) {
+                continue;
+            }
+            let ready_shards = staged.ready_shards.get(&version);
+            if let Some(shard) =
+                local_shards.iter().find(|shard| ready_shards.is_none_or(|ready| !ready.contains(shard)))
+            {
+                return Some(format!("shard {shard} has not staged model version {version} yet"));
+            }
+        }
+        None
     }
 }

@@ -1,5 +1,10 @@
-//! The replicas that the catalog places on this node: opened where they belong, destroyed where they do not any more.
+//! Opens the replicas that the cluster metadata assigns to this node, and deletes those that it no longer assigns.
+//!
+//! A replica that has lost its log or was deleted must never come back under the same id: it would vote as if it had
+//! acknowledged nothing. The meta store therefore records, for each shard, the replica that has had a log here and a
+//! tombstone with the highest id that was deleted here.
 
+use crate::internal_error;
 use crate::local_replica::{
     ItemReplicaState, LocalReplica, LocalReplicas, RecoveryRequest, RemovedReplicaNodes, ReplicaState, UserReplicaState,
 };
@@ -11,13 +16,13 @@ use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::ReplicaLog;
-use docent_raft::{MultiRaft, StateMachineError};
+use docent_raft::{GroupError, MultiRaft, StateMachineError};
 use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
 use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
 use docent_shard::{ItemShard, UserShard};
-use docent_store::StateStore;
+use docent_store::{ShardStore, StateStore};
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::PendingDeletion;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
@@ -27,47 +32,43 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Pause before a destruction that failed is tried again.
+/// The pause before a failed deletion is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Users of a shard whose changes are remembered one by one.
+/// The number of changed users that a shard tracks individually.
 const MAX_TRACKED_USER_CHANGES: usize = 100_000;
 
 /// Opens and closes this node's replicas.
 #[derive(Clone)]
 pub(crate) struct ReplicaManager {
     pub(crate) node: NodeId,
-    /// Records the replicas that had a log here and those that were destroyed.
+    /// Records the replicas that have had a log here and those that were deleted.
     pub(crate) meta_store: LocalMetaStore,
     pub(crate) journal: Journal,
-    /// The raft groups.
     pub(crate) multi_raft: MultiRaft,
-    /// The materialised states.
     pub(crate) store: StateStore,
     /// The registry of open replicas.
     pub(crate) replicas: Arc<LocalReplicas>,
-    /// The cluster's slot hash.
     pub(crate) hasher: SlotHasher,
-    /// The node's settings.
     pub(crate) settings: Arc<NodeSettings>,
-    /// Told of each shard's leader, so that it need not search.
+    /// Is told each shard's leader, so that it need not look it up.
     pub(crate) gateway: Gateway,
-    /// Runs the stewards.
+    /// Runs the membership reconcilers.
     pub(crate) supervisor: Supervisor,
-    /// Runs blocking work.
     pub(crate) threads: BlockingExecutor,
-    /// Says which items are shown by now.
+    /// Decides which items are within their availability window.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Shared by the stewards.
+    /// Shared by the membership reconcilers.
     pub(crate) preferred_leaders: Arc<PreferredLeaders>,
-    /// Destroyed replicas, told with each heartbeat while the catalog names them.
+    /// Replicas whose deletion is complete. Heartbeats report them until the cluster metadata drops their pending
+    /// deletion.
     pub(crate) deleted_replicas: watch::Sender<BTreeSet<ReplicaId>>,
 }
 
 /// The reason a replica failed to open.
 enum OpenReplicaError {
-    /// It never will be.
+    /// The replica is permanently unusable and must be recreated with a new id.
     Lost(String),
-    /// The node must end.
+    /// The node must stop.
     Fatal(Error),
 }
 
@@ -80,132 +81,176 @@ impl From<Error> for OpenReplicaError {
     }
 }
 
+impl OpenReplicaError {
+    /// Converts the error for a caller that cannot continue without the replica.
+    fn into_error(self) -> Error {
+        match self {
+            OpenReplicaError::Lost(reason) => Error::new(ErrorKind::Corrupt, reason),
+            OpenReplicaError::Fatal(error) => error,
+        }
+    }
+}
+
 impl ReplicaManager {
-    /// Follows the catalog for the life of the process.
-    pub(crate) async fn run(self, mut catalog: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
-        let no_orders = || Error::new(ErrorKind::Internal, "the replicas of this node are followed already");
-        let mut orders = self.replicas.take_recovery_receiver().ok_or_else(no_orders)?;
+    /// Reconciles the local replicas with each update of the cluster metadata, and executes operators' recovery
+    /// requests, for the life of the process.
+    pub(crate) async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
+        let Some(mut recovery_requests) = self.replicas.take_recovery_receiver() else {
+            return Err(internal_error("the replica manager is already running"));
+        };
         self.clean_up_deleted_replicas().await;
         loop {
-            let current = catalog.borrow_and_update().clone();
-            // Graves first: a shard's next replica on this node needs the place.
-            let is_done = self.process_pending_deletions(&current, &catalog).await;
-            for shard in current.shards.values() {
-                // A lost replica and the one that takes its place may both be here: the newer one counts.
-                let here = |replica: &ReplicaPlacement| {
-                    replica.node == self.node && !current.pending_deletions.contains_key(&replica.id)
-                };
-                match shard.all_replicas().filter(here).max_by_key(|replica| replica.id) {
-                    Some(replica) => self.ensure_open(&current, shard, replica, &catalog).await?,
-                    None => self.delete_if_unassigned(&current, shard.id).await?,
+            let cluster_metadata = metadata_watch.borrow_and_update().clone();
+            // Delete first, because a new replica of a shard uses the same storage as the old one.
+            let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
+            for shard in cluster_metadata.shards.values() {
+                match self.assigned_replica(&cluster_metadata, shard) {
+                    Some(replica) => self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?,
+                    None => self.delete_if_unassigned(&cluster_metadata, shard.id).await?,
                 }
             }
-            let pause = if is_done { Duration::MAX } else { RETRY_INTERVAL };
+
+            let pause = if are_deletions_done { Duration::MAX } else { RETRY_INTERVAL };
             tokio::select! {
-                changed = catalog.changed() => if changed.is_err() { return Ok(()) },
-                () = tokio::time::sleep(pause) => {} // the next try
+                changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
+                () = tokio::time::sleep(pause) => {}
                 () = self.supervisor.cancelled() => return Ok(()),
-                order = orders.recv() => if let Some(order) = order {
-                    let outcome = self.recover(&current, &order, &catalog).await;
-                    // The operator may have stopped waiting; the shard list shows what came of it.
-                    drop(order.result_sender.send(outcome));
+                request = recovery_requests.recv() => if let Some(request) = request {
+                    let result = self.recover(&cluster_metadata, &request, &metadata_watch).await;
+                    // The operator may have stopped waiting, and can then see the result in the list of shards.
+                    drop(request.result_sender.send(result));
                 },
             }
         }
     }
 
-    /// Removes what is still here of destroyed replicas: a whole shard each, with the events of people who may be erased by now.
+    /// Returns the shard's replica on this node. If both a lost replica and its replacement are listed, returns the
+    /// replacement.
+    fn assigned_replica(&self, cluster_metadata: &ClusterMetadata, shard: &ShardPlacement) -> Option<ReplicaPlacement> {
+        shard
+            .all_replicas()
+            .filter(|replica| {
+                replica.node == self.node && !cluster_metadata.pending_deletions.contains_key(&replica.id)
+            })
+            .max_by_key(|replica| replica.id)
+    }
+
+    /// Returns the id of the shard's open replica, if there is one.
+    fn open_replica_id(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.replicas.get(shard).ok().map(|replica| replica.replica_id)
+    }
+
+    /// Returns the id of the shard's replica that has had a log on this node.
+    fn recorded_replica_id(&self, shard: ShardId) -> Result<Option<ReplicaId>> {
+        self.meta_store.get(&replica_key(shard)).map_err(internal_error)
+    }
+
+    /// Removes the leftovers of deleted replicas at startup. Each is a copy of a whole shard, and may contain events of
+    /// users who have since been erased.
     async fn clean_up_deleted_replicas(&self) {
         for shard in self.journal.group_ids().into_iter().filter_map(ShardId::from_group) {
-            // Its key goes last: where it is still there, a crash came between.
-            let known = self.meta_store.get::<ReplicaId>(&replica_key(shard)).map_err(internal_error);
-            let destroyed = match (known, self.tombstone(shard)) {
-                (Ok(Some(known)), Ok(Some(last))) if known <= last => self.delete_replica(shard, last).await,
-                (Ok(_), Ok(_)) => Ok(()),
-                (Err(error), _) | (_, Err(error)) => Err(error),
-            };
-            if let Err(error) = destroyed {
-                tracing::warn!(%shard, %error, "a destroyed replica is still here; the next start tries again");
+            if let Err(error) = self.finish_interrupted_deletion(shard).await {
+                tracing::warn!(%shard, %error, "could not remove a deleted replica's data; retrying at the next start");
             }
         }
-        let meta = self.meta_store.clone();
-        let is_gone = move |group, replica| {
-            let last = ShardId::from_group(group).map(|shard| meta.get::<ReplicaId>(&tombstone_key(shard)));
-            matches!(last, Some(Ok(Some(last))) if replica <= last.0)
-        };
-        match self.multi_raft.remove_orphan_snapshots(is_gone).await {
+
+        let meta_store = self.meta_store.clone();
+        let removal = self
+            .multi_raft
+            .remove_orphan_snapshots(move |group, replica_id| has_tombstone(&meta_store, group, replica_id));
+        match removal.await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "removed snapshots of replicas that were destroyed"),
+            Ok(count) => tracing::info!(count, "removed snapshots of deleted replicas"),
             Err(error) => {
-                tracing::warn!(%error, "snapshots of destroyed replicas may still be here; the next start tries again")
+                tracing::warn!(%error, "could not remove snapshots of deleted replicas; retrying at the next start");
             }
         }
     }
 
-    /// Makes a replica its shard's only one: an operator has decided that the majority is lost for good. From there the coordinators let
-    /// the shard grow again.
+    /// A deletion writes the tombstone first and removes the replica's record last, so finding both means that a crash
+    /// interrupted it.
+    async fn finish_interrupted_deletion(&self, shard: ShardId) -> Result<()> {
+        let recorded_id = self.recorded_replica_id(shard)?;
+        let last_deleted_id = self.tombstone(shard)?;
+        if let (Some(recorded_id), Some(last_deleted_id)) = (recorded_id, last_deleted_id)
+            && recorded_id <= last_deleted_id
+        {
+            self.delete_replica(shard, last_deleted_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a replica the only voter of its shard, after an operator has decided that the majority is permanently
+    /// lost. The coordinators then add replicas again.
     async fn recover(
         &self,
-        current: &ClusterMetadata,
-        order: &RecoveryRequest,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        cluster_metadata: &ClusterMetadata,
+        request: &RecoveryRequest,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<u64> {
-        let hosted = self.replicas.get(order.shard)?;
-        let shard = current.shards.get(&order.shard).ok_or_else(|| internal_error("the catalog has no such shard"))?;
-        ensure_recoverable(current, &hosted.log_status(), order)?;
-        let replica = ReplicaPlacement { id: order.replica, node: self.node };
-        self.replicas.remove(order.shard);
-        let forced = self
-            .multi_raft
-            .force_sole_voter(order.shard.group(), &to_raft_member(current, &replica), order.last_index)
-            .await;
-        // Open again in any case: as it was where it was refused.
-        match self.open(current, shard, replica, catalog).await {
-            Ok(()) => {}
-            Err(OpenReplicaError::Fatal(error)) => return Err(error),
-            Err(OpenReplicaError::Lost(reason)) => return Err(Error::new(ErrorKind::Corrupt, reason)),
-        }
-        let index = forced.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;
-        tracing::error!(shard = %order.shard, replica = %order.replica, index, "an operator made this replica the only one: what the lost majority had beyond it is gone");
+        let local_replica = self.replicas.get(request.shard)?;
+        let shard = cluster_metadata
+            .shards
+            .get(&request.shard)
+            .ok_or_else(|| internal_error("the cluster metadata has no such shard"))?;
+        ensure_recoverable(cluster_metadata, &local_replica.log_status(), request)?;
+
+        let replica = ReplicaPlacement { id: request.replica, node: self.node };
+        let member = to_raft_member(cluster_metadata, &replica);
+        self.replicas.remove(request.shard);
+        let result = self.multi_raft.force_sole_voter(request.shard.group(), &member, request.last_index).await;
+        // The replica is reopened even if the change was rejected, so that it continues as before.
+        self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
+        let index = result.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;
+        tracing::error!(
+            shard = %request.shard,
+            replica = %request.replica,
+            index,
+            "an operator made this replica the only one: writes that only the lost replicas had are gone"
+        );
         Ok(index)
     }
 
-    /// Opens a replica that is not open yet, unless its life here is over.
+    /// Opens a replica, unless it is already open, lost or deleted.
     async fn ensure_open(
         &self,
-        current: &ClusterMetadata,
+        cluster_metadata: &ClusterMetadata,
         shard: &ShardPlacement,
         replica: ReplicaPlacement,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<()> {
-        let hosted = self.replicas.get(shard.id).ok().map(|hosted| hosted.replica_id);
-        if hosted.is_some_and(|hosted| hosted >= replica.id) || current.pending_deletions.contains_key(&replica.id) {
+        let open_id = self.open_replica_id(shard.id);
+        if open_id.is_some_and(|open_id| open_id >= replica.id)
+            || cluster_metadata.pending_deletions.contains_key(&replica.id)
+        {
             return Ok(());
         }
-        if let Some(older) = hosted {
-            if current.pending_deletions.contains_key(&older) {
-                return Ok(()); // until it is known what becomes of that one
+        if let Some(older_id) = open_id {
+            if cluster_metadata.pending_deletions.contains_key(&older_id) {
+                // Wait until the older replica has been deleted or has turned out to be a voter.
+                return Ok(());
             }
-            // Only a lost replica is made anew where it lies. That it could be opened after all does not bring it back.
-            self.mark_lost(shard.id, older, "another one takes its place").await;
+            // A replica is replaced on its own node only if it was reported lost. That stands even if it has since been
+            // opened successfully.
+            self.mark_lost(shard.id, older_id, "it has been replaced by a newer replica").await;
         }
-        let lost = self.replicas.lost_replica(shard.id);
-        if self.tombstone(shard.id)?.is_some_and(|last| replica.id <= last) {
-            // Destroyed, and a member all the same: the group gave it a vote after its node had looked.
-            if shard.has_replica(replica.id) && lost != Some(replica.id) {
-                self.mark_lost(shard.id, replica.id, "it was destroyed here before its group took it in").await;
+        let lost_id = self.replicas.lost_replica(shard.id);
+        if self.tombstone(shard.id)?.is_some_and(|last_deleted_id| replica.id <= last_deleted_id) {
+            // The group may have made the replica a voter just after this node deleted it.
+            if shard.has_replica(replica.id) && lost_id != Some(replica.id) {
+                self.mark_lost(shard.id, replica.id, "it was deleted before its group made it a voter").await;
             }
             return Ok(());
         }
-        match lost {
-            Some(lost) if lost == replica.id => return Ok(()),
-            Some(lost) => self.delete_replica(shard.id, lost).await?,
+        match lost_id {
+            Some(lost_id) if lost_id == replica.id => return Ok(()),
+            Some(lost_id) => self.delete_replica(shard.id, lost_id).await?,
             None => {}
         }
-        match self.open(current, shard, replica, catalog).await {
+        match self.open(cluster_metadata, shard, replica, metadata_watch).await {
             Ok(()) => Ok(()),
             Err(OpenReplicaError::Fatal(error)) => Err(error),
-            // Not the replica's end but the store's, which the next start begins anew.
+            // The whole store has failed, not this replica. Stop the node, so that the next start rebuilds the store.
             Err(OpenReplicaError::Lost(reason)) if self.store.failure().is_some() => {
                 Err(Error::new(ErrorKind::Corrupt, reason))
             }
@@ -216,272 +261,289 @@ impl ReplicaManager {
         }
     }
 
-    /// Takes a replica out for good; the coordinators let the group make another one.
+    /// Closes a replica permanently and reports it as lost, so that the coordinators replace it.
     async fn mark_lost(&self, shard: ShardId, replica: ReplicaId, reason: &str) {
-        tracing::error!(%shard, %replica, reason, "replica is lost and must be made anew");
+        tracing::error!(%shard, %replica, reason, "replica is lost and must be recreated");
         self.replicas.remove(shard);
         self.multi_raft.close_group(shard.group()).await;
         self.replicas.mark_lost(shard, replica, reason.to_owned());
     }
 
-    /// Destroys a replica that the catalog does not know any more: it was destroyed before, and is back with an old copy of the directory.
-    async fn delete_if_unassigned(&self, current: &ClusterMetadata, shard: ShardId) -> Result<()> {
-        let hosted = self.replicas.get(shard).ok().map(|hosted| hosted.replica_id);
-        let here = hosted.map_or_else(
-            || self.meta_store.get(&replica_key(shard)).map_err(internal_error),
-            |hosted| Ok(Some(hosted)),
-        );
-        let left = here?.filter(|replica| !current.pending_deletions.contains_key(replica));
-        match left.filter(|_| current.nodes.contains_key(&self.node)) {
-            Some(replica) => self.delete_replica(shard, replica).await,
-            None => Ok(()),
+    /// Deletes a replica that the cluster metadata no longer mentions. Such a replica was deleted before, and came back
+    /// with an old copy of the data directory.
+    async fn delete_if_unassigned(&self, cluster_metadata: &ClusterMetadata, shard: ShardId) -> Result<()> {
+        let replica_id = match self.open_replica_id(shard) {
+            Some(open_id) => Some(open_id),
+            None => self.recorded_replica_id(shard)?,
+        };
+        if let Some(replica_id) = replica_id
+            && !cluster_metadata.pending_deletions.contains_key(&replica_id)
+            && cluster_metadata.nodes.contains_key(&self.node)
+        {
+            self.delete_replica(shard, replica_id).await?;
         }
+        Ok(())
     }
 
-    /// Destroys what the catalog has graves for here; `false` if some of it must be tried again.
+    /// Executes this node's pending deletions. Returns false if any must be retried.
     async fn process_pending_deletions(
         &self,
-        current: &ClusterMetadata,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        cluster_metadata: &ClusterMetadata,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> bool {
         let mut is_done = true;
-        let mine = current.pending_deletions.iter().filter(|(_, grave)| grave.node == self.node);
-        for (&replica, grave) in mine {
+        let local_deletions =
+            cluster_metadata.pending_deletions.iter().filter(|(_, deletion)| deletion.node == self.node);
+        for (&replica, deletion) in local_deletions {
             if self.deleted_replicas.borrow().contains(&replica) {
                 continue;
             }
-            match self.process_pending_deletion(current, replica, *grave, catalog).await {
+            match self.process_pending_deletion(cluster_metadata, replica, *deletion, metadata_watch).await {
                 Ok(true) => {
-                    self.deleted_replicas.send_if_modified(|buried| buried.insert(replica));
+                    self.deleted_replicas.send_if_modified(|deleted| deleted.insert(replica));
                     self.replicas.trigger_heartbeat();
                 }
-                // Its leader will tell the coordinators that it stays, or tell it that it does not.
+                // The replica is a voter. Its leader will either remove it or tell the coordinators that it stays.
                 Ok(false) => is_done = false,
                 Err(error) => {
-                    tracing::warn!(shard = %grave.shard, %replica, %error, "replica was not destroyed yet");
+                    tracing::warn!(shard = %deletion.shard, %replica, %error, "could not delete a replica; retrying");
                     is_done = false;
                 }
             }
         }
-        self.deleted_replicas.send_if_modified(|buried| {
-            let before = buried.len();
-            buried.retain(|replica| current.pending_deletions.contains_key(replica));
-            before != buried.len()
+        self.deleted_replicas.send_if_modified(|deleted| {
+            let previous_count = deleted.len();
+            deleted.retain(|replica| cluster_metadata.pending_deletions.contains_key(replica));
+            previous_count != deleted.len()
         });
         is_done
     }
 
-    /// Whether nothing is left of the replica.
+    /// Deletes a replica unless it has become a voter. Returns true if nothing is left of it.
     async fn process_pending_deletion(
         &self,
-        current: &ClusterMetadata,
+        cluster_metadata: &ClusterMetadata,
         replica: ReplicaId,
-        grave: PendingDeletion,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        deletion: PendingDeletion,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<bool> {
-        let hosted = self.replicas.get(grave.shard).ok().map(|hosted| hosted.replica_id);
-        // A later one is here, or the earlier one that it should have replaced: this one is gone or never was.
-        if hosted.is_some_and(|hosted| hosted != replica) {
+        let open_id = self.open_replica_id(deletion.shard);
+        // If another replica of the shard is open here, this one has already been deleted or was never created.
+        if open_id.is_some_and(|open_id| open_id != replica) {
             return Ok(true);
         }
-        // The one that was to come: its leader may have let it in before it heard that the change is given up. Then it stays.
-        if let Some(shard) = current.shards.get(&grave.shard).filter(|_| grave.may_vote)
-            && self.tombstone(shard.id)?.is_none_or(|last| last < replica)
+        // This is the target of a cancelled move. Its leader may have made it a voter before learning of the
+        // cancellation, and a voter must not be deleted.
+        if let Some(shard) = cluster_metadata.shards.get(&deletion.shard).filter(|_| deletion.may_vote)
+            && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
         {
-            let new = ReplicaPlacement { id: replica, node: self.node };
-            let opened = match hosted {
+            let placement = ReplicaPlacement { id: replica, node: self.node };
+            let opened = match open_id {
                 Some(_) => Ok(()),
-                None => self.open(current, shard, new, catalog).await,
+                None => self.open(cluster_metadata, shard, placement, metadata_watch).await,
             };
             match opened {
-                Ok(()) if self.close_unless_voter(current, shard, new, catalog).await? => return Ok(false),
+                Ok(()) if self.close_unless_voter(cluster_metadata, shard, placement, metadata_watch).await? => {
+                    return Ok(false);
+                }
                 Ok(()) | Err(OpenReplicaError::Lost(_)) => {}
                 Err(OpenReplicaError::Fatal(error)) => return Err(error),
             }
         }
-        self.delete_replica(grave.shard, replica).await?;
+        self.delete_replica(deletion.shard, replica).await?;
         Ok(true)
     }
 
-    /// Closes a replica, and opens it again if it has a vote that counts.
+    /// Closes a replica unless it is a voter, and returns true if it is. The check is repeated after closing, because
+    /// the replica may become a voter in between; it is then reopened.
     async fn close_unless_voter(
         &self,
-        current: &ClusterMetadata,
+        cluster_metadata: &ClusterMetadata,
         shard: &ShardPlacement,
         replica: ReplicaPlacement,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<bool> {
         let group = shard.id.group();
-        // The group is known to have gone on without it: an older vote is none, even if no leader will ever tell the replica.
-        let left_out = (!shard.has_replica(replica.id)).then_some(shard.membership_index);
-        if self.multi_raft.is_voter(group, left_out) {
+        // If the group's membership at this index excludes the replica, any older vote is void, even if no leader ever
+        // tells the replica so.
+        let excluded_at = (!shard.has_replica(replica.id)).then_some(shard.membership_index);
+        if self.multi_raft.is_voter(group, excluded_at) {
             return Ok(true);
         }
         self.replicas.remove(shard.id);
-        if self.multi_raft.close_and_check_non_voter(group, left_out).await {
+        if self.multi_raft.close_and_check_non_voter(group, excluded_at).await {
             return Ok(false);
         }
-        tracing::info!(shard = %shard.id, replica = %replica.id, "the replica has a vote by now and stays");
-        match self.open(current, shard, replica, catalog).await {
-            Ok(()) => Ok(true),
-            Err(OpenReplicaError::Fatal(error)) => Err(error),
-            Err(OpenReplicaError::Lost(reason)) => Err(Error::new(ErrorKind::Corrupt, reason)),
-        }
+        tracing::info!(shard = %shard.id, replica = %replica.id, "keeping the replica, because it has become a voter");
+        self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
+        Ok(true)
     }
 
-    /// Tombstone first, then what it stands for: a crash in between leaves a replica that is never opened again.
+    /// Deletes a replica's log and state. The tombstone is written first, so that a replica left half deleted by a
+    /// crash is never opened again.
     async fn delete_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<()> {
-        let last = self.tombstone(shard)?.map_or(replica, |last| last.max(replica));
-        self.meta_store.put(&tombstone_key(shard), &last).map_err(internal_error)?;
+        let last_deleted_id = self.tombstone(shard)?.map_or(replica, |last_deleted_id| last_deleted_id.max(replica));
+        self.meta_store.put(&tombstone_key(shard), &last_deleted_id).map_err(internal_error)?;
         self.replicas.remove(shard);
         self.multi_raft.delete_replica(shard.group(), replica.0).await.map_err(internal_error)?;
         let store = self.store.clone();
-        let destroyed = self.threads.run_blocking(move || store.delete_shard(shard)).await.map_err(internal_error)?;
-        destroyed.map_err(Error::from)?;
+        self.threads
+            .run_blocking(move || store.delete_shard(shard))
+            .await
+            .map_err(internal_error)?
+            .map_err(Error::from)?;
         self.meta_store.remove(&replica_key(shard)).map_err(internal_error)?;
         self.replicas.clear_lost(shard);
-        tracing::info!(%shard, %replica, "replica destroyed");
+        tracing::info!(%shard, %replica, "replica deleted");
         Ok(())
     }
 
-    /// The highest replica of the shard that was destroyed here.
+    /// Returns the highest id among the shard's replicas that were deleted on this node.
     fn tombstone(&self, shard: ShardId) -> Result<Option<ReplicaId>> {
         self.meta_store.get(&tombstone_key(shard)).map_err(internal_error)
     }
 
-    /// A replica that was here before but whose log is gone must not come back: it would vote as if it had never acked anything.
+    /// Reports a replica as lost if it once had a log here and that log is gone. It would otherwise vote as if it had
+    /// never acknowledged anything.
     fn ensure_log_exists(&self, shard: ShardId, replica: ReplicaId) -> std::result::Result<(), OpenReplicaError> {
-        let known: Option<ReplicaId> = self.meta_store.get(&replica_key(shard)).map_err(internal_error)?;
-        if known == Some(replica) && self.journal.group(shard.group()).state().vote.is_none() {
+        if self.recorded_replica_id(shard)? == Some(replica) && self.journal.group(shard.group()).state().vote.is_none()
+        {
             let dir = self.settings.data_dir.display();
-            return Err(OpenReplicaError::Lost(format!("its journal is gone from {dir}")));
+            return Err(OpenReplicaError::Lost(format!("its journal is missing from {dir}")));
         }
         Ok(())
     }
 
+    /// Opens a replica's store and Raft group, registers the replica, and starts its membership reconciler.
     async fn open(
         &self,
-        current: &ClusterMetadata,
+        cluster_metadata: &ClusterMetadata,
         shard: &ShardPlacement,
         replica: ReplicaPlacement,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> std::result::Result<(), OpenReplicaError> {
-        let id = shard.id;
-        self.ensure_log_exists(id, replica.id)?;
-        // A new one is written to the disk, and waits where that is full.
-        let store = self.store.clone();
-        let opened = self.threads.run_blocking(move || store.shard(id)).await;
-        let store = opened.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?.map_err(Error::from)?;
-        let role = match id.keyspace {
-            Keyspace::Users => {
-                let shards = current.shards.keys().filter(|id| id.keyspace == Keyspace::Users).count().max(1);
-                let bytes_max = self.settings.serving.user_cache_bytes / shards as u64 / 2;
-                let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
-                let queries = QueryCache::new(bytes_max, changes.clone());
-                let histories = VersionedCache::new(bytes_max, changes.clone());
-                ReplicaState::Users(Arc::new(UserReplicaState {
-                    machine: UserShard::new(self.hasher),
-                    changes,
-                    query_cache: queries,
-                    popularity: Arc::default(),
-                    outcomes_cache: Arc::default(),
-                    history_cache: histories,
-                    snapshots: Default::default(),
-                    sabotaged_consents: Default::default(),
-                }))
-            }
-            Keyspace::Items => {
-                let view = store.view().map_err(Error::from)?;
-                let engine = (self.settings.serving.engine, self.settings.index.clone());
-                let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
-                // Whether anything changed is all that is asked of items.
-                let changes = Arc::new(ChangeTracker::new(0));
-                let shards = current.shards.keys().filter(|id| id.keyspace == Keyspace::Items).count().max(1);
-                let bytes_max = self.settings.serving.item_cache_bytes / shards as u64;
-                let records = ItemRecordCache::new(bytes_max, changes.clone());
-                ReplicaState::Items(Arc::new(ItemReplicaState {
-                    machine: ItemShard::new(self.hasher),
-                    changes,
-                    record_cache: records,
-                    serving,
-                }))
-            }
+        let shard_id = shard.id;
+        self.ensure_log_exists(shard_id, replica.id)?;
+        // Opening a new shard writes to the disk, which blocks while the disk is full.
+        let state_store = self.store.clone();
+        let opened = self.threads.run_blocking(move || state_store.shard(shard_id)).await;
+        let store = opened.map_err(internal_error)?.map_err(Error::from)?;
+
+        // Each cache's budget is divided evenly among the shards of its keyspace.
+        let shard_count =
+            cluster_metadata.shards.keys().filter(|id| id.keyspace == shard_id.keyspace).count().max(1) as u64;
+        let state = match shard_id.keyspace {
+            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard_count))),
+            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store, shard_count)?)),
         };
-        let machine = Arc::new(ShardStateMachine::new(store.clone(), role.clone())?);
-        let group = self.multi_raft.open_group(id.group(), replica.id.0, machine).await;
+
+        let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone())?);
+        let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
         let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
-        // Only the first replicas begin a log; every later one gets it from the leader.
+        // Only a shard's initial replicas start a log. Later ones receive it from the leader.
         if shard.membership_index == 0 && shard.has_replica(replica.id) {
-            let members = shard.replicas.iter().map(|replica| to_raft_member(current, replica)).collect();
+            let members = shard.replicas.iter().map(|replica| to_raft_member(cluster_metadata, replica)).collect();
             group.initialize(members).await.map_err(|error| classify_open_error(shard, replica, error))?;
         }
-        tracing::info!(shard = %id, replica = %replica.id, "replica opened");
-        let hosted = Arc::new(LocalReplica {
-            shard_id: id,
+        tracing::info!(shard = %shard_id, replica = %replica.id, "replica opened");
+
+        let local_replica = Arc::new(LocalReplica {
+            shard_id,
             replica_id: replica.id,
             slots: shard.slots,
             group,
             store,
-            state: role,
+            state,
             removed_nodes: RemovedReplicaNodes::default(),
             is_complete: AtomicBool::new(false),
         });
-        self.replicas.insert(hosted.clone());
-        let steward = MembershipReconciler {
-            local_replica: hosted,
-            cluster_metadata: catalog.clone(),
+        self.replicas.insert(local_replica.clone());
+        let reconciler = MembershipReconciler {
+            local_replica,
+            cluster_metadata: metadata_watch.clone(),
             replicas: self.replicas.clone(),
             preferred_leaders: self.preferred_leaders.clone(),
             gateway: self.gateway.clone(),
             meta_store: self.meta_store.clone(),
             node: self.node,
         };
-        self.supervisor.spawn("steward", OnExit::FatalIfFailed, steward.run(self.supervisor.clone()));
+        self.supervisor.spawn("membership reconciler", OnExit::FatalIfFailed, reconciler.run(self.supervisor.clone()));
         Ok(())
+    }
+
+    fn new_user_state(&self, shard_count: u64) -> UserReplicaState {
+        // Half of the shard's budget is for queries and half for histories.
+        let cache_bytes = self.settings.serving.user_cache_bytes / shard_count / 2;
+        let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
+        UserReplicaState {
+            machine: UserShard::new(self.hasher),
+            query_cache: QueryCache::new(cache_bytes, changes.clone()),
+            history_cache: VersionedCache::new(cache_bytes, changes.clone()),
+            changes,
+            popularity: Arc::default(),
+            outcomes_cache: Arc::default(),
+            snapshots: Default::default(),
+            sabotaged_consents: Default::default(),
+        }
+    }
+
+    fn load_item_state(
+        &self,
+        shard: &ShardPlacement,
+        store: &ShardStore,
+        shard_count: u64,
+    ) -> Result<ItemReplicaState> {
+        let view = store.view().map_err(Error::from)?;
+        let engine = (self.settings.serving.engine, self.settings.index.clone());
+        let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
+        // Callers only ask whether any item has changed, so no ids are tracked.
+        let changes = Arc::new(ChangeTracker::new(0));
+        let record_cache = ItemRecordCache::new(self.settings.serving.item_cache_bytes / shard_count, changes.clone());
+        Ok(ItemReplicaState { machine: ItemShard::new(self.hasher), changes, record_cache, serving })
     }
 }
 
-/// Refuses where the shard can still go on, or could if living nodes were waited for.
-fn ensure_recoverable(current: &ClusterMetadata, log: &ReplicaLog, order: &RecoveryRequest) -> Result<()> {
-    let refuse = |message: String| Err(Error::new(ErrorKind::Conflict, message));
-    let shard = order.shard;
-    if log.replica != order.replica {
-        return refuse(format!("replica {} of shard {shard} is not on this node; look again", order.replica));
+/// Rejects a recovery that is unnecessary because a majority is alive, or that is based on an outdated view of the
+/// replica.
+fn ensure_recoverable(cluster_metadata: &ClusterMetadata, log: &ReplicaLog, request: &RecoveryRequest) -> Result<()> {
+    let shard = request.shard;
+    if log.replica != request.replica {
+        let message =
+            format!("replica {} of shard {shard} is not on this node; run the recovery again", request.replica);
+        return Err(Error::new(ErrorKind::Conflict, message));
     }
-    let alive: Vec<String> = log
+
+    let alive_nodes: Vec<String> = log
         .voters
         .iter()
-        .filter(|voter| current.nodes.get(&voter.node).is_some_and(|node| node.is_alive))
+        .filter(|voter| cluster_metadata.nodes.get(&voter.node).is_some_and(|node| node.is_alive))
         .map(|voter| voter.node.to_string())
         .collect();
-    if alive.len() * 2 > log.voters.len() {
-        return refuse(format!(
-            "shard {shard} has a majority of its replicas on living nodes ({}): it recovers by itself",
-            alive.join(", ")
-        ));
+    if alive_nodes.len() * 2 > log.voters.len() {
+        let nodes = alive_nodes.join(", ");
+        let message =
+            format!("shard {shard} has a majority of its replicas on alive nodes ({nodes}): it recovers by itself");
+        return Err(Error::new(ErrorKind::Conflict, message));
     }
-    if log.last_index != order.last_index {
-        return refuse(format!(
-            "the log of shard {shard} ends at {} here, not at {}; look again",
-            log.last_index, order.last_index
-        ));
+
+    if log.last_index != request.last_index {
+        let message = format!(
+            "the log of shard {shard} ends at index {} on this node, not at {}; run the recovery again",
+            log.last_index, request.last_index
+        );
+        return Err(Error::new(ErrorKind::Conflict, message));
     }
     Ok(())
 }
 
-/// Damage loses the replica; anything else ends the node.
-fn classify_open_error(
-    shard: &ShardPlacement,
-    replica: ReplicaPlacement,
-    error: docent_raft::GroupError,
-) -> OpenReplicaError {
-    use docent_raft::GroupError as Raft;
+/// Corruption makes only this replica unusable. Any other error stops the node.
+fn classify_open_error(shard: &ShardPlacement, replica: ReplicaPlacement, error: GroupError) -> OpenReplicaError {
     let message = format!("cannot open shard {} (replica {}): {error}", shard.id, replica.id);
     match error {
-        Raft::Quarantined { .. } | Raft::WrongReplica { .. } | Raft::Malformed { .. } => {
-            OpenReplicaError::Lost(message)
-        }
-        Raft::StateMachine { source: StateMachineError::Corrupt { .. }, .. } => OpenReplicaError::Lost(message),
+        GroupError::Quarantined { .. }
+        | GroupError::WrongReplica { .. }
+        | GroupError::Malformed { .. }
+        | GroupError::StateMachine { source: StateMachineError::Corrupt { .. }, .. } => OpenReplicaError::Lost(message),
         _ => OpenReplicaError::Fatal(Error::new(ErrorKind::Internal, message)),
     }
 }
@@ -490,6 +552,8 @@ fn tombstone_key(shard: ShardId) -> String {
     format!("tombstone/{shard}")
 }
 
-fn internal_error(error: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::Internal, error.to_string())
+/// Returns true if the replica is known to have been deleted on this node.
+fn has_tombstone(meta_store: &LocalMetaStore, group: u64, replica_id: u64) -> bool {
+    let Some(shard) = ShardId::from_group(group) else { return false };
+    matches!(meta_store.get::<ReplicaId>(&tombstone_key(shard)), Ok(Some(last_deleted_id)) if replica_id <= last_deleted_id.0)
 }

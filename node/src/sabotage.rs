@@ -1,4 +1,5 @@
-//! Known bugs that take more than a line where they are; absent from every ordinary build, see [`docent_types::sabotage`].
+//! Planted bugs that need more than a line of code. They are inactive in ordinary builds; see
+//! [`docent_types::sabotage`].
 
 use crate::histories::UserRestrictions;
 use crate::local_replica::{LocalReplica, ReplicaState, UserReplicaState};
@@ -18,9 +19,9 @@ const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for that delayed proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The response of a sabotaged leader to a write that it has not committed.
-pub(crate) fn ack_early(hosted: &Arc<LocalReplica>, command: &UserCommand) -> Option<ShardResponse> {
-    let status = hosted.group.status();
+/// Returns the response with which a sabotaged leader acknowledges a write that it has not committed.
+pub(crate) fn ack_early(replica: &Arc<LocalReplica>, command: &UserCommand) -> Option<ShardResponse> {
+    let status = replica.group.status();
     if !status.is_leader() {
         return None;
     }
@@ -28,10 +29,10 @@ pub(crate) fn ack_early(hosted: &Arc<LocalReplica>, command: &UserCommand) -> Op
         UserCommand::Idempotent { command, .. } => command,
         command => command,
     };
-    let position = LogPosition { shard: hosted.shard_id, index: status.last_index.map_or(0, |last| last + 1) };
-    match (command, &hosted.state) {
+    let position = LogPosition { shard: replica.shard_id, index: status.last_index.map_or(0, |last| last + 1) };
+    match (command, &replica.state) {
         (UserCommand::Append { events, .. }, _) if is_active(Bug::AckBeforeQuorum) => {
-            write_behind(hosted.clone(), command);
+            write_behind(replica.clone(), command);
             let outcome = UserOutcome::Events(vec![EventOutcome::Accepted; events.len()]);
             Some(ShardResponse::WroteUsers { position, outcome })
         }
@@ -46,32 +47,32 @@ pub(crate) fn ack_early(hosted: &Arc<LocalReplica>, command: &UserCommand) -> Op
 }
 
 #[allow(clippy::disallowed_methods, reason = "a bug has no supervisor")]
-fn write_behind(hosted: Arc<LocalReplica>, command: &UserCommand) {
+fn write_behind(replica: Arc<LocalReplica>, command: &UserCommand) {
     let payload = codec::encode(command);
     tokio::spawn(async move {
         tokio::time::sleep(WRITE_BEHIND_DELAY).await;
         // Nobody waits for the outcome: that is the bug.
-        hosted.propose(payload, Deadline::after(PROPOSAL_TIMEOUT)).await.ok();
+        replica.propose(payload, Deadline::after(PROPOSAL_TIMEOUT)).await.ok();
     });
 }
 
-/// The person with the consent that [`Bug::OptOutOnlyInCache`] remembers.
+/// Overrides a user's consent with the one that [`Bug::OptOutOnlyInCache`] holds in memory.
 pub(crate) fn with_cached_consent(
     users: &UserReplicaState,
     user: &UserId,
-    person: Option<UserRestrictions>,
+    restrictions: Option<UserRestrictions>,
 ) -> Option<UserRestrictions> {
-    let Some(consent) = users.sabotaged_consents.get(user) else { return person };
-    Some(UserRestrictions { consent, ..person.unwrap_or_default() })
+    let Some(consent) = users.sabotaged_consents.get(user) else { return restrictions };
+    Some(UserRestrictions { consent, ..restrictions.unwrap_or_default() })
 }
 
-/// The same for a user as clients see it.
+/// Like [`with_cached_consent`], for a user as the API shows it.
 pub(crate) fn user_with_cached_consent(users: &UserReplicaState, user: Option<User>) -> Option<User> {
     user.map(|user| User { consent: users.sabotaged_consents.get(&user.user_id).unwrap_or(user.consent), ..user })
 }
 
-/// The stamp of what an entry writes; by [`Bug::ApplySeesBatch`] it is of the whole batch, and how a replica cuts its batches is its own
-/// affair.
+/// Returns the index at which an entry is applied. [`Bug::ApplySeesBatch`] uses the last index of the batch, which
+/// differs between replicas.
 pub(crate) fn sequence_number(index: u64, applied: &AppliedState) -> u64 {
     applied.last_entry.filter(|_| is_active(Bug::ApplySeesBatch)).map_or(index, |last| last.index)
 }

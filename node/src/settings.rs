@@ -1,4 +1,4 @@
-//! A node's settings: one TOML file, units in the keys, unknown keys refused.
+//! A node's settings, read from one TOML file. Keys include their units, and unknown keys are rejected.
 
 use docent_runtime::threads::NICENESS_IDLE;
 use docent_types::{Error, Result};
@@ -19,19 +19,20 @@ pub struct NodeSettings {
     pub advertise_internal: Option<String>,
     /// Address advertised to clients instead of `query_listen`.
     pub advertise_query: Option<String>,
-    /// The failure zone; replicas of a shard spread over zones.
+    /// The node's failure zone. The replicas of a shard are spread across zones.
     pub zone: String,
     /// Internal addresses of the coordinators.
     pub coordinators: Vec<String>,
-    /// A join token (`docent token create`), mode 0600; needed for the first start only.
+    /// A file with mode 0600 that contains a join token from `docent token create`. Needed only for the first start.
     pub token_file: Option<PathBuf>,
-    /// Allows listening on other than loopback addresses although there is no access control yet.
+    /// Allows listening on addresses other than loopback, although there is no access control yet.
     pub insecure: bool,
     /// Interval between heartbeats to the coordinator.
     pub heartbeat_interval_ms: u64,
     /// Timeout for a graceful shutdown.
     pub shutdown_timeout_ms: u64,
-    /// Room kept back on the disk of `data_dir`, an eighth of the disk at most: with less this node takes no writes and goes on reading.
+    /// Free space to maintain on the disk of `data_dir`, capped at an eighth of the disk. Below it the node rejects
+    /// writes but still serves reads.
     pub disk_reserve_bytes: u64,
     /// Interval between digest comparisons of each shard's replicas, which read the whole shard; 0 disables them.
     pub verify_interval_s: u64,
@@ -39,7 +40,7 @@ pub struct NodeSettings {
     pub raft: docent_raft::RaftOptions,
     /// The journal; its directory is always `data_dir/journal`.
     pub journal: JournalSettings,
-    /// Storage of the shards' materialised state.
+    /// The store that holds the shards' applied state.
     pub store: docent_store::StoreOptions,
     /// The query port.
     pub gateway: docent_gateway::GatewaySettings,
@@ -54,11 +55,11 @@ pub struct NodeSettings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JournalSettings {
-    /// Bytes of one segment file.
+    /// The size limit of one segment file.
     pub segment_bytes_max: u64,
-    /// Records that wait for the writer; beyond, proposals wait.
+    /// The number of records that may be queued for the writer. Further proposals wait.
     pub queue_records_max: usize,
-    /// Recent entries kept in memory, all groups together.
+    /// Memory for recent log entries, shared by all Raft groups.
     pub cache_bytes_max: u64,
 }
 
@@ -68,21 +69,21 @@ impl Default for JournalSettings {
     }
 }
 
-/// Settings for answering queries from shards.
+/// Settings for serving queries from shards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ServingSettings {
-    /// Newest positives of a user that make the user's vector.
+    /// The number of a user's newest likes that are used to build their query.
     pub history_max: usize,
-    /// Memory for users' histories and solved vectors, half for each, all user shards together.
+    /// Memory for cached histories and queries, half for each, shared by all user shards.
     pub user_cache_bytes: u64,
-    /// Memory for items as they are stored, all item shards together.
+    /// Memory for cached item records, shared by all item shards.
     pub item_cache_bytes: u64,
-    /// A replica that heard of its leader longer ago flags its part of an answer as stale.
+    /// A replica whose last contact with its leader is older than this marks its results as stale.
     pub stale_after_ms: u64,
-    /// A replica that heard of its leader longer ago refuses to answer.
+    /// A replica whose last contact with its leader is older than this stops serving.
     pub refuse_after_ms: u64,
-    /// `auto`, `exact` or `hnsw`: what scans the items.
+    /// The vector search engine: `auto`, `exact` or `hnsw`.
     pub engine: docent_index::SearchEngineKind,
     /// Interval at which item shards refresh their popularity counts from the user shards.
     pub popularity_interval_ms: u64,
@@ -106,7 +107,7 @@ impl Default for ServingSettings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeTrainSettings {
-    /// Compute threads; 0 means one a core.
+    /// The number of compute threads; 0 means one per core.
     pub threads: usize,
     /// The percentage of a contended processor that a training thread keeps, 0 to 100. Above it, training yields to
     /// whatever else wants to run. The scheduler grants no more than `niceness` allows.
@@ -115,9 +116,10 @@ pub struct NodeTrainSettings {
     /// 0 allows 50 %, 2 allows 39 %, 5 allows 25 % and 10 allows 10 %. At 20 they run only on an otherwise idle
     /// processor.
     pub niceness: u8,
-    /// Least milliseconds between two checkpoints of a job; 0: one wherever there can be one.
+    /// The minimum time between two checkpoints of a job; 0 saves one at every opportunity.
     pub checkpoint_interval_ms: u64,
-    /// Most bytes of users' histories that are kept for an hour after a job, so that the next one reads only who changed; 0: none.
+    /// Memory for users' histories, which are cached for an hour after a job so that the next job reads only the users
+    /// who changed; 0 disables the cache.
     pub history_cache_bytes_max: u64,
 }
 
@@ -162,7 +164,10 @@ impl Default for NodeSettings {
 }
 
 impl NodeSettings {
-    /// Checks what serde cannot; the error names the key.
+    /// Validates the values.
+    ///
+    /// # Errors
+    /// Returns `Invalid` with the offending key as its field.
     pub fn validate(&self) -> Result<()> {
         if self.coordinators.is_empty() {
             return Err(Error::invalid("coordinators", "coordinators is empty: name at least one internal address"));
@@ -184,19 +189,18 @@ impl NodeSettings {
     }
 }
 
-/// An address to listen on is loopback unless `insecure` says that the network is trusted.
+/// Checks that a listen address is valid, and that it is a loopback address unless `insecure` is set.
 fn check_listen(key: &str, addr: &str, insecure: bool) -> Result<()> {
     let parsed: std::net::SocketAddr =
         addr.parse().map_err(|_| Error::invalid(key, format!("{key} {addr:?} must be an IP address and a port")))?;
     if parsed.ip().is_loopback() || insecure {
         return Ok(());
     }
-    Err(Error::invalid(
-        key,
-        format!(
-            "{key} {addr} is not a loopback address and there is no access control yet: set `insecure = true` on a trusted network"
-        ),
-    ))
+    let message = format!(
+        "{key} {addr} is not a loopback address and there is no access control yet: \
+             set `insecure = true` on a trusted network"
+    );
+    Err(Error::invalid(key, message))
 }
 
 #[cfg(test)]
@@ -204,20 +208,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_port_needs_an_explicit_word() {
+    fn invalid_settings_are_rejected_with_their_key() {
         let open = NodeSettings { query_listen: "0.0.0.0:7501".to_owned(), ..NodeSettings::default() };
         assert_eq!(open.validate().unwrap_err().field.as_deref(), Some("query_listen"));
         assert!(NodeSettings { insecure: true, ..open }.validate().is_ok());
-        let eager = NodeSettings {
+        let bad_niceness = NodeSettings {
             train: NodeTrainSettings { niceness: 21, ..NodeTrainSettings::default() },
             ..NodeSettings::default()
         };
-        assert_eq!(eager.validate().unwrap_err().field.as_deref(), Some("train.niceness"));
-        let greedy = NodeSettings {
+        assert_eq!(bad_niceness.validate().unwrap_err().field.as_deref(), Some("train.niceness"));
+        let bad_share = NodeSettings {
             train: NodeTrainSettings { cpu_share_percent: 101, ..NodeTrainSettings::default() },
             ..NodeSettings::default()
         };
-        assert_eq!(greedy.validate().unwrap_err().field.as_deref(), Some("train.cpu_share_percent"));
+        assert_eq!(bad_share.validate().unwrap_err().field.as_deref(), Some("train.cpu_share_percent"));
         assert!(NodeSettings::default().validate().is_ok());
     }
 

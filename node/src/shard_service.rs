@@ -1,15 +1,17 @@
-//! The node's side of `docent_proto::internal::shard`: what gateways ask of the shards that are here.
+//! Handles the requests that gateways send to the shards on this node. They are defined in
+//! `docent_proto::internal::shard`.
 
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::digest::Digester;
-use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas};
+use crate::internal_error;
+use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
 use crate::outcomes;
 use crate::popularity_counter::PopularityCounter;
 use crate::recommendation_store;
 use crate::replica_blocks;
 use crate::sabotage;
 use crate::stubs;
-use crate::training::snapshot::TrainingSnapshots;
+use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::user_query::UserQueryService;
 use crate::user_snapshots;
 use bytes::Bytes;
@@ -28,7 +30,6 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
-use docent_shard::StateView;
 use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
 use docent_types::item::ItemState;
 use docent_types::query::PopularityScope;
@@ -38,22 +39,23 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Most items that one shard returns: a gateway asks for what it lacks, not for everything.
+/// The maximum number of hits that one shard returns for a search.
 const MAX_HITS_PER_SHARD: u32 = docent_types::limits::MAX_RESPONSE_ITEMS;
-/// Stored bytes of a page of a user's events, about.
+/// The approximate stored size of one page of a user's events.
 const EVENTS_PAGE_BYTES: usize = 1 << 20;
 
-/// Items of an answer with text that is written on the thread that serves, see [`is_long_read`].
+/// The number of items whose metadata may be read and encoded on the serving thread; see [`is_long_read`].
 const MAX_INLINE_READ_ITEMS: usize = 64;
-/// Bytes from which a query is long: some 500 items of a history, and a vector beside them. Most users have some dozen items.
+/// The size above which a query counts as long: about 500 history items and a vector. Most users have a few dozen
+/// items.
 const LONG_QUERY_BYTES: usize = 6 << 10;
 
-/// Items times bytes of the query, which stand for its dimensions, up to which a search runs on the thread that serves: 65,000 items of 64 dimensions,
-/// some 0.3 ms (decision 0044).
+/// The most work that a search may do on the serving thread, measured as passes × items × query bytes. The query's size
+/// stands in for its dimensions. This allows 65,000 items of 64 dimensions, or about 0.3 ms (decision 0044).
 const MAX_INLINE_WORK: usize = 1 << 24;
-/// Even the shortest query may take a pass over all items.
+/// The work per item that is assumed for even the shortest query, because it may still scan all items.
 const MIN_WORK_PER_ITEM: usize = 128;
-/// Tiers of boosts above which a search is long.
+/// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
 const MAX_SCAN_PASSES: usize = 8;
 
 /// Serves requests about this node's shards.
@@ -70,48 +72,49 @@ pub struct ShardService {
     popularity_counter: PopularityCounter,
 }
 
-/// Lag thresholds at which a replica marks its answers stale or refuses to answer.
+/// The lags at which a replica marks its results as stale, and at which it stops serving.
 #[derive(Clone, Copy, Debug)]
 pub struct StalenessLimits {
-    /// Flag answers from here on.
+    /// Results are marked as stale once the last contact with the leader is older than this.
     pub stale_after_ms: u64,
-    /// Refuse from here on.
+    /// Requests are rejected once the last contact with the leader is older than this.
     pub refuse_after_ms: u64,
 }
 
 impl ShardService {
-    /// A service over these shards.
+    /// Creates the service. Long reads and searches run on `threads`.
     pub fn new(
-        shards: Arc<LocalReplicas>,
-        personal: UserQueryService,
+        replicas: Arc<LocalReplicas>,
+        user_queries: UserQueryService,
         staleness: StalenessLimits,
-        cuts: Arc<TrainingSnapshots>,
-        tallies: PopularityCounter,
+        training_snapshots: Arc<TrainingSnapshots>,
+        popularity_counter: PopularityCounter,
         threads: BlockingExecutor,
     ) -> ShardService {
-        let (digests, scans, pool) = (Digester::new(threads), Arc::default(), Arc::new(ScanPool::new(threads)));
         ShardService {
-            replicas: shards,
-            user_queries: personal,
+            replicas,
+            user_queries,
             staleness,
-            training_snapshots: cuts,
-            digester: digests,
+            training_snapshots,
+            digester: Digester::new(threads),
             threads,
-            search_batcher: scans,
-            scan_pool: pool,
-            popularity_counter: tallies,
+            search_batcher: Arc::default(),
+            scan_pool: Arc::new(ScanPool::new(threads)),
+            popularity_counter,
         }
     }
 
+    /// Dispatches a request. `body` is its encoded form, from which a user command is proposed without encoding it
+    /// again.
     async fn handle_request(&self, request: ShardRequest, body: &[u8], deadline: Deadline) -> Result<ShardResponse> {
         match request {
             ShardRequest::WriteUsers { shard, command } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
+                let (replica, users) = self.replicas.user_replica(shard)?;
                 users.snapshots.wait_if_merges_paused(&command).await;
-                if let Some(early) = sabotage::ack_early(&hosted, &command) {
-                    return Ok(early);
+                if let Some(response) = sabotage::ack_early(&replica, &command) {
+                    return Ok(response);
                 }
-                let (position, bytes) = hosted.propose(ShardRequest::user_command(body)?, deadline).await?;
+                let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
                 match codec::decode("a write's outcome", &bytes)? {
                     UserOutcome::Restoring => Err(restoring_error(shard)),
                     outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
@@ -120,148 +123,162 @@ impl ShardService {
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
             ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
             ShardRequest::MergeState { shard, tenant, user_id } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                ensure_not_restoring(&hosted)?;
-                let read = |view: &dyn StateView| users.machine.merge_state(view, &tenant, &user_id);
-                let (state, _) = hosted.read_at_leader(deadline, read).await?;
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let (state, _) =
+                    replica.read_at_leader(deadline, |view| users.machine.merge_state(view, &tenant, &user_id)).await?;
                 Ok(ShardResponse::MergeState(state))
             }
             ShardRequest::Snapshot { shard, snapshot_id, step } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                Ok(ShardResponse::MergeActivity(
-                    user_snapshots::apply_step(&hosted, &users, snapshot_id, step, deadline).await?,
-                ))
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let activity = user_snapshots::apply_step(&replica, &users, snapshot_id, step, deadline).await?;
+                Ok(ShardResponse::MergeActivity(activity))
             }
             ShardRequest::UserEvents { shard, tenant, user_id, after, n } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                ensure_not_restoring(&hosted)?;
-                let page = (n as usize, EVENTS_PAGE_BYTES);
-                let read =
-                    |view: &dyn StateView| users.machine.events_after(view, &tenant, &user_id, after.as_ref(), page);
-                let ((events, next), _) = hosted.read_at_leader(deadline, read).await?;
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let limits = (n as usize, EVENTS_PAGE_BYTES);
+                let read = replica.read_at_leader(deadline, |view| {
+                    users.machine.events_after(view, &tenant, &user_id, after.as_ref(), limits)
+                });
+                let ((events, next), _) = read.await?;
                 Ok(ShardResponse::UserEvents(events, next))
             }
             ShardRequest::UserState {
                 shard,
                 tenant,
                 user_id,
-                max_history_sample: opinions,
+                max_history_sample,
                 version,
-                schema_revision: schema,
+                schema_revision,
                 context,
             } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                ensure_not_restoring(&hosted)?;
-                let state = self.user_queries.user_state(
-                    &hosted,
-                    &users,
-                    &tenant,
-                    &user_id,
-                    opinions,
-                    CacheVersion { schema_revision: schema, model_version: version },
-                    deadline,
-                );
-                Ok(ShardResponse::UserState(self.user_queries.with_context(state.await?, version, &context)))
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let requested = CacheVersion { schema_revision, model_version: version };
+                let state = self
+                    .user_queries
+                    .user_state(&replica, &users, &tenant, &user_id, max_history_sample, requested, deadline)
+                    .await?;
+                Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context)))
             }
             ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                let read = move || replica_blocks::read(&hosted, &users, &tenant, &user_id);
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read = move || replica_blocks::read(&replica, &users, &tenant, &user_id);
                 Ok(ShardResponse::ReplicaBlocks(self.scan_pool.run(ScanPriority::Normal, read).await??))
             }
-            ShardRequest::GetPopularityCounts { shard, known_digests: known } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                ensure_not_restoring(&hosted)?;
-                Ok(ShardResponse::PopularityCounts(
-                    self.popularity_counter.changed_counts(&hosted, &users.popularity, &known, deadline).await?,
-                ))
+            ShardRequest::GetPopularityCounts { shard, known_digests } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let chunks = self
+                    .popularity_counter
+                    .changed_counts(&replica, &users.popularity, &known_digests, deadline)
+                    .await?;
+                Ok(ShardResponse::PopularityCounts(chunks))
             }
             ShardRequest::Explain { shard, tenant, user_id, version, candidates, reasons } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                ensure_not_restoring(&hosted)?;
-                let explain = self.user_queries.explain(
-                    &hosted,
-                    &users,
-                    &tenant,
-                    &user_id,
-                    version,
-                    &candidates,
-                    reasons as usize,
-                    deadline,
-                );
-                Ok(ShardResponse::Contributions(explain.await?))
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let max_reasons = reasons as usize;
+                let contributions = self
+                    .user_queries
+                    .explain(&replica, &users, &tenant, &user_id, version, &candidates, max_reasons, deadline)
+                    .await?;
+                Ok(ShardResponse::Contributions(contributions))
             }
+            ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read =
+                    recommendation_store::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                        users
+                            .machine
+                            .stored_recommendations(&tenant, &user_id)
+                            .read_with_events(view, since_ms, n as usize)
+                    });
+                Ok(ShardResponse::StoredRecommendations(read.await?))
+            }
+            ShardRequest::Outcomes { shard, tenant, since_ms } => {
+                let replica = self.replicas.user_replica(shard)?;
+                let user_queries = self.user_queries.clone();
+                let counts =
+                    outcomes::count_outcomes(replica, (tenant, since_ms), user_queries, self.threads, deadline).await?;
+                Ok(ShardResponse::Outcomes(counts))
+            }
+
+            // Reads of item shards.
+            ShardRequest::Search(search) => self.search(search, deadline).await,
+            ShardRequest::ReadItems(read) => block_in_place_if(is_long_read(&read), || self.read_items(read)),
+            ShardRequest::FoldIn { shard, basket } => {
+                let result = self.user_queries.fold_in(basket, deadline).await;
+                Ok(ShardResponse::FoldIn(vec![(shard, result)]))
+            }
+            ShardRequest::GetAppliedIndexes { shards } => {
+                let indexes = shards.into_iter().map(|shard| (shard, self.applied_index(shard))).collect();
+                Ok(ShardResponse::AppliedIndexes(indexes))
+            }
+
+            // Verification and recovery.
             ShardRequest::Digest { shard, index } => {
-                Ok(ShardResponse::Digest(self.digester.compute(&*self.replicas.get(shard)?, index, deadline).await?))
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::Digest(self.digester.compute(&replica, index, deadline).await?))
             }
             ShardRequest::GetRestoreStatus { shard } => {
-                Ok(ShardResponse::RestoreStatus(read_restore_status(&*self.replicas.get(shard)?, deadline).await?))
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::RestoreStatus(read_restore_status(&replica, deadline).await?))
             }
             ShardRequest::ReplicaLog { shard } => Ok(ShardResponse::ReplicaLog(self.replicas.get(shard)?.log_status())),
-            ShardRequest::Recover { shard, replica, last_index: last } => {
-                Ok(ShardResponse::Recovered(self.replicas.recover(shard, replica, last, deadline).await?))
+            ShardRequest::Recover { shard, replica, last_index } => {
+                Ok(ShardResponse::Recovered(self.replicas.recover(shard, replica, last_index, deadline).await?))
             }
+
+            // Training snapshots.
             ShardRequest::CreateTrainingSnapshot { job, epoch, schema } => {
-                self.replicas.all().iter().try_for_each(|hosted| ensure_not_restoring(hosted))?;
-                Ok(ShardResponse::SnapshotPositions(
-                    self.training_snapshots.create(&self.replicas, (job, epoch, schema), deadline).await?,
-                ))
+                for replica in self.replicas.all() {
+                    ensure_not_restoring(&replica)?;
+                }
+                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let positions = self.training_snapshots.create(&self.replicas, attempt, deadline).await?;
+                Ok(ShardResponse::SnapshotPositions(positions))
             }
             ShardRequest::PinTrainingSnapshot { job, epoch, positions, schema } => {
-                Ok(ShardResponse::SnapshotPositions(
-                    self.training_snapshots.pin(&self.replicas, (job, epoch, schema), &positions, deadline).await?,
-                ))
+                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
+                Ok(ShardResponse::SnapshotPositions(pinned))
             }
             ShardRequest::ListPinnedShards { job } => {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
-            other => self.handle_recommendation_store_request(other, deadline).await,
         }
     }
 
-    /// Reads of the recommendation store.
-    async fn handle_recommendation_store_request(
-        &self,
-        request: ShardRequest,
-        deadline: Deadline,
-    ) -> Result<ShardResponse> {
-        match request {
-            ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
-                let (hosted, users) = self.replicas.user_replica(shard)?;
-                let read = move |view: &dyn StateView| {
-                    users.machine.stored_recommendations(&tenant, &user_id).read_with_events(view, since_ms, n as usize)
-                };
-                recommendation_store::read_blocking_at_leader(&hosted, self.threads, deadline, read)
-                    .await
-                    .map(ShardResponse::StoredRecommendations)
-            }
-            ShardRequest::Outcomes { shard, tenant, since_ms } => {
-                let (replica, personal) = (self.replicas.user_replica(shard)?, self.user_queries.clone());
-                outcomes::count_outcomes(replica, (tenant, since_ms), personal, self.threads, deadline)
-                    .await
-                    .map(ShardResponse::Outcomes)
-            }
-            other => self.handle_item_request(other, deadline).await,
-        }
+    /// Returns the replica of a user shard, unless it is being restored.
+    fn readable_user_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<UserReplicaState>)> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        ensure_not_restoring(&replica)?;
+        Ok((replica, users))
+    }
+
+    /// Returns the replica of an item shard, unless it is being restored.
+    fn readable_item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
+        let (replica, items) = self.replicas.item_replica(shard)?;
+        ensure_not_restoring(&replica)?;
+        Ok((replica, items))
     }
 
     async fn write_items(&self, shard: ShardId, command: ItemCommand, deadline: Deadline) -> Result<ShardResponse> {
-        let (hosted, items) = self.replicas.item_replica(shard)?;
+        let (replica, items) = self.replicas.item_replica(shard)?;
         let Some(command) = stubs::without_existing_items(&items.serving, command) else {
-            let position = LogPosition { shard, index: hosted.group.applied_index() };
+            let position = LogPosition { shard, index: replica.group.applied_index() };
             return Ok(ShardResponse::WroteItems {
                 position,
                 outcome: ItemOutcome::Done,
-                holders: hosted.item_holders(),
+                holders: replica.item_holders(),
             });
         };
-        let (position, bytes) = hosted.propose(codec::encode(&command), deadline).await?;
+        let (position, bytes) = replica.propose(codec::encode(&command), deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             ItemOutcome::Restoring => Err(restoring_error(shard)),
-            outcome => Ok(ShardResponse::WroteItems { position, outcome, holders: hosted.item_holders() }),
+            outcome => Ok(ShardResponse::WroteItems { position, outcome, holders: replica.item_holders() }),
         }
     }
 
-    /// A user as clients see it. The user's events are counted, of which there may be many, so not on this thread.
+    /// Reads a user as the API shows it. This counts the user's events, which may be many, so it runs on a blocking
+    /// thread.
     async fn get_user(
         &self,
         shard: ShardId,
@@ -269,39 +286,24 @@ impl ShardService {
         user_id: UserId,
         deadline: Deadline,
     ) -> Result<ShardResponse> {
-        let (hosted, users) = self.replicas.user_replica(shard)?;
-        ensure_not_restoring(&hosted)?;
-        let (view, _) = hosted.read_at_leader(deadline, |_| hosted.view()).await?;
+        let (replica, users) = self.readable_user_replica(shard)?;
+        let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         let machine = users.machine;
         let read = self.threads.run_blocking(move || machine.user(&*view, &tenant, &user_id)).await;
-        let user = read.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))??;
+        let user = read.map_err(internal_error)??;
         Ok(ShardResponse::User(sabotage::user_with_cached_consent(&users, user)))
     }
 
-    async fn handle_item_request(&self, request: ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
-        match request {
-            ShardRequest::Search(search) => self.search(search, deadline).await,
-            ShardRequest::ReadItems(read) => {
-                let is_long = is_long_read(&read);
-                block_in_place_if(is_long, || self.read_items(read))
-            }
-            ShardRequest::FoldIn { shard, basket } => {
-                Ok(ShardResponse::FoldIn(vec![(shard, self.user_queries.fold_in(basket, deadline).await)]))
-            }
-            ShardRequest::GetAppliedIndexes { shards } => {
-                Ok(ShardResponse::AppliedIndexes(shards.into_iter().map(|id| (id, self.applied_index(id))).collect()))
-            }
-            _ => Err(Error::new(ErrorKind::Internal, "a request about users was taken for one about items")),
-        }
-    }
-
+    /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
     async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<ShardResponse> {
-        let (service, priority) = (self.clone(), self.search_priority(&search));
+        let service = self.clone();
+        let priority = self.search_priority(&search);
         let hits = match search.source.clone() {
-            RetrievalSource::Popular(among) => {
-                self.scan_pool.run(priority, move || service.search_popular(&among, &search, deadline)).await
+            RetrievalSource::Popular(scope) => {
+                self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
             }
-            // Batched with others, a long history would keep them waiting; a short search costs less than waiting for company.
+            // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes sooner
+            // than a batch would form.
             RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
                 let search = PendingSearch { search, deadline };
                 self.scan_pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await
@@ -316,20 +318,11 @@ impl ShardService {
         hits.map(ShardResponse::Hits)
     }
 
-    /// A window has to be looked for among all items, and an account may have a history of thousands.
+    /// Chooses where a search runs from its estimated cost, so that expensive searches do not delay ordinary ones.
     fn search_priority(&self, search: &SearchRequest) -> ScanPriority {
-        let unevaluated_passes =
-            search.scan_filter.as_ref().is_some_and(is_quick_to_evaluate).then_some(MAX_SCAN_PASSES);
-        let passes = match &search.scan_filter {
-            None => Some(1),
-            Some(selection) => search.shards.iter().try_fold(1, |most, filter| {
-                let (_, items) = self.replicas.item_replica(filter.shard).ok()?;
-                let known = items.serving.cached_filter(selection).map(|selected| selected.search_count());
-                Some(known.or(unevaluated_passes)?.max(most))
-            }),
+        let Some(pass_count) = self.estimate_passes(search).filter(|count| *count <= MAX_SCAN_PASSES) else {
+            return ScanPriority::Low;
         };
-        // A filter of many clauses that has not been evaluated yet may take a pass over all items for each clause.
-        let Some(passes @ ..=MAX_SCAN_PASSES) = passes else { return ScanPriority::Low };
         match &search.source {
             RetrievalSource::Popular(PopularityScope { window_days: None, category: None })
                 if search.scan_filter.is_none() =>
@@ -337,201 +330,245 @@ impl ShardService {
                 ScanPriority::Inline
             }
             RetrievalSource::Popular(PopularityScope { window_days: None, .. }) => ScanPriority::Normal,
+            // Popularity within a window of days is not precomputed, so all items must be examined.
             RetrievalSource::Popular(_) => ScanPriority::Low,
             RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
             RetrievalSource::Model { version, query } => {
-                let indexes = search.shards.iter().filter_map(|filter| self.model_index(*version, filter.shard).ok());
-                let items: usize = indexes.map(|index| index.retriever().len()).sum();
-                if passes * items * query.size_bytes().max(MIN_WORK_PER_ITEM) <= MAX_INLINE_WORK {
-                    ScanPriority::Inline
-                } else {
-                    ScanPriority::Normal
-                }
+                let indexes =
+                    search.shards.iter().filter_map(|exclusions| self.model_index(*version, exclusions.shard).ok());
+                let item_count: usize = indexes.map(|index| index.retriever().len()).sum();
+                let work = pass_count * item_count * query.size_bytes().max(MIN_WORK_PER_ITEM);
+                if work <= MAX_INLINE_WORK { ScanPriority::Inline } else { ScanPriority::Normal }
             }
         }
     }
 
+    /// Estimates the number of passes over a shard's items that the search's filter and boosts need.
+    ///
+    /// Returns `None` if there is no bound: a filter with many clauses that has not been evaluated yet may take one
+    /// pass for each clause.
+    fn estimate_passes(&self, search: &SearchRequest) -> Option<usize> {
+        let Some(scan_filter) = &search.scan_filter else { return Some(1) };
+        let passes_if_uncached = is_quick_to_evaluate(scan_filter).then_some(MAX_SCAN_PASSES);
+        let mut max_passes = 1;
+        for exclusions in &search.shards {
+            let (_, items) = self.replicas.item_replica(exclusions.shard).ok()?;
+            let passes = match items.serving.cached_filter(scan_filter) {
+                Some(filter) => filter.search_count(),
+                None => passes_if_uncached?,
+            };
+            max_passes = max_passes.max(passes);
+        }
+        Some(max_passes)
+    }
+
     fn search_popular(
         &self,
-        PopularityScope { window_days, category }: &PopularityScope,
+        scope: &PopularityScope,
         search: &SearchRequest,
         deadline: Deadline,
     ) -> PerShard<ShardHits> {
-        let popular = |ShardExclusions { shard, exclude, seen }: &ShardExclusions| {
-            let (window_days, category) = (*window_days, category.as_deref());
-            let wanted = popularity::PopularityFilter {
-                exclude,
-                seen_fingerprints: seen.as_slice(),
-                window_days,
-                category,
-                ..Default::default()
-            };
-            let selected = self.evaluate_filter(*shard, search.scan_filter.as_ref(), deadline)?;
-            let n = search.n.min(MAX_HITS_PER_SHARD) as usize;
-            let (hits, rest) = self
-                .search_shard(*shard, |items| items.serving.popular_items(n, &wanted, selected.as_deref(), deadline))?;
-            Ok(with_attribute_summary(ShardHits { hits, ..rest }, selected.as_deref()))
+        search
+            .shards
+            .iter()
+            .map(|exclusions| (exclusions.shard, self.search_popular_in_shard(scope, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn search_popular_in_shard(
+        &self,
+        scope: &PopularityScope,
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let popularity_filter = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            window_days: scope.window_days,
+            category: scope.category.as_deref(),
+            ..Default::default()
         };
-        search.shards.iter().map(|filter| (filter.shard, popular(filter))).collect()
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            items.serving.popular_items(limit, &popularity_filter, filter.as_deref(), deadline)
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
     }
 
     fn evaluate_filter(
         &self,
         shard: ShardId,
-        selection: Option<&EncodedQuery>,
+        scan_filter: Option<&EncodedQuery>,
         deadline: Deadline,
     ) -> Result<Option<Arc<EvaluatedFilter>>> {
-        selection
-            .map(|selection| self.replicas.item_replica(shard)?.1.serving.evaluate_filter(selection, deadline))
-            .transpose()
+        let Some(scan_filter) = scan_filter else { return Ok(None) };
+        let (_, items) = self.replicas.item_replica(shard)?;
+        items.serving.evaluate_filter(scan_filter, deadline).map(Some)
     }
 
-    fn read_items(&self, ItemReadRequest { tenant, kind: what, shards }: ItemReadRequest) -> Result<ShardResponse> {
-        Ok(match what {
+    /// Reads one kind of data for the given items of each shard. Each shard succeeds or fails separately.
+    fn read_items(&self, ItemReadRequest { tenant, kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
+        Ok(match kind {
             ReadKind::Metadata => {
-                ShardResponse::Items(map_shards(shards, |id, ids| self.read_item_states(&tenant, id, ids)))
+                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(&tenant, shard, ids)))
             }
-            ReadKind::Payload { version, payload_kind: question } => {
-                let question: ItemPayloadKind = question.decode()?;
-                ShardResponse::Payloads(map_shards(shards, |id, ids| {
-                    self.model_index(version, id)?.item_payloads(ids, &question)
+            ReadKind::Payload { version, payload_kind } => {
+                let payload_kind: ItemPayloadKind = payload_kind.decode()?;
+                ShardResponse::Payloads(map_shards(shards, |shard, ids| {
+                    self.model_index(version, shard)?.item_payloads(ids, &payload_kind)
                 }))
             }
-            ReadKind::Features { version, query } => ShardResponse::Features(map_shards(shards, |id, ids| {
-                let index = self.model_index(version, id)?;
+            ReadKind::Features { version, query } => ShardResponse::Features(map_shards(shards, |shard, ids| {
+                let index = self.model_index(version, shard)?;
                 ids.iter().map(|id| index.retriever().feature_contributions(&query, id.as_str())).collect()
             })),
-            ReadKind::RerankFeatures { version } => {
-                ShardResponse::RerankFeatures(map_shards(shards, |id, ids| self.rerank_features(version, id, ids)))
-            }
+            ReadKind::RerankFeatures { version } => ShardResponse::RerankFeatures(map_shards(shards, |shard, ids| {
+                self.rerank_features(version, shard, ids)
+            })),
             ReadKind::SimilarItemsQuery { version } => {
-                ShardResponse::SimilarItemsQueries(map_shards(shards, |id, ids| {
-                    let index = self.model_index(version, id)?;
+                ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, ids| {
+                    let index = self.model_index(version, shard)?;
                     Ok(ids.iter().map(|id| index.retriever().similar_items_query(id.as_str())).collect())
                 }))
             }
         })
     }
 
+    /// Returns each item's event count and, if `version` is not 0 and the model has one, its row.
     fn rerank_features(&self, version: u64, shard: ShardId, ids: &[ItemId]) -> Result<Vec<RerankFeatures>> {
         let (_, items) = self.replicas.item_replica(shard)?;
-        let index = (version != 0).then(|| self.model_index(version, shard)).transpose()?;
-        // A family without rows refuses the question.
-        let mut rows =
-            index.and_then(|index| index.item_payloads(ids, &ItemPayloadKind::Row).ok()).into_iter().flatten();
+        let rows = if version == 0 {
+            Vec::new()
+        } else {
+            // This fails for an algorithm that has no item rows. Re-ranking then does without them.
+            self.model_index(version, shard)?.item_payloads(ids, &ItemPayloadKind::Row).unwrap_or_default()
+        };
+        let mut rows = rows.into_iter();
         Ok(ids
             .iter()
             .map(|id| RerankFeatures { row: rows.next().flatten(), events: items.serving.event_count(id) })
             .collect())
     }
 
-    /// The replica's applied log index. Fails if the replica is too stale to serve its items.
-    fn applied_index(&self, id: ShardId) -> Result<u64> {
-        let hosted = self.replicas.get(id)?;
-        self.staleness.check(&hosted)?;
-        Ok(hosted.group.applied_index())
+    /// Returns the replica's applied log index. Fails if the replica is too stale to serve its items.
+    fn applied_index(&self, shard: ShardId) -> Result<u64> {
+        let replica = self.replicas.get(shard)?;
+        self.staleness.check(&replica)?;
+        Ok(replica.group.applied_index())
     }
 
     /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
     /// pass over its rows.
     fn scan(&self, searches: &[PendingSearch], priority: ScanPriority) -> Vec<PerShard<ShardHits>> {
-        let mut parts: Vec<(usize, ShardSearch<'_>)> = Vec::new();
-        let mut found: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
-        for (at, &PendingSearch { ref search, deadline }) in searches.iter().enumerate() {
+        let mut results: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
+        let mut shard_searches: Vec<ShardSearch<'_>> = Vec::new();
+        for (search_index, &PendingSearch { ref search, deadline }) in searches.iter().enumerate() {
             let RetrievalSource::Model { version, query } = &search.source else { continue };
-            let (version, n) = (*version, search.n.min(MAX_HITS_PER_SHARD) as usize);
+            let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
             for &ShardExclusions { shard, ref exclude, ref seen } in &search.shards {
-                let selected = self.evaluate_filter(shard, search.scan_filter.as_ref(), deadline);
-                let search = algorithm::RetrievalRequest {
+                let key = ScanKey { shard, version: *version, limit };
+                let request = algorithm::RetrievalRequest {
                     query,
                     exclude,
                     seen_fingerprints: seen.as_slice(),
                     allowed_items: None,
                 };
-                match selected {
-                    Ok(selected) => parts.push((at, ShardSearch { shard, version, n, search, selected, deadline })),
-                    Err(error) => found[at].push((shard, Err(error))),
+                match self.evaluate_filter(shard, search.scan_filter.as_ref(), deadline) {
+                    Ok(filter) => shard_searches.push(ShardSearch { search_index, key, request, filter, deadline }),
+                    Err(error) => results[search_index].push((shard, Err(error))),
                 }
             }
         }
-        let alike = |(_, asked): &(usize, ShardSearch<'_>)| (asked.shard, asked.version, asked.n);
-        parts.sort_by_key(alike);
-        for together in parts.chunk_by(|left, right| alike(left) == alike(right)) {
+
+        shard_searches.sort_by_key(|search| search.key);
+        for group in shard_searches.chunk_by(|a, b| a.key == b.key) {
             if priority == ScanPriority::Low {
                 // A thread that waits for this processor would otherwise wait for the rest of a time slice.
                 std::thread::yield_now();
             }
-            let (shard, version, n) = alike(&together[0]);
-            // The shared pass goes on for as long as any of its callers waits.
-            let deadline = together.iter().map(|(_, asked)| asked.deadline).fold(together[0].1.deadline, Deadline::max);
-            let searches: Vec<_> =
-                together.iter().map(|(_, asked)| (asked.search, asked.selected.as_deref())).collect();
-            let hits: Vec<Result<ShardHits>> = match self
-                .search_shard(shard, |items| items.serving.scan(version, &searches, n, deadline))
-            {
-                Ok((all, rest)) => all.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..rest.clone() })).collect(),
-                Err(error) => vec![Err(error); searches.len()],
-            };
-            for ((at, asked), hits) in together.iter().zip(hits) {
-                found[*at].push((shard, hits.map(|hits| with_attribute_summary(hits, asked.selected.as_deref()))));
+            for (search, hits) in group.iter().zip(self.scan_group(group)) {
+                let hits = hits.map(|hits| with_attribute_summary(hits, search.filter.as_deref()));
+                results[search.search_index].push((search.key.shard, hits));
             }
         }
-        found
+        results
     }
 
-    /// A shard's items under a version.
-    fn model_index(&self, version: u64, id: ShardId) -> Result<Arc<ModelIndex>> {
-        let (hosted, items) = self.replicas.item_replica(id)?;
-        ensure_not_restoring(&hosted)?;
+    /// Runs searches that have the same key in one pass, and returns a result for each. `group` must not be empty.
+    fn scan_group(&self, group: &[ShardSearch<'_>]) -> Vec<Result<ShardHits>> {
+        let ScanKey { shard, version, limit } = group[0].key;
+        // The shared pass continues for as long as any of its callers is waiting.
+        let deadline = group.iter().map(|search| search.deadline).fold(group[0].deadline, Deadline::max);
+        let requests: Vec<_> = group.iter().map(|search| (search.request, search.filter.as_deref())).collect();
+        match self.search_shard(shard, |items| items.serving.scan(version, &requests, limit, deadline)) {
+            Ok((all_hits, template)) => {
+                all_hits.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..template.clone() })).collect()
+            }
+            Err(error) => vec![Err(error); requests.len()],
+        }
+    }
+
+    /// Returns a shard's search index for a model version.
+    fn model_index(&self, version: u64, shard: ShardId) -> Result<Arc<ModelIndex>> {
+        let (_, items) = self.readable_item_replica(shard)?;
         items.serving.index(version)
     }
 
-    /// Runs `find` on a shard that is fit to answer, and fills in the rest of its answer. `find` also returns the item
-    /// count.
+    /// Checks that a shard is fresh enough to serve, and runs `search` on it. `search` returns its result and the
+    /// shard's item count.
+    ///
+    /// Returns that result, and a [`ShardHits`] in which everything but the hits and the attribute summary is filled
+    /// in.
     fn search_shard<T>(
         &self,
         shard: ShardId,
-        find: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
+        search: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
     ) -> Result<(T, ShardHits)> {
-        let (hosted, items) = self.replicas.item_replica(shard)?;
-        ensure_not_restoring(&hosted)?;
-        let is_stale = self.staleness.check(&hosted)?;
-        let applied = hosted.group.applied_index();
-        let started = tokio::time::Instant::now();
-        let (found, items) = find(&items)?;
-        metrics::histogram!("docent_index_search_seconds").record(started.elapsed().as_secs_f64());
-        Ok((
-            found,
-            ShardHits {
-                hits: Vec::new(),
-                items,
-                applied_index: applied,
-                is_stale,
-                missing_attributes: Vec::new(),
-                value_kinds: Vec::new(),
-            },
-        ))
+        let (replica, items) = self.readable_item_replica(shard)?;
+        let is_stale = self.staleness.check(&replica)?;
+        let applied_index = replica.group.applied_index();
+
+        let started_at = tokio::time::Instant::now();
+        let (result, item_count) = search(&items)?;
+        metrics::histogram!("docent_index_search_seconds").record(started_at.elapsed().as_secs_f64());
+
+        let template = ShardHits {
+            hits: Vec::new(),
+            items: item_count,
+            applied_index,
+            is_stale,
+            missing_attributes: Vec::new(),
+            value_kinds: Vec::new(),
+        };
+        Ok((result, template))
     }
 
-    fn read_item_states(&self, tenant: &TenantId, id: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
-        let (hosted, items) = self.replicas.item_replica(id)?;
-        ensure_not_restoring(&hosted)?;
-        self.staleness.check(&hosted)?;
-        let item = |id: &ItemId| {
-            let kept = items.record_cache.get(id.as_arc(), CacheVersion::default());
-            let found = kept.map_or_else(
-                || {
-                    let begun = items.record_cache.start_read();
-                    let found = items.machine.item(&*hosted.view()?, tenant, id)?.map(Arc::new);
-                    items.record_cache.put(begun, id.as_arc().clone(), CacheVersion::default(), found.clone());
-                    Ok::<_, Error>(found)
-                },
-                Ok,
-            )?;
-            Ok(found.map(|state| ItemState { events: items.serving.event_count(id), ..(*state).clone() }))
-        };
-        ids.iter().map(item).collect()
+    fn read_item_states(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
+        let (replica, items) = self.readable_item_replica(shard)?;
+        self.staleness.check(&replica)?;
+        ids.iter().map(|id| read_item_state(&replica, &items, tenant, id)).collect()
     }
+}
+
+/// Reads an item through the record cache, and adds its current event count.
+fn read_item_state(
+    replica: &LocalReplica,
+    items: &ItemReplicaState,
+    tenant: &TenantId,
+    id: &ItemId,
+) -> Result<Option<ItemState>> {
+    let state = match items.record_cache.get(id.as_arc(), CacheVersion::default()) {
+        Some(cached) => cached,
+        None => {
+            let read_start = items.record_cache.start_read();
+            let stored = items.machine.item(&*replica.view()?, tenant, id)?.map(Arc::new);
+            items.record_cache.put(read_start, id.as_arc().clone(), CacheVersion::default(), stored.clone());
+            stored
+        }
+    };
+    Ok(state.map(|state| ItemState { events: items.serving.event_count(id), ..(*state).clone() }))
 }
 
 /// A model search that waits for a thread.
@@ -540,22 +577,31 @@ struct PendingSearch {
     deadline: Deadline,
 }
 
-/// The part of a search that addresses one shard.
-struct ShardSearch<'a> {
+/// Searches with equal keys can share one pass over a shard's rows.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ScanKey {
     shard: ShardId,
     version: u64,
-    n: usize,
-    search: algorithm::RetrievalRequest<'a>,
-    selected: Option<Arc<EvaluatedFilter>>,
+    limit: usize,
+}
+
+/// The part of a search that addresses one shard.
+struct ShardSearch<'a> {
+    /// The index of the search in its batch.
+    search_index: usize,
+    key: ScanKey,
+    request: algorithm::RetrievalRequest<'a>,
+    filter: Option<Arc<EvaluatedFilter>>,
     deadline: Deadline,
 }
 
-/// Adds what the shard holds of the attributes that a selection names, from which the gateway makes warnings.
-fn with_attribute_summary(hits: ShardHits, selected: Option<&EvaluatedFilter>) -> ShardHits {
-    match selected {
-        Some(selected) => ShardHits {
-            missing_attributes: selected.absent_attributes.clone(),
-            value_kinds: selected.value_kinds.clone(),
+/// Adds which of the filter's attributes the shard lacks, and the kinds of values that the others have. The gateway
+/// turns this into warnings about likely mistakes in the filter.
+fn with_attribute_summary(hits: ShardHits, filter: Option<&EvaluatedFilter>) -> ShardHits {
+    match filter {
+        Some(filter) => ShardHits {
+            missing_attributes: filter.absent_attributes.clone(),
+            value_kinds: filter.value_kinds.clone(),
             ..hits
         },
         None => hits,
@@ -563,44 +609,38 @@ fn with_attribute_summary(hits: ShardHits, selected: Option<&EvaluatedFilter>) -
 }
 
 impl StalenessLimits {
-    /// Whether the replica is stale; refuses where it is far too stale to show anything.
-    fn check(self, hosted: &LocalReplica) -> Result<bool> {
-        match hosted.group.millis_since_leader_contact() {
-            _ if is_active(Bug::StaleItemsNotRefused) => Ok(false),
-            Some(ms) if ms <= self.refuse_after_ms => Ok(ms > self.stale_after_ms),
-            Some(ms) => {
-                let message = format!(
-                    "shard {}: this replica last had all that its leader had committed {ms} ms ago; ask another",
-                    hosted.shard_id
-                );
-                Err(Error::new(ErrorKind::Unavailable, message))
+    /// Returns true if the replica's results must be marked as stale, and `Unavailable` if it must not serve at all.
+    fn check(self, replica: &LocalReplica) -> Result<bool> {
+        let shard = replica.shard_id;
+        let message = match replica.group.millis_since_leader_contact() {
+            _ if is_active(Bug::StaleItemsNotRefused) => return Ok(false),
+            Some(lag_ms) if lag_ms <= self.refuse_after_ms => return Ok(lag_ms > self.stale_after_ms),
+            Some(lag_ms) => {
+                format!("shard {shard}: this replica is {lag_ms} ms behind its leader; try another replica")
             }
-            None => Err(Error::new(
-                ErrorKind::Unavailable,
-                format!("shard {}: this replica has not caught up with its leader yet", hosted.shard_id),
-            )),
-        }
+            None => format!("shard {shard}: this replica has not caught up with its leader yet"),
+        };
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
 }
 
-/// Whether the answer takes long enough for others to notice: items may have much text.
+/// Returns true if reading or encoding the response would noticeably delay other requests on the serving thread.
 fn is_long_read(read: &ItemReadRequest) -> bool {
+    let item_count: usize = read.shards.iter().map(|(_, ids)| ids.len()).sum();
     match &read.kind {
-        ReadKind::Metadata => read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>() > MAX_INLINE_READ_ITEMS,
-        ReadKind::Payload { payload_kind: question, .. } => question.size_bytes() > LONG_QUERY_BYTES,
+        ReadKind::Metadata => item_count > MAX_INLINE_READ_ITEMS,
+        ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
         ReadKind::Features { .. } => true,
-        ReadKind::RerankFeatures { .. } => {
-            read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>() > 4 * MAX_INLINE_READ_ITEMS
-        }
+        ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
         ReadKind::SimilarItemsQuery { .. } => false,
     }
 }
 
 fn map_shards<T>(
     shards: Vec<(ShardId, Vec<ItemId>)>,
-    answer: impl Fn(ShardId, &[ItemId]) -> Result<T>,
+    read: impl Fn(ShardId, &[ItemId]) -> Result<T>,
 ) -> Vec<(ShardId, Result<T>)> {
-    shards.into_iter().map(|(id, ids)| (id, answer(id, &ids))).collect()
+    shards.into_iter().map(|(shard, ids)| (shard, read(shard, &ids))).collect()
 }
 
 impl RpcHandler for ShardService {

@@ -1,7 +1,8 @@
-//! Whether this node's directory is an old copy of itself: a snapshot of its machine was restored, or the directory was copied back.
+//! Detects a stale data directory, which results from restoring a VM snapshot or copying back an old directory.
 //!
-//! Such a copy has forgotten entries and votes that others count on. The leaders know how far each replica had acknowledged, and the
-//! coordinators know it from them: so a node asks before it opens a replica. What is outdated is lost and made anew under another id.
+//! Such a directory lacks log entries and votes that other replicas rely on. Leaders report to the coordinators how far
+//! each replica has acknowledged, so a starting node compares its logs with those indexes before it opens any replica.
+//! A replica that has fallen back is marked as lost and recreated with a new id.
 
 use crate::local_replica::LocalReplicas;
 use crate::membership::RemoteCoordinators;
@@ -9,54 +10,56 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorRespons
 use docent_raft::MultiRaft;
 use docent_runtime::Deadline;
 use docent_types::{NodeId, ShardId};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum wait for a new leader of a shard that this node led last: two elections.
+/// How long to wait, about two elections, for a new leader of a shard that this node led last.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Pause between questions.
+/// The pause between requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Enters the replicas that are outdated as lost. Without an answer everything is opened as it is: the shards go on without coordinators.
+/// Marks as lost the replicas whose logs end before what they had acknowledged. If no coordinator responds, nothing is
+/// marked, so that shards stay available without coordinators.
 pub(crate) async fn mark_stale_replicas_lost(
     node: NodeId,
-    host: &MultiRaft,
-    shards: &Arc<LocalReplicas>,
+    multi_raft: &MultiRaft,
+    replicas: &LocalReplicas,
     coordinators: &RemoteCoordinators,
 ) {
-    let logs =
-        host.last_log_indexes().into_iter().filter_map(|(group, last)| Some((ShardId::from_group(group)?, last)));
-    let logs: Vec<(ShardId, u64)> = logs.collect();
-    let request = CoordinatorRequest::CheckReplicaLogs { node, logs: logs.clone() };
-    let until = Deadline::after(NEW_LEADER_TIMEOUT);
+    let last_indexes: Vec<(ShardId, u64)> = multi_raft
+        .last_log_indexes()
+        .into_iter()
+        .filter_map(|(group, last_index)| Some((ShardId::from_group(group)?, last_index)))
+        .collect();
+    let request = CoordinatorRequest::CheckReplicaLogs { node, logs: last_indexes.clone() };
+    let deadline = Deadline::after(NEW_LEADER_TIMEOUT);
     loop {
-        let is_open = match coordinators.call(&request, Deadline::after(REQUEST_TIMEOUT)).await {
-            Ok(CoordinatorResponse::StaleReplicas { replicas, may_have_more: is_open }) => {
-                for (shard, replica, had) in replicas {
-                    let has = logs.iter().find(|(known, _)| *known == shard).map_or(0, |(_, last)| *last);
-                    tracing::error!(
-                        %shard,
-                        %replica,
-                        has,
-                        had,
-                        "this node's directory is an old copy or its journal is damaged: the replica lacks what it had acknowledged and is made anew"
-                    );
-                    let reason = format!("its log ends at {has}, and it once had all up to {had}: an old copy");
-                    shards.mark_lost(shard, replica, reason);
-                }
-                is_open
-            }
-            Ok(_) => false,
+        let response = match coordinators.call(&request, Deadline::after(REQUEST_TIMEOUT)).await {
+            Ok(response) => response,
             Err(error) => {
-                tracing::debug!(%error, "whether this node's directory is an old copy is not known");
-                false
+                tracing::debug!(%error, "could not check whether the data directory is stale");
+                return;
             }
         };
-        if !is_open || until.has_passed() {
+        let CoordinatorResponse::StaleReplicas { replicas: stale_replicas, may_have_more } = response else { return };
+        for (shard, replica, acknowledged_index) in stale_replicas {
+            let last_index = last_indexes.iter().find(|(id, _)| *id == shard).map_or(0, |(_, index)| *index);
+            tracing::error!(
+                %shard,
+                %replica,
+                last_index,
+                acknowledged_index,
+                "this node's directory is an old copy or its journal is corrupt: \
+                 the replica lacks acknowledged entries and will be recreated"
+            );
+            let reason = format!("its log ends at index {last_index}, but it had acknowledged {acknowledged_index}");
+            replicas.mark_lost(shard, replica, reason);
+        }
+        if !may_have_more || deadline.has_passed() {
             return;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await; // until the shards that this node led have another leader
+        // Shards that this node led can be checked only once they have a new leader.
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

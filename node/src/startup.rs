@@ -1,16 +1,20 @@
-//! Composition of a node, and its end.
+//! Starts a node by building and connecting its components, and shuts it down gracefully.
 
 use crate::disk_monitor;
 use crate::export::ExportService;
 use crate::histories::HistoryReader;
 use crate::identity::NodeIdentity;
+use crate::internal_error;
 use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, LocalReplicas};
-use crate::membership::{self, CLUSTER_METADATA_KEY, RemoteCoordinators, StagedModels, StagedModelsReceiver};
+use crate::membership::{
+    self, CLUSTER_METADATA_KEY, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver,
+};
 use crate::part_store::{PartStore, PartsHandler};
 use crate::popularity_counter::PopularityCounter;
 use crate::popularity_refresher::PopularityRefresher;
 use crate::readiness::ReadinessMonitor;
+use crate::recommendation_store::RecommendationExpiry;
 use crate::replica_manager::ReplicaManager;
 use crate::settings::NodeSettings;
 use crate::shard_service::{ShardService, StalenessLimits};
@@ -49,7 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Every family of models. The first that suits a job's settings is trained where the job names none.
+/// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
 const ALGORITHMS: &[&dyn Algorithm] = &[
     &docent_families::hybrid::HybridAlgorithm,
     &docent_families::blend::BlendAlgorithm,
@@ -60,23 +64,23 @@ const ALGORITHMS: &[&dyn Algorithm] = &[
     &docent_families::transitions::TransitionsAlgorithm,
 ];
 
-/// The families' names and settings.
+/// Returns the names and settings of all algorithms.
 pub fn algorithm_registry() -> AlgorithmRegistry {
-    ALGORITHMS.iter().map(|family| *family as _).collect()
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
 fn trainable_algorithms() -> TrainableAlgorithms {
-    ALGORITHMS.iter().map(|family| *family as _).collect()
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
 /// Maximum time a new node waits to join its cluster.
 const FIRST_JOIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum time an existing member waits before it continues with its stored catalog.
+/// Maximum time an existing member waits before it continues with its stored cluster metadata.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for one leadership transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Descriptors for everything but the store's tables and the clients: segments of the journal, parts, snapshots, and several connections a member.
+/// File descriptors reserved for journal segments, model parts, Raft snapshots and connections between members.
 const RESERVED_FILE_DESCRIPTORS: usize = 256;
 /// Maximum rounds of leadership transfers at shutdown.
 const MAX_LEADERSHIP_TRANSFER_ROUNDS: usize = 3;
@@ -106,7 +110,7 @@ struct NodeDependencies {
     peers: GrpcPeerClient,
     coordinators: RemoteCoordinators,
     recent_alerts: RecentAlerts,
-    /// Whether the coordinators answered when this node joined or came back.
+    /// Whether a coordinator responded to this node's join request.
     has_reached_coordinators: bool,
 }
 
@@ -118,12 +122,24 @@ struct NodeStorage {
     part_store: Arc<PartStore>,
 }
 
-fn internal_error(error: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::Internal, error.to_string())
+/// The components that the node's services and background tasks share.
+struct SharedComponents {
+    node_id: NodeId,
+    hasher: SlotHasher,
+    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    peer_client: Arc<dyn PeerClient>,
+    replicas: Arc<LocalReplicas>,
+    models: Arc<LoadedModels>,
+    part_store: Arc<PartStore>,
+    training_snapshots: Arc<TrainingSnapshots>,
 }
 
 impl Node {
-    /// Starts a node on `platform`: opens its directory, joins or returns to its cluster, opens its replicas, serves.
+    /// Starts a node on `platform`: opens its data directory, joins the cluster, and starts serving. Replicas are
+    /// opened in the background, and the gateway reports the node as not ready until they have caught up.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid, a port is in use, the data directory is unusable, or a new node cannot join.
     pub async fn start(
         settings: NodeSettings,
         platform: Platform,
@@ -132,404 +148,460 @@ impl Node {
     ) -> Result<Node> {
         settings.validate()?;
         let settings = Arc::new(settings);
-        // Ports first: one in use must fail before anything is written or joined.
-        let members = listen(&platform, "internal_listen", &settings.internal_listen).await?;
-        let members = LimitedListener::new("internal", members, admission::connection_limits(platform.max_descriptors));
-        let query = listen(&platform, "query_listen", &settings.query_listen).await?;
+
+        // Bind the ports first, so that a port in use is reported before anything is written or joined.
+        let listener = listen(&platform, "internal_listen", &settings.internal_listen).await?;
+        let internal_listener =
+            LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
+        let listener = listen(&platform, "query_listen", &settings.query_listen).await?;
         let connections_max = max_query_connections(platform.max_descriptors, settings.store.files_max);
-        let hits = RecentAlerts::default();
-        let query =
-            LimitedListener::new("query", query, docent_gateway::connection_limits(&settings.gateway, connections_max))
-                .with_alerts(hits.clone(), "gateway.connections_max");
+        let recent_alerts = RecentAlerts::default();
+        let query_listener = LimitedListener::new(
+            "query",
+            listener,
+            docent_gateway::connection_limits(&settings.gateway, connections_max),
+        )
+        .with_alerts(recent_alerts.clone(), "gateway.connections_max");
+
         let dir = &settings.data_dir;
         platform.disk.create_private_dir(dir).map_err(|error| {
             Error::invalid("data_dir", format!("cannot use data directory {}: {error}", dir.display()))
         })?;
-        // Before anything is opened: a disk that is full gets its ballast back, and what opens has room.
+        // The reserve is opened before any store: on a full disk it releases its ballast, so that the stores can open.
         let reserve =
             DiskReserve::open(platform.disk.clone(), dir, settings.disk_reserve_bytes).map_err(internal_error)?;
-        let meta = disk_monitor::open_meta_store(dir, &platform)?;
+        let meta_store = disk_monitor::open_meta_store(dir, &platform)?;
         let process = Arc::new(docent_rpc::ProcessIdentity::default());
-        let mut identity = NodeIdentity::open(&meta, process.clone())?;
+        let mut identity = NodeIdentity::open(&meta_store, process.clone())?;
         let background = BackgroundRuntime::start(platform.threads, settings.train.niceness).map_err(internal_error)?;
         let peers = GrpcPeerClient::new(process, platform.net.clone(), background.clone());
         let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone());
-        let disk = open_storage(&settings, &platform, &supervisor, reserve)?;
-        disk_monitor::check_identity(dir, &identity, &disk.journal)?;
-        let wait = if identity.record.member.is_some() { REJOIN_TIMEOUT } else { FIRST_JOIN_TIMEOUT };
-        let (id, is_heard) = membership::join(&settings, &coordinators, &mut identity, wait).await?;
-        tracing::info!(node = %id, "member of the cluster");
-        let ground = NodeDependencies {
-            recent_alerts: hits,
-            has_reached_coordinators: is_heard,
+        let storage = open_storage(&settings, &platform, &supervisor, reserve)?;
+        disk_monitor::check_identity(dir, &identity, &storage.journal)?;
+
+        let join_timeout = if identity.record.member.is_some() { REJOIN_TIMEOUT } else { FIRST_JOIN_TIMEOUT };
+        let joined = membership::join(&settings, &coordinators, &mut identity, join_timeout).await?;
+        tracing::info!(node = %joined.node_id, "member of the cluster");
+
+        let dependencies = NodeDependencies {
             settings,
             supervisor,
             platform,
             background,
-            meta_store: meta,
+            meta_store,
             peers,
             coordinators,
+            recent_alerts,
+            has_reached_coordinators: joined.has_reached_coordinators,
         };
-        let catalog = ground.watch_cluster_metadata().await?;
-        ground.build_node(id, disk, catalog, members, query, metrics).await
+        let cluster_metadata = dependencies.watch_cluster_metadata().await?;
+        dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
 
-    /// The raft groups that are open here.
+    /// Returns the Raft groups that are open on this node.
     #[must_use]
     pub fn groups(&self) -> Vec<docent_raft::RaftGroup> {
         self.multi_raft.open_groups()
     }
 
-    /// This node's query port, without the port.
+    /// Returns the node's gateway, for serving requests in process.
     #[must_use]
     pub fn gateway(&self) -> &Gateway {
         &self.gateway
     }
 
-    /// Ends in order: load balancers are told, leaders go elsewhere, requests at work are answered, everything is flushed. `false` if
-    /// something did not end in time; nothing acked is lost either way.
+    /// Shuts down gracefully: fails the readiness check, transfers leaderships, finishes requests in flight, and
+    /// flushes the store.
+    ///
+    /// Returns false if a step failed or timed out. No acknowledged write is lost either way.
     pub async fn shutdown(self) -> bool {
         self.gateway.drain();
         self.reserve.close();
-        let within = Duration::from_millis(self.settings.shutdown_timeout_ms);
-        // First, while everything is still served here: a shard that is led from here has no leader for the time of an election else.
-        transfer_all_leaderships(&self.replicas, within / 3).await;
-        // Groups first: requests still at work here go on through other nodes.
-        let closed = tokio::time::timeout(within / 3, self.multi_raft.shutdown()).await.is_ok();
-        let ended = self.supervisor.shutdown(within / 3).await;
-        let flushed = self.store.flush();
-        if let Err(error) = &flushed {
+        let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
+        // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
+        transfer_all_leaderships(&self.replicas, step_timeout).await;
+        // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
+        let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
+        let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
+
+        let flush_result = self.store.flush();
+        if let Err(error) = &flush_result {
             tracing::warn!(%error, "state was not flushed; it is rebuilt from the journal");
         }
         self.journal.close();
-        ended && closed && flushed.is_ok()
+        are_tasks_finished && are_groups_closed && flush_result.is_ok()
     }
 }
 
 impl NodeDependencies {
-    /// Starts following the catalog; returns once there is one that names the cluster.
+    /// Starts watching the cluster metadata from the stored copy, and waits until it describes a bootstrapped cluster.
     async fn watch_cluster_metadata(&self) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
-        let kept: Option<ClusterMetadata> = self.meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
-        let kept = kept.unwrap_or_default();
-        self.peers.identity().update_addresses(&kept);
-        let (sender, mut receiver) = watch::channel(Arc::new(kept));
-        let follow = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
-        self.supervisor.spawn_cancellable("catalog watch", OnExit::Fatal, follow);
-        let known = receiver.wait_for(|catalog| catalog.cluster.is_some());
-        match tokio::time::timeout(FIRST_JOIN_TIMEOUT, known).await {
-            Ok(Ok(_)) => {}
-            _ => return Err(Error::new(ErrorKind::Unavailable, "no coordinator gave the catalog of the cluster")),
+        let stored: Option<ClusterMetadata> = self.meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
+        let stored = stored.unwrap_or_default();
+        self.peers.identity().update_addresses(&stored);
+        let (sender, mut receiver) = watch::channel(Arc::new(stored));
+        let watch_task = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
+        self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, watch_task);
+
+        let bootstrapped = receiver.wait_for(|metadata| metadata.cluster.is_some());
+        if !matches!(tokio::time::timeout(FIRST_JOIN_TIMEOUT, bootstrapped).await, Ok(Ok(_))) {
+            return Err(Error::new(ErrorKind::Unavailable, "no coordinator sent the cluster metadata in time"));
         }
         Ok(receiver)
     }
 
-    async fn build_node(
+    /// Builds the node's services, starts serving on both ports, and spawns the background tasks.
+    fn build_node(
         self,
-        id: NodeId,
-        disk: NodeStorage,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
-        members: LimitedListener,
-        query: LimitedListener,
+        node_id: NodeId,
+        storage: NodeStorage,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        internal_listener: LimitedListener,
+        query_listener: LimitedListener,
         metrics: Option<MetricsExporter>,
     ) -> Result<Node> {
-        let cluster = catalog.borrow().cluster.clone().ok_or_else(|| internal_error("the catalog names no cluster"))?;
-        let hasher = SlotHasher::new(&cluster.placement_key);
-        let caller: Arc<dyn PeerClient> = Arc::new(self.peers.clone());
-        let (shards, models, cuts) = (
-            Arc::new(LocalReplicas::default()),
-            Arc::new(LoadedModels::default()),
-            Arc::new(TrainingSnapshots::default()),
-        );
-        let host = self.build_multi_raft(&disk)?;
-        host.set_disk_reserve(disk.reserve.clone());
-        self.spawn_disk_monitor(&disk, &shards);
-        let rows = ItemRowFetcher::new(shards.clone(), caller.clone(), catalog.clone(), hasher);
-        let (history_max, clock) = (self.settings.serving.history_max, self.platform.clock.clone());
-        let histories = HistoryReader::new(rows.clone(), catalog.clone(), clock, history_max, self.platform.threads);
-        let personal = UserQueryService::new(models.clone(), rows, histories);
-        let worker = Arc::new(self.build_training_worker(id, &cuts, &disk.part_store, &caller, hasher)?);
+        let cluster = cluster_metadata.borrow().cluster.clone();
+        let cluster = cluster.ok_or_else(|| internal_error("the cluster has not been bootstrapped"))?;
+        let shared = SharedComponents {
+            node_id,
+            hasher: SlotHasher::new(&cluster.placement_key),
+            cluster_metadata,
+            peer_client: Arc::new(self.peers.clone()),
+            replicas: Arc::default(),
+            models: Arc::default(),
+            part_store: storage.part_store.clone(),
+            training_snapshots: Arc::default(),
+        };
+        let multi_raft = self.build_multi_raft(&storage)?;
+        multi_raft.set_disk_reserve(storage.reserve.clone());
+        self.spawn_disk_monitor(&shared, &storage);
 
-        let handlers =
-            self.build_rpc_handlers(&shards, &personal, &cuts, &disk.part_store, worker.clone(), (hasher, &catalog));
+        // The internal port.
+        let worker = Arc::new(self.build_training_worker(&shared)?);
+        let handlers = self.build_rpc_handlers(&shared, worker.clone());
         for (service, handler) in &handlers {
             self.peers.serve_locally(*service, handler.clone());
         }
         let identity = self.peers.identity().clone();
-        let server = RpcServer::new(self.supervisor.clone(), identity, handlers, Some(host.clone()));
-        server.serve(members, &self.background, None);
+        let server = RpcServer::new(self.supervisor.clone(), identity, handlers, Some(multi_raft.clone()));
+        server.serve(internal_listener, &self.background, None);
 
+        // The query port.
         let gateway = Gateway::new(
             (self.gateway_settings(), algorithm_registry()),
-            id,
-            caller.clone(),
-            catalog.clone(),
+            node_id,
+            shared.peer_client.clone(),
+            shared.cluster_metadata.clone(),
             Arc::new(self.coordinators.clone()),
             self.platform.clock.clone(),
             self.recent_alerts.clone(),
         );
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
-        let query_addr = query.local_addr().map_err(internal_error)?;
-        self.serve_queries(&gateway, query, metrics);
+        let query_addr = query_listener.local_addr().map_err(internal_error)?;
+        self.serve_queries(&gateway, query_listener, metrics);
 
-        let (settings, supervisor) = (self.settings.clone(), self.supervisor.clone());
-        let replicas = ReplicaManager {
-            node: id,
-            meta_store: self.meta_store.clone(),
-            journal: disk.journal.clone(),
-            multi_raft: host.clone(),
-            store: disk.store.clone(),
-            replicas: shards.clone(),
-            hasher,
-            settings: settings.clone(),
-            gateway: gateway.clone(),
-            supervisor: supervisor.clone(),
-            threads: self.platform.threads,
-            clock: self.platform.clock.clone(),
-            preferred_leaders: Arc::default(),
-            deleted_replicas: watch::channel(BTreeSet::new()).0,
-        };
-        let buried = replicas.deleted_replicas.subscribe();
-        self.spawn_replica_manager(replicas, catalog.clone());
-        let staged = self.spawn_model_tasks(
-            id,
-            &gateway,
-            &shards,
-            models,
-            &disk.part_store,
-            &caller,
-            cuts,
-            worker,
-            &catalog,
-            buried,
-        );
-        let ready = ReadinessMonitor {
-            node: id,
-            cluster_metadata: catalog.clone(),
-            replicas: shards.clone(),
-            staged,
-            gateway: gateway.clone(),
-            max_lag_ms: settings.serving.stale_after_ms,
-            refuse_after_ms: settings.serving.refuse_after_ms,
-        };
-        supervisor.spawn_cancellable("readiness", OnExit::FatalIfFailed, ready.run());
-        self.spawn_periodic_tasks(&shards, &gateway, &catalog);
-        let NodeStorage { reserve, journal, store, .. } = disk;
+        // The background tasks.
+        let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
+        let staged = self.spawn_model_stager(&shared);
+        self.spawn_heartbeat_sender(&shared, staged.clone(), deleted_replicas);
+        self.spawn_training_tasks(&shared, &gateway, worker);
+        self.spawn_readiness_monitor(&shared, &gateway, staged);
+        self.spawn_periodic_tasks(&shared, &gateway);
+
         Ok(Node {
-            id,
+            id: node_id,
             query_addr,
-            settings,
-            supervisor,
+            settings: self.settings,
+            supervisor: self.supervisor,
             gateway,
-            replicas: shards,
-            multi_raft: host,
-            journal,
-            store,
-            reserve,
+            replicas: shared.replicas,
+            multi_raft,
+            journal: storage.journal,
+            store: storage.store,
+            reserve: storage.reserve,
         })
     }
 
-    fn spawn_disk_monitor(&self, disk: &NodeStorage, shards: &Arc<LocalReplicas>) {
-        let (dir, reserve) = (self.settings.data_dir.clone(), disk.reserve.clone());
-        let (store, threads) = (disk.store.clone(), self.platform.threads);
-        let watch = disk_monitor::DiskMonitor {
-            dir,
-            reserve,
-            store,
-            shards: shards.clone(),
-            threads,
+    fn spawn_disk_monitor(&self, shared: &SharedComponents, storage: &NodeStorage) {
+        let monitor = disk_monitor::DiskMonitor {
+            dir: self.settings.data_dir.clone(),
+            reserve: storage.reserve.clone(),
+            store: storage.store.clone(),
+            replicas: shared.replicas.clone(),
+            threads: self.platform.threads,
             recent_alerts: self.recent_alerts.clone(),
         };
-        self.supervisor.spawn_cancellable("disk", OnExit::Fatal, watch.run());
+        self.supervisor.spawn_cancellable("disk", OnExit::Fatal, monitor.run());
     }
 
-    fn build_multi_raft(&self, disk: &NodeStorage) -> Result<MultiRaft> {
+    fn build_multi_raft(&self, storage: &NodeStorage) -> Result<MultiRaft> {
         let transport = Arc::new(RaftTransport::new(self.peers.clone(), self.supervisor.clone()));
-        let snapshots = self.settings.data_dir.join("snapshots");
+        let snapshot_dir = self.settings.data_dir.join("snapshots");
         let options = self.settings.raft.clone();
-        MultiRaft::new(disk.journal.clone(), &self.platform, snapshots, transport, self.supervisor.clone(), options)
-            .map_err(internal_error)
+        MultiRaft::new(
+            storage.journal.clone(),
+            &self.platform,
+            snapshot_dir,
+            transport,
+            self.supervisor.clone(),
+            options,
+        )
+        .map_err(internal_error)
     }
 
-    fn build_training_worker(
-        &self,
-        id: NodeId,
-        cuts: &Arc<TrainingSnapshots>,
-        parts: &Arc<PartStore>,
-        caller: &Arc<dyn PeerClient>,
-        hasher: SlotHasher,
-    ) -> Result<TrainingWorker> {
+    fn build_training_worker(&self, shared: &SharedComponents) -> Result<TrainingWorker> {
         let threads = match self.settings.train.threads {
             0 => self.platform.threads.parallelism(),
             threads => threads,
         };
-        let seams = docent_train::worker::WorkerDependencies {
+        let dependencies = docent_train::worker::WorkerDependencies {
             algorithms: trainable_algorithms(),
-            inputs: Arc::new(NodeInputs { training_snapshots: cuts.clone(), hasher, item_cache: Arc::default() }),
-            sink: Arc::new(DiskPartSink(parts.clone())),
-            source: Arc::new(ModelPartFetcher { part_store: parts.clone(), peer_client: caller.clone() }),
+            inputs: Arc::new(NodeInputs {
+                training_snapshots: shared.training_snapshots.clone(),
+                hasher: shared.hasher,
+                item_cache: Arc::default(),
+            }),
+            sink: Arc::new(DiskPartSink(shared.part_store.clone())),
+            source: Arc::new(ModelPartFetcher {
+                part_store: shared.part_store.clone(),
+                peer_client: shared.peer_client.clone(),
+            }),
             checkpoints: Arc::new(DiskCheckpoints::open(&self.platform, &self.settings.data_dir.join("checkpoints"))?),
-            transport: Arc::new(RpcWorkerTransport(caller.clone())),
+            transport: Arc::new(RpcWorkerTransport(shared.peer_client.clone())),
             clock: self.platform.clock.clone(),
         };
         let options = docent_train::worker::WorkerOptions {
-            node: id.0,
+            node: shared.node_id.0,
             threads,
             compute: self.platform.threads,
             niceness: self.settings.train.niceness,
             sessions_max: 2,
             history_cache_bytes_max: self.settings.train.history_cache_bytes_max,
         };
-        TrainingWorker::new(options, seams).map_err(internal_error)
+        TrainingWorker::new(options, dependencies).map_err(internal_error)
+    }
+
+    fn build_user_query_service(&self, shared: &SharedComponents) -> UserQueryService {
+        let item_rows = ItemRowFetcher::new(
+            shared.replicas.clone(),
+            shared.peer_client.clone(),
+            shared.cluster_metadata.clone(),
+            shared.hasher,
+        );
+        let histories = HistoryReader::new(
+            item_rows.clone(),
+            shared.cluster_metadata.clone(),
+            self.platform.clock.clone(),
+            self.settings.serving.history_max,
+            self.platform.threads,
+        );
+        UserQueryService::new(shared.models.clone(), item_rows, histories)
     }
 
     fn build_rpc_handlers(
         &self,
-        shards: &Arc<LocalReplicas>,
-        personal: &UserQueryService,
-        cuts: &Arc<TrainingSnapshots>,
-        parts: &Arc<PartStore>,
+        shared: &SharedComponents,
         worker: Arc<TrainingWorker>,
-        (hasher, catalog): (SlotHasher, &watch::Receiver<Arc<ClusterMetadata>>),
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
         let staleness =
             StalenessLimits { stale_after_ms: serving.stale_after_ms, refuse_after_ms: serving.refuse_after_ms };
-        let (threads, clock) = (self.platform.threads, self.platform.clock.clone());
-        let tallies = PopularityCounter::new(hasher, catalog.clone(), threads, clock);
-        let service = ShardService::new(shards.clone(), personal.clone(), staleness, cuts.clone(), tallies, threads);
+        let threads = self.platform.threads;
+        let user_queries = self.build_user_query_service(shared);
+        let popularity_counter = PopularityCounter::new(
+            shared.hasher,
+            shared.cluster_metadata.clone(),
+            threads,
+            self.platform.clock.clone(),
+        );
+        let shard_service = ShardService::new(
+            shared.replicas.clone(),
+            user_queries.clone(),
+            staleness,
+            shared.training_snapshots.clone(),
+            popularity_counter,
+            threads,
+        );
         vec![
-            (ServiceId::Shard, Arc::new(service)),
-            (ServiceId::Export, Arc::new(ExportService::new(shards.clone(), personal.clone()))),
-            (ServiceId::Parts, Arc::new(PartsHandler(parts.clone()))),
+            (ServiceId::Shard, Arc::new(shard_service)),
+            (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
+            (ServiceId::Parts, Arc::new(PartsHandler(shared.part_store.clone()))),
             (ServiceId::Train, Arc::new(TrainService::new(worker, self.background.clone()))),
         ]
     }
 
-    fn spawn_model_tasks(
+    /// Spawns the replica manager, which starts once the data directory has been checked for staleness. Returns a
+    /// receiver of the replicas that it has deleted.
+    fn spawn_replica_manager(
         &self,
-        id: NodeId,
+        shared: &SharedComponents,
+        storage: &NodeStorage,
+        multi_raft: &MultiRaft,
         gateway: &Gateway,
-        shards: &Arc<LocalReplicas>,
-        models: Arc<LoadedModels>,
-        parts: &Arc<PartStore>,
-        caller: &Arc<dyn PeerClient>,
-        cuts: Arc<TrainingSnapshots>,
-        worker: Arc<TrainingWorker>,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
-        buried: watch::Receiver<BTreeSet<ReplicaId>>,
-    ) -> StagedModelsReceiver {
-        let supervisor = &self.supervisor;
-        let (staged, told) = watch::channel(StagedModels::default());
-        let ready = told.clone();
-        let staging = ModelStager {
-            algorithms: ALGORITHMS.iter().map(|family| *family as _).collect(),
-            replicas: shards.clone(),
-            models,
-            part_store: parts.clone(),
-            peer_client: caller.clone(),
-            staged,
-            node: id,
-            threads: self.platform.threads,
-        };
-        supervisor.spawn_cancellable("staging", OnExit::Fatal, staging.run(catalog.clone()));
-        let every = Duration::from_millis(self.settings.heartbeat_interval_ms);
-        let coordinators = self.coordinators.clone();
-        let teller = membership::HeartbeatSender {
-            node: id,
-            interval: every,
-            coordinators,
-            replicas: shards.clone(),
-            recent_alerts: self.recent_alerts.clone(),
-        };
-        let beat = teller.send_heartbeats(told, buried, catalog.clone());
-        supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, beat);
-        if self.platform.threads == BlockingExecutor::Os {
-            let monitor = CpuMonitor {
-                node: id,
-                worker: worker.clone(),
-                coordinators: self.coordinators.clone(),
-                guaranteed_percent: self.settings.train.cpu_share_percent,
-            };
-            supervisor.spawn_cancellable("training cpu monitor", OnExit::Log, monitor.run(catalog.clone()));
-        }
-        let drive = JobRunner {
-            algorithms: trainable_algorithms(),
-            node: id,
+    ) -> watch::Receiver<BTreeSet<ReplicaId>> {
+        let (deleted_sender, deleted_receiver) = watch::channel(BTreeSet::new());
+        let manager = ReplicaManager {
+            node: shared.node_id,
+            meta_store: self.meta_store.clone(),
+            journal: storage.journal.clone(),
+            multi_raft: multi_raft.clone(),
+            store: storage.store.clone(),
+            replicas: shared.replicas.clone(),
+            hasher: shared.hasher,
+            settings: self.settings.clone(),
             gateway: gateway.clone(),
-            peer_client: caller.clone(),
-            coordinators: self.coordinators.clone(),
-            part_store: parts.clone(),
-            training_snapshots: cuts,
-            worker,
-            checkpoint_interval: Duration::from_millis(self.settings.train.checkpoint_interval_ms),
+            supervisor: self.supervisor.clone(),
+            threads: self.platform.threads,
             clock: self.platform.clock.clone(),
+            preferred_leaders: Arc::default(),
+            deleted_replicas: deleted_sender,
         };
-        supervisor.spawn("training", OnExit::Fatal, drive.run(catalog.clone(), supervisor.clone()));
-        ready
-    }
-
-    /// Forgets what an old copy of the directory must not go on with, then follows the catalog.
-    fn spawn_replica_manager(&self, replicas: ReplicaManager, catalog: watch::Receiver<Arc<ClusterMetadata>>) {
-        let coordinators = Some(self.coordinators.clone()).filter(|_| self.has_reached_coordinators);
-        let follow = async move {
-            if let Some(coordinators) = coordinators {
+        let has_reached_coordinators = self.has_reached_coordinators;
+        let coordinators = self.coordinators.clone();
+        let cluster_metadata = shared.cluster_metadata.clone();
+        self.supervisor.spawn_cancellable("replicas", OnExit::Fatal, async move {
+            if has_reached_coordinators {
                 stale_data_dir::mark_stale_replicas_lost(
-                    replicas.node,
-                    &replicas.multi_raft,
-                    &replicas.replicas,
+                    manager.node,
+                    &manager.multi_raft,
+                    &manager.replicas,
                     &coordinators,
                 )
                 .await;
             }
-            replicas.run(catalog).await
-        };
-        self.supervisor.spawn_cancellable("replicas", OnExit::Fatal, follow);
+            manager.run(cluster_metadata).await
+        });
+        deleted_receiver
     }
 
-    /// Spawns the periodic tasks.
-    fn spawn_periodic_tasks(
+    /// Spawns the model stager, and returns a receiver of the versions that it has staged.
+    fn spawn_model_stager(&self, shared: &SharedComponents) -> StagedModelsReceiver {
+        let (staged_sender, staged_receiver) = watch::channel(StagedModels::default());
+        let stager = ModelStager {
+            algorithms: ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect(),
+            replicas: shared.replicas.clone(),
+            models: shared.models.clone(),
+            part_store: shared.part_store.clone(),
+            peer_client: shared.peer_client.clone(),
+            staged: staged_sender,
+            node: shared.node_id,
+            threads: self.platform.threads,
+        };
+        self.supervisor.spawn_cancellable("staging", OnExit::Fatal, stager.run(shared.cluster_metadata.clone()));
+        staged_receiver
+    }
+
+    fn spawn_heartbeat_sender(
         &self,
-        shards: &Arc<LocalReplicas>,
-        gateway: &Gateway,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        shared: &SharedComponents,
+        staged: StagedModelsReceiver,
+        deleted_replicas: watch::Receiver<BTreeSet<ReplicaId>>,
     ) {
-        let (settings, supervisor) = (&self.settings, &self.supervisor);
-        let every = Duration::from_millis(settings.serving.popularity_interval_ms);
-        let popular = PopularityRefresher {
-            replicas: shards.clone(),
+        let sender = HeartbeatSender {
+            node: shared.node_id,
+            interval: Duration::from_millis(self.settings.heartbeat_interval_ms),
+            coordinators: self.coordinators.clone(),
+            replicas: shared.replicas.clone(),
+            recent_alerts: self.recent_alerts.clone(),
+        };
+        let heartbeats = sender.send_heartbeats(staged, deleted_replicas, shared.cluster_metadata.clone());
+        self.supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, heartbeats);
+    }
+
+    fn spawn_training_tasks(&self, shared: &SharedComponents, gateway: &Gateway, worker: Arc<TrainingWorker>) {
+        let supervisor = &self.supervisor;
+        // A simulated node has no operating system threads to monitor.
+        if self.platform.threads == BlockingExecutor::Os {
+            let monitor = CpuMonitor {
+                node: shared.node_id,
+                worker: worker.clone(),
+                coordinators: self.coordinators.clone(),
+                guaranteed_percent: self.settings.train.cpu_share_percent,
+            };
+            supervisor.spawn_cancellable(
+                "training cpu monitor",
+                OnExit::Log,
+                monitor.run(shared.cluster_metadata.clone()),
+            );
+        }
+        let job_runner = JobRunner {
+            algorithms: trainable_algorithms(),
+            node: shared.node_id,
             gateway: gateway.clone(),
-            cluster_metadata: catalog.clone(),
+            peer_client: shared.peer_client.clone(),
+            coordinators: self.coordinators.clone(),
+            part_store: shared.part_store.clone(),
+            training_snapshots: shared.training_snapshots.clone(),
+            worker,
+            checkpoint_interval: Duration::from_millis(self.settings.train.checkpoint_interval_ms),
             clock: self.platform.clock.clone(),
-            interval: every,
         };
-        supervisor.spawn_cancellable("popularity", OnExit::Fatal, popular.run(supervisor.clone()));
-        let (clock, threads) = (self.platform.clock.clone(), self.platform.threads);
-        let expiry = crate::recommendation_store::RecommendationExpiry {
-            replicas: shards.clone(),
-            cluster_metadata: catalog.clone(),
-            clock,
-            threads,
+        supervisor.spawn(
+            "training",
+            OnExit::Fatal,
+            job_runner.run(shared.cluster_metadata.clone(), supervisor.clone()),
+        );
+    }
+
+    fn spawn_readiness_monitor(&self, shared: &SharedComponents, gateway: &Gateway, staged: StagedModelsReceiver) {
+        let monitor = ReadinessMonitor {
+            node: shared.node_id,
+            cluster_metadata: shared.cluster_metadata.clone(),
+            replicas: shared.replicas.clone(),
+            staged,
+            gateway: gateway.clone(),
+            max_lag_ms: self.settings.serving.stale_after_ms,
+            refuse_after_ms: self.settings.serving.refuse_after_ms,
         };
-        supervisor.spawn_cancellable("answer expiry", OnExit::Fatal, expiry.run());
-        let merge_recovery = crate::merge_recovery::run(shards.clone(), gateway.clone());
+        self.supervisor.spawn_cancellable("readiness", OnExit::FatalIfFailed, monitor.run());
+    }
+
+    fn spawn_periodic_tasks(&self, shared: &SharedComponents, gateway: &Gateway) {
+        let supervisor = &self.supervisor;
+        let refresher = PopularityRefresher {
+            replicas: shared.replicas.clone(),
+            gateway: gateway.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            clock: self.platform.clock.clone(),
+            interval: Duration::from_millis(self.settings.serving.popularity_interval_ms),
+        };
+        supervisor.spawn_cancellable("popularity", OnExit::Fatal, refresher.run(supervisor.clone()));
+
+        let expiry = RecommendationExpiry {
+            replicas: shared.replicas.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            clock: self.platform.clock.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
+
+        let merge_recovery = crate::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
-        supervisor.spawn_cancellable("answer writer", OnExit::Fatal, gateway.clone().run_recommendation_writer());
+        supervisor.spawn_cancellable(
+            "recommendation writer",
+            OnExit::Fatal,
+            gateway.clone().run_recommendation_writer(),
+        );
         supervisor.spawn_cancellable("outcomes", OnExit::Fatal, gateway.clone().publish_outcomes());
         supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());
-        if settings.verify_interval_s > 0 {
-            let every = Duration::from_secs(settings.verify_interval_s);
-            let clock = self.platform.clock.clone();
-            let verify =
-                crate::digest::verify_periodically(shards.clone(), gateway.clone(), every, clock, supervisor.clone());
+
+        if self.settings.verify_interval_s > 0 {
+            let verify = crate::digest::verify_periodically(
+                shared.replicas.clone(),
+                gateway.clone(),
+                Duration::from_secs(self.settings.verify_interval_s),
+                self.platform.clock.clone(),
+                supervisor.clone(),
+            );
             supervisor.spawn_cancellable("verify", OnExit::Fatal, verify);
         }
     }
 
-    /// With what depends on the machine.
+    /// Returns the gateway's settings, with the defaults that depend on the machine filled in.
     fn gateway_settings(&self) -> GatewaySettings {
         let mut settings = self.settings.gateway.clone();
         if settings.large_queries_in_flight_max == 0 {
-            // Two: one that waits for a slow node does not hold up all others.
+            // Allow at least two, so that one query that waits for a slow node does not block all others.
             settings.large_queries_in_flight_max = (self.platform.threads.parallelism() / 2).max(2);
         }
         settings
@@ -541,44 +613,49 @@ impl NodeDependencies {
     }
 }
 
-/// Gives every leadership away. Again where it did not work or came back, but not for long: at the end of a whole cluster there is
-/// nobody to take it.
-async fn transfer_all_leaderships(shards: &LocalReplicas, within: Duration) {
+/// Transfers the leadership of every led shard. A few more rounds cover transfers that failed or came back. It
+/// stops early if no transfer succeeds, as happens when the whole cluster is shutting down.
+async fn transfer_all_leaderships(replicas: &LocalReplicas, timeout: Duration) {
     let rounds = async {
         for _ in 0..MAX_LEADERSHIP_TRANSFER_ROUNDS {
-            let led: Vec<_> = shards.all().into_iter().filter(|hosted| hosted.group.status().is_leader()).collect();
-            if led.is_empty() {
+            let leaders: Vec<_> =
+                replicas.all().into_iter().filter(|replica| replica.group.status().is_leader()).collect();
+            if leaders.is_empty() {
                 return;
             }
-            let given = futures::future::join_all(led.iter().map(|hosted| transfer_leadership(hosted))).await;
-            if !given.contains(&true) {
+            let successes = futures::future::join_all(leaders.iter().map(|replica| transfer_leadership(replica))).await;
+            if !successes.contains(&true) {
                 return;
             }
         }
     };
-    if tokio::time::timeout(within, rounds).await.is_err() {
-        tracing::debug!("leadership of some shards was not handed over in time");
+    if tokio::time::timeout(timeout, rounds).await.is_err() {
+        tracing::debug!("timed out transferring the leadership of some shards");
     }
 }
 
-/// Hands one leadership to the voter that has most of the log; whether it went.
-async fn transfer_leadership(hosted: &LocalReplica) -> bool {
-    let status = hosted.group.status();
-    let others =
-        status.voters.iter().filter(|replica| **replica != status.replica && hosted.group.has_free_space(**replica));
-    let next = others.max_by_key(|replica| status.matched_indexes.get(replica).copied().flatten());
-    let Some(next) = next else { return false };
-    let given = hosted.group.transfer_leadership(*next, LEADERSHIP_TRANSFER_TIMEOUT).await;
-    if let Err(error) = &given {
-        tracing::debug!(shard = %hosted.shard_id, %error, "leadership was not handed over");
+/// Transfers a shard's leadership to the other voter with the longest log among those with free disk space. Returns
+/// true on success.
+async fn transfer_leadership(replica: &LocalReplica) -> bool {
+    let status = replica.group.status();
+    let candidates =
+        status.voters.iter().copied().filter(|&voter| voter != status.replica && replica.group.has_free_space(voter));
+    let Some(successor) = candidates.max_by_key(|voter| status.matched_indexes.get(voter).copied().flatten()) else {
+        return false;
+    };
+    let result = replica.group.transfer_leadership(successor, LEADERSHIP_TRANSFER_TIMEOUT).await;
+    if let Err(error) = &result {
+        tracing::debug!(shard = %replica.shard_id, %error, "could not transfer leadership");
     }
-    given.is_ok()
+    result.is_ok()
 }
 
-/// Connections of clients for which there are descriptors: what the store, the journal, the model's parts and the members' connections need is kept back.
+/// Returns the number of client connections that the query port may accept: the process's file descriptors, less
+/// those reserved for storage and for the internal port.
 fn max_query_connections(descriptors: usize, store_files_max: usize) -> usize {
-    let kept = (store_files_max + RESERVED_FILE_DESCRIPTORS).min(descriptors / 2);
-    descriptors - kept - admission::connection_limits(descriptors).max_client_connections.min(descriptors / 4)
+    let reserved = (store_files_max + RESERVED_FILE_DESCRIPTORS).min(descriptors / 2);
+    let internal_port = admission::connection_limits(descriptors).max_client_connections.min(descriptors / 4);
+    descriptors - reserved - internal_port
 }
 
 async fn listen(platform: &Platform, key: &str, addr: &str) -> Result<Box<dyn NetworkListener>> {
@@ -586,7 +663,7 @@ async fn listen(platform: &Platform, key: &str, addr: &str) -> Result<Box<dyn Ne
     bound.map_err(|error| {
         let message = match error.kind() {
             std::io::ErrorKind::AddrInUse => {
-                format!("{key} {addr} is in use: stop what listens there or choose another port")
+                format!("{key} {addr} is in use: stop the process that listens there or choose another port")
             }
             _ => format!("cannot listen on {key} {addr}: {error}"),
         };
@@ -594,7 +671,8 @@ async fn listen(platform: &Platform, key: &str, addr: &str) -> Result<Box<dyn Ne
     })
 }
 
-/// Opens what is precious first: the journal is the truth, the store is rebuilt from it.
+/// Opens the journal, the state store and the part store. The journal comes first: it is the source of truth, from
+/// which the state store can be rebuilt.
 fn open_storage(
     settings: &NodeSettings,
     platform: &Platform,
@@ -616,6 +694,6 @@ fn open_storage(
     };
     let store = store.map_err(Error::from)?;
     store.set_disk_reserve(reserve.clone());
-    let parts = Arc::new(PartStore::open(platform, &dir.join("parts"))?);
-    Ok(NodeStorage { reserve, journal, store, part_store: parts })
+    let part_store = Arc::new(PartStore::open(platform, &dir.join("parts"))?);
+    Ok(NodeStorage { reserve, journal, store, part_store })
 }

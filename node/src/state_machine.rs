@@ -1,4 +1,5 @@
-//! A shard as raft's state machine: commands in log order, one store batch a batch of entries, memory brought up after the commit.
+//! Adapts a shard to Raft's [`StateMachine`] trait. Each batch of committed entries is applied in log order and written
+//! to the store atomically, and the replica's caches are updated afterwards.
 
 use crate::local_replica::{ReplicaState, UserReplicaState};
 use crate::sabotage;
@@ -21,16 +22,16 @@ pub struct ShardStateMachine {
 type StateMachineResult<T> = Result<T, StateMachineError>;
 
 impl ShardStateMachine {
-    /// A machine over `store` that keeps `role`'s memory up to date.
+    /// Creates a state machine over `store` that keeps the caches in `replica_state` up to date.
     ///
     /// # Errors
-    /// `Corrupt` where the mark of what is applied cannot be read.
-    pub fn new(store: ShardStore, role: ReplicaState) -> docent_types::Result<ShardStateMachine> {
-        role.changes().reset(applied_index(store.applied())?);
-        Ok(ShardStateMachine { store, replica_state: role })
+    /// Returns `Corrupt` if the stored applied state cannot be decoded.
+    pub fn new(store: ShardStore, replica_state: ReplicaState) -> docent_types::Result<ShardStateMachine> {
+        replica_state.changes().reset(applied_index(store.applied())?);
+        Ok(ShardStateMachine { store, replica_state })
     }
 
-    /// Applies one command inside the batch.
+    /// Applies one command to the batch's transaction, and returns its encoded outcome.
     fn apply_one(
         &self,
         view: &ShardView,
@@ -40,20 +41,20 @@ impl ShardStateMachine {
         effects: &mut Vec<ApplyEffects>,
     ) -> StateMachineResult<Bytes> {
         let Some(payload) = &command.payload else { return Ok(Bytes::new()) };
-        let index = sabotage::sequence_number(command.index, applied);
-        let applied = match &self.replica_state {
-            ReplicaState::Users(users) => apply_user_command(&users.machine, tx, index, payload)?,
-            ReplicaState::Items(items) => apply_item_command(&items.machine, tx, index, payload)?,
+        let log_index = sabotage::sequence_number(command.index, applied);
+        let result = match &self.replica_state {
+            ReplicaState::Users(users) => apply_user_command(&users.machine, tx, log_index, payload)?,
+            ReplicaState::Items(items) => apply_item_command(&items.machine, tx, log_index, payload)?,
         };
-        if applied.is_digest {
-            // The state as of this very entry, whatever comes behind it in the batch.
+        if result.is_digest {
+            // Pin the state as of this entry, without the later entries of the batch.
             self.store.digests().pin(command.index, view, tx.batch().clone());
         }
-        effects.push(applied.effects);
-        Ok(applied.response)
+        effects.push(result.effects);
+        Ok(result.response)
     }
 
-    /// Brings the memory of this replica up to what was committed.
+    /// Updates the replica's in-memory state after a batch has been committed to the store.
     fn update_caches(&self, applied: &AppliedState, effects: &[ApplyEffects]) -> StateMachineResult<()> {
         if effects.iter().any(|effect| effect.is_restored) {
             return self.reload_caches(applied);
@@ -70,7 +71,7 @@ impl ShardStateMachine {
         Ok(())
     }
 
-    /// Starts the memory of this replica anew from what is committed.
+    /// Discards the replica's in-memory state and rebuilds it from the store.
     fn reload_caches(&self, applied: &AppliedState) -> StateMachineResult<()> {
         self.replica_state.changes().reset(last_applied_index(applied));
         match &self.replica_state {
@@ -88,7 +89,7 @@ impl ShardStateMachine {
     }
 }
 
-/// A command that was applied.
+/// The result of applying one command.
 struct AppliedCommand {
     response: Bytes,
     effects: ApplyEffects,
@@ -98,13 +99,13 @@ struct AppliedCommand {
 fn apply_user_command(
     machine: &UserShard,
     tx: &mut Transaction<'_>,
-    index: u64,
+    log_index: u64,
     payload: &[u8],
 ) -> StateMachineResult<AppliedCommand> {
     let command: UserCommand = codec::decode("a command of a user shard", payload).map_err(machine_error)?;
     let is_digest = command == UserCommand::Digest;
     let restored_records = if let UserCommand::RestoreDone(end) = &command { end.record_count } else { 0 };
-    let (outcome, effects) = machine.apply(tx, index, command).map_err(machine_error)?;
+    let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
     if effects.is_restored {
         // A restored cluster has no model, so its data is new to every schedule. Nearly all records are events.
@@ -116,25 +117,25 @@ fn apply_user_command(
 fn apply_item_command(
     machine: &ItemShard,
     tx: &mut Transaction<'_>,
-    index: u64,
+    log_index: u64,
     payload: &[u8],
 ) -> StateMachineResult<AppliedCommand> {
     let command: ItemCommand = codec::decode("a command of an item shard", payload).map_err(machine_error)?;
     let is_digest = command == ItemCommand::Digest;
-    let (outcome, effects) = machine.apply(tx, index, command).map_err(machine_error)?;
+    let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
 }
 
-fn invalidate_user_caches(users: &UserReplicaState, index: u64, effects: &[ApplyEffects]) {
+fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
-    users.changes.record(index, changed.iter().map(|user| user.as_arc().clone()));
+    users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
     if !is_active(Bug::StaleUserVector) {
         users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
     }
     users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
 }
 
-/// Items that came, went or have other metadata.
+/// Returns the ids of the items that a command created, changed or deleted.
 fn changed_items(effect: &ApplyEffects) -> impl Iterator<Item = Arc<str>> {
     let upserted = effect.items_upserted.iter().map(|state| &state.item.item_id);
     let changed = upserted.chain(&effect.items_taken_down).chain(&effect.items_restored).chain(&effect.items_deleted);
@@ -153,27 +154,30 @@ fn store_error(error: docent_store::StoreError) -> StateMachineError {
     machine_error(error.into())
 }
 
-/// The mark that is stored with the state.
+/// Encodes the applied state, which the store commits atomically with each batch.
 fn encode_applied_state(applied: &AppliedState) -> Bytes {
-    codec::encode(&(applied.last_entry.map(|mark| (mark.term, mark.index)), applied.raft_state.to_vec()))
+    codec::encode(&(applied.last_entry.map(|entry| (entry.term, entry.index)), applied.raft_state.to_vec()))
 }
 
 fn decode_applied_state(bytes: Option<Bytes>) -> StateMachineResult<AppliedState> {
     let Some(bytes) = bytes else { return Ok(AppliedState::default()) };
-    let (last, mark): (Option<(u64, u64)>, Vec<u8>) =
-        codec::decode("a shard's applied mark", &bytes).map_err(machine_error)?;
-    Ok(AppliedState { last_entry: last.map(|(term, index)| LogEntryId { term, index }), raft_state: mark.into() })
+    let (last_entry, raft_state): (Option<(u64, u64)>, Vec<u8>) =
+        codec::decode("a shard's applied state", &bytes).map_err(machine_error)?;
+    Ok(AppliedState {
+        last_entry: last_entry.map(|(term, index)| LogEntryId { term, index }),
+        raft_state: raft_state.into(),
+    })
 }
 
-/// The log index of a view's state.
-pub fn applied_index(mark: Option<Bytes>) -> docent_types::Result<u64> {
-    let applied =
-        decode_applied_state(mark).map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))?;
+/// Returns the last applied log index from an encoded applied state, or 0 if nothing has been applied.
+pub fn applied_index(encoded: Option<Bytes>) -> docent_types::Result<u64> {
+    let applied = decode_applied_state(encoded)
+        .map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))?;
     Ok(last_applied_index(&applied))
 }
 
 fn last_applied_index(applied: &AppliedState) -> u64 {
-    applied.last_entry.map_or(0, |mark| mark.index)
+    applied.last_entry.map_or(0, |entry| entry.index)
 }
 
 impl StateMachine for ShardStateMachine {
@@ -185,11 +189,12 @@ impl StateMachine for ShardStateMachine {
         let view = self.store.view().map_err(store_error)?;
         let mut tx = Transaction::new(&view);
         let mut effects = Vec::new();
-        let responses: StateMachineResult<Vec<Bytes>> =
-            batch.iter().map(|command| self.apply_one(&view, &mut tx, command, &applied, &mut effects)).collect();
-        let responses = responses?;
+        let mut responses = Vec::with_capacity(batch.len());
+        for command in &batch {
+            responses.push(self.apply_one(&view, &mut tx, command, &applied, &mut effects)?);
+        }
         let writes = tx.into_batch();
-        // Before the state changes, so that it holds nothing back.
+        // Release the view before the commit, so that the store need not preserve the old state for it.
         drop(view);
         self.store.commit(writes, &encode_applied_state(&applied)).map_err(store_error)?;
         self.update_caches(&applied, &effects)?;
@@ -214,7 +219,7 @@ impl StateMachine for ShardStateMachine {
     }
 
     fn flushed_index(&self) -> StateMachineResult<Option<u64>> {
-        Ok(decode_applied_state(self.store.flushed_mark())?.last_entry.map(|mark| mark.index))
+        Ok(decode_applied_state(self.store.flushed_mark())?.last_entry.map(|entry| entry.index))
     }
 
     fn flush(&self) -> StateMachineResult<()> {
@@ -222,7 +227,7 @@ impl StateMachine for ShardStateMachine {
     }
 }
 
-/// A point-in-time view on its way to another replica.
+/// Streams a store snapshot as a Raft snapshot.
 struct ShardSnapshotSource {
     snapshot: StoreSnapshot,
     applied: AppliedState,
@@ -233,7 +238,7 @@ impl SnapshotSource for ShardSnapshotSource {
         &self.applied
     }
 
-    fn next_chunk(&mut self, bytes_max: usize) -> StateMachineResult<Option<Bytes>> {
-        self.snapshot.next_chunk(bytes_max).map_err(store_error)
+    fn next_chunk(&mut self, max_bytes: usize) -> StateMachineResult<Option<Bytes>> {
+        self.snapshot.next_chunk(max_bytes).map_err(store_error)
     }
 }

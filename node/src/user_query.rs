@@ -1,8 +1,9 @@
 //! The user shard's part of a query: consent, blocks, hidden items, the retrieval query, and reasons.
 
-use crate::histories::HistoryReader;
+use crate::histories::{HistoryReader, UserRestrictions};
 use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, UserReplicaState};
+use crate::recommendation_store::fatigued_items;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, UserState};
 use docent_runtime::Deadline;
@@ -16,7 +17,7 @@ use docent_types::schema::Schema;
 use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
 use std::sync::Arc;
 
-/// Answers about users from their leaders.
+/// Serves the requests that a gateway sends to the leader of a user's shard.
 #[derive(Clone)]
 pub struct UserQueryService {
     models: Arc<LoadedModels>,
@@ -25,39 +26,47 @@ pub struct UserQueryService {
 }
 
 impl UserQueryService {
-    /// Answers with these models, rows and histories.
-    pub fn new(models: Arc<LoadedModels>, rows: ItemRowFetcher, histories: HistoryReader) -> UserQueryService {
-        UserQueryService { models, item_rows: rows, histories }
+    /// Creates the service.
+    pub fn new(models: Arc<LoadedModels>, item_rows: ItemRowFetcher, histories: HistoryReader) -> UserQueryService {
+        UserQueryService { models, item_rows, histories }
     }
 
-    /// Reads the user state that a query needs. If `recommend` is off, no personal data leaves the shard except blocks,
-    /// which protect the user.
+    /// Reads the user state that a query needs, and builds the user's retrieval query for `requested.model_version` (0
+    /// for none).
+    ///
+    /// If the user opted out of recommendations, no personal data leaves the shard except blocks, which protect the
+    /// user. If the history or the query cannot be computed in time, the state is returned with `has_fold_in_failed`
+    /// set, so that consent and blocks still apply.
     pub async fn user_state(
         &self,
-        hosted: &LocalReplica,
+        replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         tenant: &TenantId,
-        user: &UserId,
-        opinions: u32,
-        by: CacheVersion,
+        user_id: &UserId,
+        max_history_sample: u32,
+        requested: CacheVersion,
         deadline: Deadline,
     ) -> Result<UserState> {
-        let schema = self.histories.wait_for_schema(by.schema_revision, deadline).await;
-        let by = CacheVersion { schema_revision: schema.revision, ..by };
-        let begun = users.query_cache.start_read();
-        // What is left after a long history was read must do for the rest.
-        let (known, index) = self.histories.read(hosted, users, tenant, user, &schema, deadline).await?;
-        let is_known = known.is_some();
-        let (person, history) = known.map(|known| (known.restrictions, Some(known.history))).unwrap_or_default();
-        let state = UserState {
+        let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
+        let cache_version = CacheVersion { schema_revision: schema.revision, ..requested };
+        // Taken before the history is read, so that a query built from an outdated history is not cached.
+        let read_start = users.query_cache.start_read();
+        let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+
+        let is_known = user.is_some();
+        let (restrictions, history) = match user {
+            Some(user) => (user.restrictions, Some(user.history)),
+            None => (UserRestrictions::default(), None),
+        };
+        let mut state = UserState {
             is_known,
-            consent: person.consent,
+            consent: restrictions.consent,
             query: None,
             hidden: Vec::new(),
             history_sample: Vec::new(),
-            blocks: person.blocks,
-            position: LogPosition { shard: hosted.shard_id, index },
-            merged_into: person.merged_into,
+            blocks: restrictions.blocks,
+            position: LogPosition { shard: replica.shard_id, index: log_index },
+            merged_into: restrictions.merged_into,
             has_fold_in_failed: false,
             ignored_context_keys: Vec::new(),
             fatigued: Default::default(),
@@ -69,163 +78,159 @@ impl UserQueryService {
             None => return Ok(state),
             Some(Ok(history)) => history,
             Some(Err(error)) => {
-                tracing::debug!(%error, "a user's history is not known");
+                tracing::debug!(%error, "could not read a user's history");
                 return Ok(UserState { has_fold_in_failed: true, ..state });
             }
         };
-        let answers = users.machine.stored_recommendations(tenant, user);
-        let fatigued = crate::recommendation_store::fatigued_items(
-            hosted,
-            answers,
-            &history.feedback.liked,
-            self.event_interpretation(&schema),
-        );
-        // Blocks and hidden items hold all the same.
-        let fatigued =
-            fatigued.inspect_err(|error| tracing::debug!(%error, "fatigue is not known")).unwrap_or_default();
-        let state = UserState {
-            hidden: history.hidden.clone(),
-            fatigued,
-            history_sample: sample_feedback(&history.feedback, opinions),
-            ..state
-        };
-        if by.model_version == 0 {
+
+        let user_store = users.machine.stored_recommendations(tenant, user_id);
+        match fatigued_items(replica, user_store, &history.feedback.liked, self.event_interpretation(&schema)) {
+            Ok(fatigued) => state.fatigued = fatigued,
+            // Fatigue only demotes items, so the query can proceed without it.
+            Err(error) => tracing::debug!(%error, "could not read a user's fatigued items"),
+        }
+        state.hidden = history.hidden.clone();
+        state.history_sample = sample_feedback(&history.feedback, max_history_sample);
+        if cache_version.model_version == 0 {
             return Ok(state);
         }
-        let id = user.as_arc();
-        let cached = if is_active(Bug::MixedVersions) {
-            users.query_cache.get_ignoring_version(id)
+
+        let cache_key = user_id.as_arc();
+        let cached_query = if is_active(Bug::MixedVersions) {
+            users.query_cache.get_ignoring_version(cache_key)
         } else {
-            users.query_cache.get(id, by)
+            users.query_cache.get(cache_key, cache_version)
         };
-        if let Some(query) = cached {
+        if let Some(query) = cached_query {
             return Ok(UserState { query, ..state });
         }
-        match self
-            .build_query(&history.feedback, tenant, by.model_version, deadline.at_most(deadline.remaining() / 2))
-            .await
-        {
+        // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
+        let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
+        match self.build_query(&history.feedback, tenant, cache_version.model_version, fold_in_deadline).await {
             Ok(query) => {
-                users.query_cache.put(begun, id.clone(), by, query.clone());
+                users.query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
                 Ok(UserState { query, ..state })
             }
-            // Consent, hidden items and blocks hold all the same.
             Err(error) => {
-                tracing::debug!(%error, "what a user's query looks for is not known");
+                tracing::debug!(%error, "could not build a user's retrieval query");
                 Ok(UserState { has_fold_in_failed: true, ..state })
             }
         }
     }
 
-    /// Adds a request's context to the query of a user who allows personal answers.
+    /// Applies a request's context to the query in `state`, unless the user opted out of recommendations.
     pub fn with_context(&self, mut state: UserState, version: u64, context: &RequestContext) -> UserState {
         if version != 0 && state.consent.recommend && !state.has_fold_in_failed {
-            // A version that is not here yet costs an unknown user the context, not the answer.
-            let ignored = self.apply_context(&mut state.query, version, context);
-            state.ignored_context_keys = ignored.unwrap_or_else(|_| context.keys().cloned().collect());
+            // If the version is not loaded here yet, ignore the context rather than fail the request.
+            let ignored_keys = self.apply_context(&mut state.query, version, context);
+            state.ignored_context_keys = ignored_keys.unwrap_or_else(|_| context.keys().cloned().collect());
         }
         state
     }
 
+    /// Applies `context` to `query`, and returns the context keys that the model does not use.
     fn apply_context(
         &self,
         query: &mut Option<EncodedQuery>,
         version: u64,
         context: &RequestContext,
     ) -> Result<Vec<String>> {
-        self.models.get(version)?.model.apply_context(query, context, self.event_interpretation(&self.schema()).now_ms)
+        let loaded = self.models.get(version)?;
+        let now_ms = self.event_interpretation(&self.schema()).now_ms;
+        loaded.model.apply_context(query, context, now_ms)
     }
 
     /// Builds a version's retrieval query from a history.
     async fn build_query(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         tenant: &TenantId,
         version: u64,
         deadline: Deadline,
     ) -> Result<Option<EncodedQuery>> {
-        let version = self.models.get(version)?;
-        version.model.build_query(said, &self.fetch_history_rows(said, tenant, &version, deadline).await?)
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        loaded.model.build_query(feedback, &rows)
     }
 
-    /// The rows that a version needs of a history's items.
+    /// Fetches the item rows that the model needs to fold in `feedback`.
     async fn fetch_history_rows(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         tenant: &TenantId,
-        version: &LoadedModel,
+        loaded: &LoadedModel,
         deadline: Deadline,
     ) -> Result<RowsByItem> {
-        self.item_rows
-            .fetch(
-                tenant,
-                version.version,
-                &version.model.required_rows(said),
-                &version.model.row_payload_kind(),
-                deadline,
-            )
-            .await
+        let item_ids = loaded.model.required_rows(feedback);
+        let payload_kind = loaded.model.row_payload_kind();
+        self.item_rows.fetch(tenant, loaded.version, &item_ids, &payload_kind, deadline).await
     }
 
-    /// For each candidate the history items that contributed most to its score, strongest first.
+    /// Returns, for each candidate, up to `max_reasons` history items that contributed most to its score, strongest
+    /// first. The lists are empty for a user who is unknown or opted out.
     pub async fn explain(
         &self,
-        hosted: &LocalReplica,
+        replica: &LocalReplica,
         users: &Arc<UserReplicaState>,
         tenant: &TenantId,
-        user: &UserId,
+        user_id: &UserId,
         version: u64,
         candidates: &[ItemId],
-        reasons: usize,
+        max_reasons: usize,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
         let schema = self.histories.schema();
-        let (known, _) = self.histories.read(hosted, users, tenant, user, &schema, deadline).await?;
-        let none = || Ok(vec![Vec::new(); candidates.len()]);
-        let Some(known) = known.filter(|known| known.restrictions.consent.recommend) else { return none() };
-        self.compute_reasons(&known.history?.feedback, tenant, version, candidates, reasons, deadline).await
+        let (user, _) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+        let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
+            return Ok(vec![Vec::new(); candidates.len()]);
+        };
+        self.compute_reasons(&user.history?.feedback, tenant, version, candidates, max_reasons, deadline).await
     }
 
-    /// Reads a basket as a user's history would be read.
+    /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
+    /// candidates if it has any.
     pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
-        let FoldInRequest { tenant, version, signals: words, context, candidates, reasons } = basket;
-        let history = UserHistoryView::from_signals(&words)?;
-        let said = self.histories.build_feedback(history.positives, history.negatives);
-        let reasons = match candidates.is_empty() {
-            true => Vec::new(),
-            false => self.compute_reasons(&said, &tenant, version, &candidates, reasons as usize, deadline).await?,
+        let FoldInRequest { tenant, version, signals, context, candidates, reasons: max_reasons } = basket;
+        let history = UserHistoryView::from_signals(&signals)?;
+        let feedback = self.histories.build_feedback(history.positives, history.negatives);
+        let reasons = if candidates.is_empty() {
+            Vec::new()
+        } else {
+            self.compute_reasons(&feedback, &tenant, version, &candidates, max_reasons as usize, deadline).await?
         };
-        let mut query = self.build_query(&said, &tenant, version, deadline).await?;
-        let ignored = self.apply_context(&mut query, version, &context)?;
-        Ok(FoldInResponse { query, ignored_context_keys: ignored, reasons })
+        let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
+        let ignored_context_keys = self.apply_context(&mut query, version, &context)?;
+        Ok(FoldInResponse { query, ignored_context_keys, reasons })
     }
 
     async fn compute_reasons(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         tenant: &TenantId,
         version: u64,
         candidates: &[ItemId],
-        reasons: usize,
+        max_reasons: usize,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
-        let version = self.models.get(version)?;
-        let model = &version.model;
-        let rows = self.fetch_history_rows(said, tenant, &version, deadline).await?;
-        let mut kept = Vec::new();
-        for question in model.required_payloads(said) {
-            kept.push(self.item_rows.fetch(tenant, version.version, candidates, &question, deadline).await?);
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        let mut candidate_payloads = Vec::new();
+        for payload_kind in loaded.model.required_payloads(feedback) {
+            candidate_payloads
+                .push(self.item_rows.fetch(tenant, loaded.version, candidates, &payload_kind, deadline).await?);
         }
-        let shares = model.contributions(said, &rows, candidates, &kept)?;
-        // An item that was only viewed is shown again: that it was viewed explains nothing.
-        let others = candidates.iter().zip(shares).map(|(candidate, mut shares)| {
-            shares.remove(candidate);
-            top_contributions(shares, reasons)
-        });
-        Ok(others.collect())
+        let all_contributions = loaded.model.contributions(feedback, &rows, candidates, &candidate_payloads)?;
+
+        let mut reasons = Vec::with_capacity(candidates.len());
+        for (candidate, mut contributions) in candidates.iter().zip(all_contributions) {
+            // A viewed item can be recommended again, but it is not a useful reason for itself.
+            contributions.remove(candidate);
+            reasons.push(top_contributions(contributions, max_reasons));
+        }
+        Ok(reasons)
     }
 
-    /// The vectors of a page of users, for exports.
+    /// Computes the vectors of a page of users, for an export. Users for whom the model yields no vector are omitted.
     pub async fn user_vectors(
         &self,
         histories: Vec<(UserId, UserHistoryView)>,
@@ -233,41 +238,46 @@ impl UserQueryService {
         version: u64,
         deadline: Deadline,
     ) -> Result<Vec<(String, Vec<f32>)>> {
-        let version = self.models.get(version)?;
-        // Refused at once where the family has none, whoever the users are.
-        version.model.user_vector(&UserFeedback::default(), &RowsByItem::new())?;
+        let loaded = self.models.get(version)?;
+        // Fail even for an empty page if the algorithm has no user vectors.
+        loaded.model.user_vector(&UserFeedback::default(), &RowsByItem::new())?;
         let mut vectors = Vec::new();
-        for (user, history) in histories {
-            let said = self.histories.build_feedback(history.positives, history.negatives);
-            let rows = self.fetch_history_rows(&said, tenant, &version, deadline).await?;
-            vectors.extend(version.model.user_vector(&said, &rows)?.map(|vector| (user.to_string(), vector)));
+        for (user_id, history) in histories {
+            let feedback = self.histories.build_feedback(history.positives, history.negatives);
+            let rows = self.fetch_history_rows(&feedback, tenant, &loaded, deadline).await?;
+            if let Some(vector) = loaded.model.user_vector(&feedback, &rows)? {
+                vectors.push((user_id.to_string(), vector));
+            }
         }
         Ok(vectors)
     }
 
-    /// The newest schema that this node knows.
+    /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
         self.histories.schema()
     }
 
-    /// The context for interpreting events at the current time.
+    /// Returns the context for interpreting events under `schema` at the current time.
     pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
         self.histories.event_interpretation(schema)
     }
 }
 
-/// At most `n` opinions: likes (true), evenly spaced, and dislikes as far as there is room.
-fn sample_feedback(said: &UserFeedback, n: u32) -> Vec<(ItemId, bool)> {
-    let likes = said.liked.len().min(n as usize);
-    let likes = (0..likes).map(|k| (said.liked[k * said.liked.len() / likes].item_id.clone(), true));
-    likes.chain(said.disliked.iter().map(|opinion| (opinion.item_id.clone(), false))).take(n as usize).collect()
+/// Returns up to `limit` items of a history, each with whether it is liked. Likes are sampled at even intervals, and
+/// dislikes fill any remaining space.
+fn sample_feedback(feedback: &UserFeedback, limit: u32) -> Vec<(ItemId, bool)> {
+    let limit = limit as usize;
+    let like_count = feedback.liked.len().min(limit);
+    let likes = (0..like_count).map(|i| (feedback.liked[i * feedback.liked.len() / like_count].item_id.clone(), true));
+    let dislikes = feedback.disliked.iter().map(|dislike| (dislike.item_id.clone(), false));
+    likes.chain(dislikes).take(limit).collect()
 }
 
-/// Those that contribute, the strongest first.
-fn top_contributions(shares: Contributions, reasons: usize) -> Vec<(ItemId, f32)> {
-    let mut named: Vec<(ItemId, f32)> = shares.into_iter().collect();
-    named.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-    named.retain(|(_, contribution)| *contribution > 0.0);
-    named.truncate(reasons);
-    named
+/// Returns the `limit` largest positive contributions, strongest first. Ties are broken by item id.
+fn top_contributions(contributions: Contributions, limit: usize) -> Vec<(ItemId, f32)> {
+    let mut ranked: Vec<(ItemId, f32)> = contributions.into_iter().collect();
+    ranked.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    ranked.retain(|(_, contribution)| *contribution > 0.0);
+    ranked.truncate(limit);
+    ranked
 }

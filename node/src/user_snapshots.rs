@@ -13,15 +13,16 @@ use docent_types::command::UserCommand;
 use docent_types::merge::{MergeActivity, MergeStep};
 use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The longest that one request to pause delays merges and erasures. A snapshot normally needs a few milliseconds.
 const MAX_MERGE_PAUSE: Duration = Duration::from_secs(2);
-/// Snapshots that one replica holds at a time. Each keeps old data on disk and a write buffer in memory.
+/// The number of snapshots that one replica holds at a time. Each keeps old data on disk and a write buffer in memory.
 const MAX_PINNED_SNAPSHOTS: usize = 8;
 
 /// The snapshots that one replica takes part in.
@@ -58,14 +59,14 @@ impl ReplicaSnapshots {
             return;
         }
         let mut pauses = self.pauses.subscribe();
-        let is_over = |pauses: &BTreeMap<u64, Instant>| pauses.values().all(|end| *end <= Instant::now());
+        let have_all_ended = |pauses: &BTreeMap<u64, Instant>| pauses.values().all(|end| *end <= Instant::now());
         // The wait is bounded even if snapshots follow one another without a gap. They then have to try again.
-        let _ = tokio::time::timeout(MAX_MERGE_PAUSE, pauses.wait_for(is_over)).await;
+        let _ = tokio::time::timeout(MAX_MERGE_PAUSE, pauses.wait_for(have_all_ended)).await;
     }
 
-    /// Drops the pauses and pins whose time is over.
+    /// Drops the pauses and pins that have expired.
     pub(crate) fn expire(&self) {
-        self.pinned().retain(|state| state.pinned_at.elapsed() < state.lifetime);
+        self.pinned.lock().retain(|pin| pin.pinned_at.elapsed() < pin.lifetime);
         self.pauses.send_if_modified(|pauses| {
             let count = pauses.len();
             pauses.retain(|_, end| *end > Instant::now());
@@ -83,47 +84,43 @@ impl ReplicaSnapshots {
         self.pauses.send_if_modified(|pauses| pauses.remove(&snapshot_id).is_some());
     }
 
-    fn pin(&self, state: PinnedSnapshot) {
-        let mut pinned = self.pinned();
-        pinned.retain(|other| other.snapshot.id != state.snapshot.id);
+    fn pin(&self, pin: PinnedSnapshot) {
+        let mut pinned = self.pinned.lock();
+        pinned.retain(|other| other.snapshot.id != pin.snapshot.id);
         if pinned.len() == MAX_PINNED_SNAPSHOTS {
             pinned.remove(0);
         }
-        pinned.push(state);
-    }
-
-    fn pinned(&self) -> MutexGuard<'_, Vec<PinnedSnapshot>> {
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+        pinned.push(pin);
     }
 }
 
-/// Carries out one step of a snapshot at the shard's leader, and returns the shard's merge activity after it.
+/// Executes one step of a snapshot at the shard's leader, and returns the shard's merge activity after it.
 pub(crate) async fn apply_step(
-    hosted: &LocalReplica,
+    replica: &LocalReplica,
     users: &UserReplicaState,
     snapshot_id: u64,
     step: SnapshotStep,
     deadline: Deadline,
 ) -> Result<MergeActivity> {
-    ensure_not_restoring(hosted)?;
+    ensure_not_restoring(replica)?;
     let snapshots = &users.snapshots;
     match step {
         SnapshotStep::PauseMerges => snapshots.pause(snapshot_id),
         SnapshotStep::ReadActivity => {}
         SnapshotStep::ResumeMerges => snapshots.resume(snapshot_id),
         SnapshotStep::Pin { lifetime_ms } => {
-            let view = current_view(hosted, deadline).await?;
-            let snapshot =
-                ShardSnapshot { id: snapshot_id, merge_version: merge::read_merge_activity(&*view)?.version };
+            let view = current_view(replica, deadline).await?;
+            let merge_version = merge::read_merge_activity(&*view)?.version;
+            let snapshot = ShardSnapshot { id: snapshot_id, merge_version };
             let lifetime = Duration::from_millis(lifetime_ms);
             snapshots.pin(PinnedSnapshot { snapshot, view, pinned_at: Instant::now(), lifetime });
         }
         SnapshotStep::Release => {
             snapshots.resume(snapshot_id);
-            snapshots.pinned().retain(|state| state.snapshot.id != snapshot_id);
+            snapshots.pinned.lock().retain(|pin| pin.snapshot.id != snapshot_id);
         }
     }
-    let (activity, _) = hosted.read_at_leader(deadline, merge::read_merge_activity).await?;
+    let (activity, _) = replica.read_at_leader(deadline, merge::read_merge_activity).await?;
     Ok(activity)
 }
 
@@ -135,33 +132,32 @@ pub(crate) async fn apply_step(
 /// # Errors
 /// `NotLeader` from a follower without the pin; `NotFound` from a leader that cannot serve the snapshot.
 pub(crate) async fn snapshot_view(
-    hosted: &LocalReplica,
+    replica: &LocalReplica,
     users: &UserReplicaState,
     snapshot: ShardSnapshot,
     deadline: Deadline,
 ) -> Result<Arc<ShardView>> {
-    let pinned =
-        users.snapshots.pinned().iter().find(|state| state.snapshot == snapshot).map(|state| state.view.clone());
+    let pinned = users.snapshots.pinned.lock().iter().find(|pin| pin.snapshot == snapshot).map(|pin| pin.view.clone());
     if let Some(view) = pinned
         && !is_active(Bug::SnapshotIgnoresMerges)
     {
         return Ok(view);
     }
-    let view = current_view(hosted, deadline).await?;
+    let view = current_view(replica, deadline).await?;
     if merge::read_merge_activity(&*view)?.version == snapshot.merge_version || is_active(Bug::SnapshotIgnoresMerges) {
         return Ok(view);
     }
     let message = format!(
         "the snapshot of shard {} is gone, because its node restarted or gateway.export_deadline_ms has passed, and \
          users were merged since; start again",
-        hosted.shard_id
+        replica.shard_id
     );
     Err(Error::new(ErrorKind::NotFound, message))
 }
 
 /// Returns the shard's newest state, read behind the leader's barrier, in a form that can be kept for a long time.
-pub(crate) async fn current_view(hosted: &LocalReplica, deadline: Deadline) -> Result<Arc<ShardView>> {
-    let (view, _) = hosted.read_at_leader(deadline, |_| Ok(hosted.store.view()?.pin())).await?;
-    ensure_not_restoring(hosted)?;
+pub(crate) async fn current_view(replica: &LocalReplica, deadline: Deadline) -> Result<Arc<ShardView>> {
+    let (view, _) = replica.read_at_leader(deadline, |_| Ok(replica.store.view()?.pin())).await?;
+    ensure_not_restoring(replica)?;
     Ok(Arc::new(view))
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// Substrings of log lines that are expected after a given fault, in addition to those that the log checker allows.
 const EXPECTED_LOG_LINES: &[(FaultKind, &str)] =
-    &[(FaultKind::DiskFull, "the disk is full: this node takes no writes and goes on reading")];
+    &[(FaultKind::DiskFull, "the disk is full: this node rejects writes but serves reads")];
 
 /// The result of checking one run. A child process sends it to the batch runner as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]

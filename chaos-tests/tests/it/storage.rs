@@ -363,7 +363,7 @@ fn damaged_files_are_found_and_rebuilt_without_an_operator() {
 /// Counts the replicas that the faulted node has reported as lost because their logs are corrupt or truncated.
 fn lost_so_far(lab: &TestCluster) -> usize {
     let log = lab.nodes[VICTIM].log_tail(1_000_000);
-    ["replica is lost and must be made anew", "had acknowledged and is made anew"]
+    ["replica is lost and must be recreated", "lacks acknowledged entries and will be recreated"]
         .map(|said| log.matches(said).count())
         .iter()
         .sum()

@@ -1,4 +1,4 @@
-//! One case a rule of [`super::next`].
+//! One test for each rule of [`super::next_step`].
 
 use super::*;
 use docent_raft::{RaftMemberStatus, RaftRole};
@@ -12,13 +12,14 @@ fn replica(id: u64) -> ReplicaPlacement {
     ReplicaPlacement { id: ReplicaId(id), node: NodeId(id + 100) }
 }
 
-fn shard(replicas: &[u64], change: Option<(u64, Option<u64>)>) -> ShardPlacement {
+/// `active_move` is the id of the new replica and the id of the one that it replaces, if any.
+fn shard(replicas: &[u64], active_move: Option<(u64, Option<u64>)>) -> ShardPlacement {
     ShardPlacement {
         id: SHARD,
         slots: SlotRange { first: 0, end: 4_096 },
         replicas: replicas.iter().map(|&id| replica(id)).collect(),
         membership_index: 0,
-        active_move: change.map(|(new, old)| ReplicaMove {
+        active_move: active_move.map(|(new, old)| ReplicaMove {
             new: replica(new),
             old: old.map(ReplicaId),
             cause: MoveCause::Command,
@@ -27,7 +28,7 @@ fn shard(replicas: &[u64], change: Option<(u64, Option<u64>)>) -> ShardPlacement
     }
 }
 
-/// Replica 1 leads `voters`; `learners` have no vote; everybody has the whole log.
+/// Returns the status of replica 1 as the leader of a group in which every member has the whole log.
 fn leader_status(voters: &[u64], learners: &[u64]) -> GroupStatus {
     let member = |&id: &u64| RaftMember { replica: id, node: id + 100, addr: String::new() };
     let members = voters.iter().chain(learners);
@@ -50,7 +51,7 @@ fn step(status: &GroupStatus, shard: &ShardPlacement) -> ReconcileStep {
 }
 
 #[test]
-fn a_move_is_a_learner_then_one_swap() {
+fn a_move_adds_a_learner_and_then_swaps_voters() {
     let moving = shard(&[1, 2, 3], Some((4, Some(3))));
     assert_eq!(step(&leader_status(&[1, 2, 3], &[]), &moving), ReconcileStep::AddLearner(replica(4)));
     let mut status = leader_status(&[1, 2, 3], &[4]);
@@ -58,7 +59,7 @@ fn a_move_is_a_learner_then_one_swap() {
     assert_eq!(
         next_step(&status, &moving, false, None, false, |_| true),
         ReconcileStep::Wait,
-        "it cannot answer with the live model yet"
+        "the new replica has not staged the live model"
     );
     status.matched_indexes.insert(4, Some(10));
     assert_eq!(step(&status, &moving), ReconcileStep::Wait, "it has not caught up");
@@ -67,19 +68,19 @@ fn a_move_is_a_learner_then_one_swap() {
     assert_eq!(
         step(&leader_status(&[1, 2, 4], &[]), &moving),
         ReconcileStep::Wait,
-        "done; the coordinator will hear of it"
+        "the move is done, although the metadata still lists it"
     );
 }
 
 #[test]
-fn a_leader_that_goes_hands_over_first() {
+fn a_leader_that_is_being_removed_transfers_leadership_first() {
     let moving = shard(&[1, 2, 3], Some((4, Some(1))));
     assert!(matches!(step(&leader_status(&[1, 2, 3], &[4]), &moving), ReconcileStep::TransferLeadership(2 | 3)));
-    let alive = |alive: u64| {
-        next_step(&leader_status(&[1, 2, 3], &[4]), &moving, true, None, false, move |node| node.0 == alive)
+    let step_with_alive_node = |node_id: u64| {
+        next_step(&leader_status(&[1, 2, 3], &[4]), &moving, true, None, false, move |node| node.0 == node_id)
     };
-    assert_eq!(alive(103), ReconcileStep::TransferLeadership(3));
-    assert_eq!(alive(104), ReconcileStep::Wait, "to none that hangs");
+    assert_eq!(step_with_alive_node(103), ReconcileStep::TransferLeadership(3));
+    assert_eq!(step_with_alive_node(104), ReconcileStep::Wait, "no voter is alive");
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn the_only_replica_of_a_shard_can_move() {
     let moving = shard(&[1], Some((2, Some(1))));
     assert_eq!(step(&leader_status(&[1], &[]), &moving), ReconcileStep::AddLearner(replica(2)));
     assert_eq!(step(&leader_status(&[1], &[2]), &moving), ReconcileStep::ChangeVoters([1, 2].into()), "it votes first");
-    assert_eq!(step(&leader_status(&[1, 2], &[]), &moving), ReconcileStep::Wait, "until the catalog has heard of it");
+    assert_eq!(step(&leader_status(&[1, 2], &[]), &moving), ReconcileStep::Wait, "the metadata is behind");
     let half = shard(&[1, 2], Some((2, Some(1))));
     assert_eq!(step(&leader_status(&[1, 2], &[]), &half), ReconcileStep::TransferLeadership(2));
     let taken_over =
@@ -96,7 +97,7 @@ fn the_only_replica_of_a_shard_can_move() {
 }
 
 #[test]
-fn a_shard_grows_by_a_change_that_replaces_none() {
+fn a_move_without_an_old_replica_adds_a_voter() {
     assert_eq!(
         step(&leader_status(&[1], &[2]), &shard(&[1], Some((2, None)))),
         ReconcileStep::ChangeVoters([1, 2].into())
@@ -104,44 +105,45 @@ fn a_shard_grows_by_a_change_that_replaces_none() {
 }
 
 #[test]
-fn what_is_half_done_is_finished_whatever_the_catalog_says() {
-    let half = GroupStatus { is_joint: true, voters: [1, 2, 4].into(), ..leader_status(&[1, 2, 3, 4], &[]) };
-    assert_eq!(step(&half, &shard(&[1, 2, 3], None)), ReconcileStep::FinishJointConsensus([1, 2, 4].into()));
-    let unsettled = GroupStatus { membership_index: Some(101), ..half };
-    assert_eq!(step(&unsettled, &shard(&[1, 2, 3], None)), ReconcileStep::Wait, "openraft is still at it");
+fn joint_consensus_is_finished_regardless_of_the_metadata() {
+    let joint = GroupStatus { is_joint: true, voters: [1, 2, 4].into(), ..leader_status(&[1, 2, 3, 4], &[]) };
+    assert_eq!(step(&joint, &shard(&[1, 2, 3], None)), ReconcileStep::FinishJointConsensus([1, 2, 4].into()));
+    let uncommitted = GroupStatus { membership_index: Some(101), ..joint };
+    assert_eq!(step(&uncommitted, &shard(&[1, 2, 3], None)), ReconcileStep::Wait, "openraft is still at it");
 }
 
 #[test]
-fn an_old_catalog_swaps_nothing_back() {
+fn stale_metadata_does_not_undo_a_later_move() {
     // This leader still sees the move of 3 to 4; meanwhile 2 has moved to 5.
     let old = shard(&[1, 2, 3], Some((4, Some(3))));
     assert_eq!(step(&leader_status(&[1, 4, 5], &[]), &old), ReconcileStep::Wait);
 }
 
 #[test]
-fn a_cancelled_newcomer_is_forgotten() {
-    let mut given_up = shard(&[1, 2, 3], Some((4, Some(3))));
-    given_up.active_move = given_up.active_move.map(|change| ReplicaMove { is_cancelled: true, ..change });
-    assert_eq!(step(&leader_status(&[1, 2, 3], &[4]), &given_up), ReconcileStep::RemoveLearner(4));
+fn the_learner_of_a_cancelled_move_is_removed() {
+    let mut cancelled = shard(&[1, 2, 3], Some((4, Some(3))));
+    cancelled.active_move =
+        cancelled.active_move.map(|replica_move| ReplicaMove { is_cancelled: true, ..replica_move });
+    assert_eq!(step(&leader_status(&[1, 2, 3], &[4]), &cancelled), ReconcileStep::RemoveLearner(4));
     assert_eq!(step(&leader_status(&[1, 2, 3], &[4]), &shard(&[1, 2, 3], None)), ReconcileStep::RemoveLearner(4));
 }
 
 #[test]
-fn leadership_goes_where_it_is_wished_if_that_replica_is_up_to_date() {
-    let rest = shard(&[1, 2, 3], None);
+fn leadership_goes_to_the_preferred_node_once_it_has_caught_up() {
+    let stable = shard(&[1, 2, 3], None);
     let mut status = leader_status(&[1, 2, 3], &[]);
     assert_eq!(
-        next_step(&status, &rest, true, Some(NodeId(102)), false, |_| true),
+        next_step(&status, &stable, true, Some(NodeId(102)), false, |_| true),
         ReconcileStep::BalanceLeadership(2)
     );
     assert_eq!(
-        next_step(&status, &rest, true, Some(NodeId(102)), true, |_| true),
+        next_step(&status, &stable, true, Some(NodeId(102)), true, |_| true),
         ReconcileStep::TransferLeadership(2),
         "a draining node does not wait"
     );
-    assert_eq!(next_step(&status, &rest, true, Some(NodeId(101)), false, |_| true), ReconcileStep::Wait);
+    assert_eq!(next_step(&status, &stable, true, Some(NodeId(101)), false, |_| true), ReconcileStep::Wait);
     status.matched_indexes.insert(2, Some(1));
-    assert_eq!(next_step(&status, &rest, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
+    assert_eq!(next_step(&status, &stable, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
     let follower = GroupStatus { role: RaftRole::Follower, ..status };
-    assert_eq!(next_step(&follower, &rest, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
+    assert_eq!(next_step(&follower, &stable, true, Some(NodeId(102)), false, |_| true), ReconcileStep::Wait);
 }

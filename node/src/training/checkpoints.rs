@@ -9,21 +9,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Checkpoints go to a directory of their own, which is emptied when the node starts: the input that they are of is pinned in memory. So nothing
-/// here is synced, and what a dying process left half written is never read.
+/// Stores checkpoints in a directory, each named by its BLAKE3 hash.
+///
+/// A checkpoint is useless after a restart, because its training snapshot is pinned only in memory. The directory is
+/// therefore emptied at startup, nothing is synced, and a half-written file is never read.
 pub struct DiskCheckpoints {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
 }
 
-/// Bytes of the largest state: 16 million rows of 64 values.
+/// The size limit of a checkpoint: 16 million rows of 64 values.
 const MAX_CHECKPOINT_BYTES: u64 = 4 << 30;
 
 impl DiskCheckpoints {
     /// Opens or creates the directory and removes what an earlier process left.
     ///
     /// # Errors
-    /// The disk's.
+    /// Returns `Internal` if the directory cannot be created or emptied.
     pub fn open(platform: &Platform, dir: &Path) -> docent_types::Result<DiskCheckpoints> {
         let checkpoints = DiskCheckpoints { disk: platform.disk.clone(), dir: dir.to_owned() };
         let opened = checkpoints.disk.create_dir_all(dir).and_then(|()| checkpoints.remove_all_except(&|_| false));
@@ -33,17 +35,21 @@ impl DiskCheckpoints {
         Ok(checkpoints)
     }
 
-    fn remove_all_except(&self, is_kept: &dyn Fn(&str) -> bool) -> io::Result<()> {
-        let names = self.disk.list(&self.dir)?;
-        names.iter().filter(|name| !is_kept(name)).try_for_each(|name| self.disk.remove(&self.dir.join(name)))
+    fn remove_all_except(&self, should_keep: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for name in self.disk.list(&self.dir)? {
+            if !should_keep(&name) {
+                self.disk.remove(&self.dir.join(name))?;
+            }
+        }
+        Ok(())
     }
 
     fn path(&self, hash: &[u8; 32]) -> PathBuf {
         self.dir.join(part_file_name(hash))
     }
 
-    fn io_error(&self, what: &str, error: &io::Error) -> TrainError {
-        TrainError::Sink(format!("cannot {what} a checkpoint in {}: {error}", self.dir.display()))
+    fn io_error(&self, action: &str, error: &io::Error) -> TrainError {
+        TrainError::Sink(format!("cannot {action} a checkpoint in {}: {error}", self.dir.display()))
     }
 }
 
@@ -53,7 +59,7 @@ impl CheckpointStore for DiskCheckpoints {
         let path = self.path(&hash);
         let written = match self.disk.create(&path) {
             Ok(file) => file.write_at(bytes, 0).or_else(|error| self.disk.remove(&path).and(Err(error))),
-            // Equal states have one name.
+            // Files are named by their hash, so the existing one has the same content.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(error) => Err(error),
         };
@@ -64,14 +70,12 @@ impl CheckpointStore for DiskCheckpoints {
         let read = atomic_file::read(&*self.disk, &self.path(hash), MAX_CHECKPOINT_BYTES);
         let bytes = read.map_err(|error| self.io_error("read", &error))?;
         let bytes = bytes.filter(|bytes| blake3::hash(bytes).as_bytes() == hash);
-        bytes.ok_or_else(|| {
-            TrainError::Sink(format!("checkpoint {} is not here as it was written", part_file_name(hash)))
-        })
+        bytes.ok_or_else(|| TrainError::Sink(format!("checkpoint {} is missing or corrupt", part_file_name(hash))))
     }
 
-    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
-        let is_kept = |name: &str| blake3::Hash::from_hex(name).is_ok_and(|hash| is_kept(hash.as_bytes()));
-        self.remove_all_except(&is_kept).map_err(|error| self.io_error("remove", &error))
+    fn retain(&self, should_keep: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
+        let should_keep_file = |name: &str| blake3::Hash::from_hex(name).is_ok_and(|hash| should_keep(hash.as_bytes()));
+        self.remove_all_except(&should_keep_file).map_err(|error| self.io_error("remove", &error))
     }
 }
 
@@ -81,12 +85,13 @@ mod tests {
     use docent_runtime::disk::MemDisk;
 
     #[test]
-    fn checkpoints_are_read_as_they_were_written_and_none_outlives_the_process() {
+    fn checkpoints_are_verified_and_do_not_survive_a_restart() {
         let platform = Platform { disk: Arc::new(MemDisk::default()), ..Platform::real() };
         let dir = Path::new("/data/checkpoints");
         let checkpoints = DiskCheckpoints::open(&platform, dir).unwrap();
-        let (kept, dropped) = (checkpoints.put(b"rows").unwrap(), checkpoints.put(b"old").unwrap());
-        assert_eq!(checkpoints.put(b"rows"), Ok(kept), "once more");
+        let kept = checkpoints.put(b"rows").unwrap();
+        let dropped = checkpoints.put(b"old").unwrap();
+        assert_eq!(checkpoints.put(b"rows"), Ok(kept), "a second put is harmless");
         checkpoints.retain(&|hash| *hash == kept).unwrap();
         assert_eq!(checkpoints.get(&kept).unwrap(), b"rows");
         assert!(checkpoints.get(&dropped).is_err());

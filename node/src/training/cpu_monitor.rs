@@ -35,12 +35,12 @@ pub struct CpuMonitor {
 
 impl CpuMonitor {
     /// Runs for the life of the node. Without scheduler statistics training never yields, and so keeps its share.
-    pub async fn run(self, catalog: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
+    pub async fn run(self, cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
         let reason = match self.worker.scheduler_stats().await {
             Err(error) => error.to_string(),
             Ok(stats) => {
-                let control = self.control_yielding(&stats, catalog.clone());
-                let report = self.report_shortages(&stats, catalog.clone());
+                let control = self.control_yielding(&stats, cluster_metadata.clone());
+                let report = self.report_shortages(&stats, cluster_metadata.clone());
                 match tokio::try_join!(control, report) {
                     Ok(_) => return Ok(()),
                     Err(error) => error.to_string(),
@@ -58,13 +58,13 @@ impl CpuMonitor {
     async fn control_yielding(
         &self,
         stats: &SchedulerStats,
-        mut catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        mut cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> io::Result<()> {
         let mut budget = YieldBudget::new(self.guaranteed_percent);
         let mut previous = stats.read()?;
-        while wait_for_running_job(&mut catalog).await {
+        while wait_for_running_job(&mut cluster_metadata).await {
             parallel::set_yielding(budget.allows_yielding());
-            tokio::time::sleep(CONTROL_INTERVAL).await; // the sampling interval
+            tokio::time::sleep(CONTROL_INTERVAL).await;
             let current = stats.read()?;
             budget.record(current.since(previous));
             previous = current;
@@ -77,23 +77,23 @@ impl CpuMonitor {
     async fn report_shortages(
         &self,
         stats: &SchedulerStats,
-        mut catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        mut cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> io::Result<()> {
-        while wait_for_running_job(&mut catalog).await {
+        while wait_for_running_job(&mut cluster_metadata).await {
             let before = stats.read()?;
-            tokio::time::sleep(REPORT_INTERVAL).await; // the sampling interval
+            tokio::time::sleep(REPORT_INTERVAL).await;
             let percent = low_share(stats.read()?.since(before));
-            let Some(report) = self.report_if_changed(&catalog.borrow(), percent) else { continue };
+            let Some(report) = self.report_if_changed(&cluster_metadata.borrow(), percent) else { continue };
             let request = CoordinatorRequest::ReportJob(report);
             if let Err(error) = self.coordinators.call(&request, Deadline::after(REPORT_INTERVAL)).await {
-                tracing::debug!(%error, "the processor share of training was not reported");
+                tracing::debug!(%error, "could not report the CPU share of training");
             }
         }
         Ok(())
     }
 
-    fn report_if_changed(&self, catalog: &ClusterMetadata, percent: Option<u8>) -> Option<JobReport> {
-        let job = running_job(catalog)?;
+    fn report_if_changed(&self, cluster_metadata: &ClusterMetadata, percent: Option<u8>) -> Option<JobReport> {
+        let job = running_job(cluster_metadata)?;
         let has_changed = match (job.low_cpu_shares.get(&self.node), percent) {
             (Some(reported), Some(measured)) => reported.abs_diff(measured) >= REPORTED_CHANGE_POINTS,
             (reported, measured) => reported.is_some() != measured.is_some(),
@@ -109,13 +109,13 @@ fn low_share(times: SchedulerTimes) -> Option<u8> {
     is_low.then(|| times.share_percent())
 }
 
-fn running_job(catalog: &ClusterMetadata) -> Option<&TrainingJob> {
-    catalog.jobs.values().find(|job| job.state == JobState::Running)
+fn running_job(cluster_metadata: &ClusterMetadata) -> Option<&TrainingJob> {
+    cluster_metadata.jobs.values().find(|job| job.state == JobState::Running)
 }
 
-/// Returns false when the node is stopping.
-async fn wait_for_running_job(catalog: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
-    catalog.wait_for(|catalog| running_job(catalog).is_some()).await.is_ok()
+/// Waits until a job is running. Returns false if the node is stopping.
+async fn wait_for_running_job(cluster_metadata: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
+    cluster_metadata.wait_for(|metadata| running_job(metadata).is_some()).await.is_ok()
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Pinned views as the trainer's input, and the disk as its sink.
+//! Connects the training worker to this node's storage: it reads users and items from pinned training snapshots, and
+//! reads and writes model parts through the part store.
 
 use super::item_cache::TrainingItemCache;
 use super::snapshot::{PinnedShard, TrainingSnapshots};
@@ -26,15 +27,15 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// The inputs of this node.
+/// Opens the training snapshots that are pinned on this node as a worker's input.
 pub struct NodeInputs {
     pub training_snapshots: Arc<TrainingSnapshots>,
-    /// The cluster's slot hash.
     pub hasher: SlotHasher,
-    /// Items as the last job read them.
+    /// Items cached from the previous job.
     pub item_cache: Arc<TrainingItemCache>,
 }
 
+/// The input of one attempt.
 struct SnapshotInput {
     pinned_shards: BTreeMap<ShardId, PinnedShard>,
     hasher: SlotHasher,
@@ -47,96 +48,99 @@ fn input_error(error: impl std::fmt::Display) -> TrainError {
 }
 
 impl NodeInputs {
-    fn open(&self, job: u64, epoch: u64) -> Result<Arc<SnapshotInput>, TrainError> {
-        let (pinned, schema) = self.training_snapshots.get(job, epoch).map_err(input_error)?;
-        Ok(Arc::new(SnapshotInput {
-            pinned_shards: pinned,
-            hasher: self.hasher,
-            schema,
-            item_cache: self.item_cache.clone(),
-        }))
+    fn open(&self, job: u64, job_epoch: u64) -> Result<Arc<SnapshotInput>, TrainError> {
+        let (pinned_shards, schema) = self.training_snapshots.get(job, job_epoch).map_err(input_error)?;
+        Ok(Arc::new(SnapshotInput { pinned_shards, hasher: self.hasher, schema, item_cache: self.item_cache.clone() }))
     }
 }
 
 impl TrainingInputs for NodeInputs {
-    fn users(&self, job: u64, epoch: u64) -> Result<Arc<dyn UserInput>, TrainError> {
-        Ok(self.open(job, epoch)?)
+    fn users(&self, job: u64, job_epoch: u64) -> Result<Arc<dyn UserInput>, TrainError> {
+        Ok(self.open(job, job_epoch)?)
     }
 
-    fn items(&self, job: u64, epoch: u64) -> Result<Arc<dyn ItemInput>, TrainError> {
-        Ok(self.open(job, epoch)?)
+    fn items(&self, job: u64, job_epoch: u64) -> Result<Arc<dyn ItemInput>, TrainError> {
+        Ok(self.open(job, job_epoch)?)
     }
 }
 
 impl SnapshotInput {
-    /// The pinned shard that owns a virtual worker's slots.
+    /// Returns the pinned shard that contains a virtual worker's slots, and those slots.
     fn shard_for_virtual_worker(
         &self,
         keyspace: Keyspace,
-        vworker: u16,
+        virtual_worker: u16,
     ) -> Result<(&PinnedShard, SlotRange), TrainError> {
-        let first = vworker * SLOTS_PER_VIRTUAL_WORKER;
+        let first = virtual_worker * SLOTS_PER_VIRTUAL_WORKER;
         let slots = SlotRange { first, end: first + SLOTS_PER_VIRTUAL_WORKER };
-        let owner = |(id, pin): &(&ShardId, &PinnedShard)| id.keyspace == keyspace && pin.slots.overlaps(slots);
-        let found = self.pinned_shards.iter().find(owner).map(|(_, pin)| pin);
-        let pin =
-            found.ok_or_else(|| input_error(format!("slots {first}.. of {keyspace:?} are not pinned on this node")))?;
-        Ok((pin, slots))
+        for (shard_id, shard) in &self.pinned_shards {
+            if shard_id.keyspace == keyspace && shard.slots.overlaps(slots) {
+                return Ok((shard, slots));
+            }
+        }
+        Err(input_error(format!("slots {first}.. of {keyspace:?} are not pinned on this node")))
     }
 }
 
-/// As the trainer takes it.
-fn to_user_history(user: TrainingUser) -> UserHistory {
-    let positive = |pair: PositivePair| Positive {
+fn to_positive(pair: PositivePair) -> Positive {
+    Positive {
         item: pair.item,
         confidence: pair.confidence,
         last_ts_ms: pair.last_ms,
         first_log_index: pair.first_log_index,
-    };
-    let positives = user.positives.into_iter().map(positive).collect();
-    let circumstances = Some(user.side_features).filter(|known| *known != UserSideFeatures::default()).map(Arc::new);
-    UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, side_features: circumstances }
+    }
+}
+
+fn to_user_history(user: TrainingUser) -> UserHistory {
+    let positives = user.positives.into_iter().map(to_positive).collect();
+    let has_side_features = user.side_features != UserSideFeatures::default();
+    let side_features = has_side_features.then(|| Arc::new(user.side_features));
+    UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, side_features }
 }
 
 impl SnapshotInput {
-    fn item_number(&self, items: &mut ItemInterner, item: &str) -> docent_types::Result<u32> {
-        let number = items.intern(item, || self.hasher.slot(&TenantId::default(), item).0);
+    fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {
+        let number = items.intern(item_id, || self.hasher.slot(&TenantId::default(), item_id).0);
         number.map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))
     }
 }
 
 impl UserInput for SnapshotInput {
-    fn users(&self, vworker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
-        let (pin, slots) = self.shard_for_virtual_worker(Keyspace::Users, vworker)?;
-        let mut found = Vec::new();
-        let number = &mut |item: &str| self.item_number(items, item);
-        scan_training_users(&*pin.view, &TenantId::default(), slots, &self.schema, number, &mut |user| {
-            found.push(to_user_history(user));
+    fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        let mut histories = Vec::new();
+        let item_number = &mut |item: &str| self.item_number(items, item);
+        scan_training_users(&*shard.view, &TenantId::default(), slots, &self.schema, item_number, &mut |user| {
+            histories.push(to_user_history(user));
             Ok(ControlFlow::Continue(()))
         })
         .map_err(input_error)?;
-        Ok(found)
+        Ok(histories)
     }
 
-    fn user(&self, vworker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError> {
-        let (pin, _) = self.shard_for_virtual_worker(Keyspace::Users, vworker)?;
+    fn user(&self, virtual_worker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError> {
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
-        let number = &mut |item: &str| self.item_number(items, item);
-        let shard = UserShard::new(self.hasher);
-        let found = shard.training_user(&*pin.view, &TenantId::default(), &user_id, &self.schema, number);
-        Ok(found.map_err(input_error)?.map(to_user_history))
+        let item_number = &mut |item: &str| self.item_number(items, item);
+        let user = UserShard::new(self.hasher).training_user(
+            &*shard.view,
+            &TenantId::default(),
+            &user_id,
+            &self.schema,
+            item_number,
+        );
+        Ok(user.map_err(input_error)?.map(to_user_history))
     }
 
-    fn clicked_recommendations(&self, vworker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
+    fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
         if self.schema.recommendations.is_none() {
             return Ok(Vec::new());
         }
-        let ((pin, _), user_id) =
-            (self.shard_for_virtual_worker(Keyspace::Users, vworker)?, UserId::new(id).map_err(input_error)?);
-        let shard = UserShard::new(self.hasher);
-        shard
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        let user_id = UserId::new(id).map_err(input_error)?;
+        UserShard::new(self.hasher)
             .stored_recommendations(&TenantId::default(), &user_id)
-            .read_clicked(&*pin.view, &self.schema)
+            .read_clicked(&*shard.view, &self.schema)
             .map_err(input_error)
     }
 
@@ -144,31 +148,31 @@ impl UserInput for SnapshotInput {
         self.schema.revision
     }
 
-    fn snapshot_position(&self, vworker: u16) -> Result<u64, TrainError> {
-        Ok(self.shard_for_virtual_worker(Keyspace::Users, vworker)?.0.position.index)
+    fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError> {
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        Ok(shard.position.index)
     }
 
-    fn changed_users(&self, vworker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
-        let (pin, slots) = self.shard_for_virtual_worker(Keyspace::Users, vworker)?;
-        let is_here = |id: &Arc<str>| slots.contains(self.hasher.slot(&TenantId::default(), id));
-        let changed = pin.changes.changed_between(since, pin.position.index);
-        Ok(changed.map(|changed| changed.into_iter().filter(is_here).collect()))
+    fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        let is_in_slots = |id: &Arc<str>| slots.contains(self.hasher.slot(&TenantId::default(), id));
+        let changed = shard.changes.changed_between(since, shard.position.index);
+        Ok(changed.map(|changed| changed.into_iter().filter(is_in_slots).collect()))
     }
 }
 
 impl ItemInput for SnapshotInput {
-    fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, TrainError> {
-        let (pin, slots) = self.shard_for_virtual_worker(Keyspace::Items, vworker)?;
-        let cut = pin.position.index;
-        let is_unchanged =
-            |since| since <= cut && pin.changes.changed_between(since, cut).is_some_and(|changed| changed.is_empty());
-        if let Some(known) = self.item_cache.get(vworker, is_unchanged) {
-            return Ok(known);
+    fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        let snapshot_index = shard.position.index;
+        if let Some(cached) = self.item_cache.get(virtual_worker, |cached_index| shard.is_unchanged_since(cached_index))
+        {
+            return Ok(cached);
         }
         let tenant = TenantId::default();
-        let mut found = Vec::new();
-        scan_item_records(&*pin.view, &tenant, slots, &mut |slot, ItemRecord { item, is_taken_down }| {
-            found.push(ItemInfo {
+        let mut items = Vec::new();
+        scan_item_records(&*shard.view, &tenant, slots, &mut |slot, ItemRecord { item, is_taken_down }| {
+            items.push(ItemInfo {
                 slot: slot.0,
                 id: item.item_id.as_arc().clone(),
                 categories: item.categories.into_iter().map(Arc::from).collect(),
@@ -177,14 +181,14 @@ impl ItemInput for SnapshotInput {
             Ok(ControlFlow::Continue(()))
         })
         .map_err(input_error)?;
-        metrics::counter!("docent_train_items_read_total").increment(found.len() as u64);
-        self.item_cache.put(vworker, cut, &found);
-        Ok(found)
+        metrics::counter!("docent_train_items_read_total").increment(items.len() as u64);
+        self.item_cache.put(virtual_worker, snapshot_index, &items);
+        Ok(items)
     }
 
-    fn visit_items(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
-        let (pin, slots) = self.shard_for_virtual_worker(Keyspace::Items, vworker)?;
-        let read = scan_item_records(&*pin.view, &TenantId::default(), slots, &mut |_, record| {
+    fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        let read = scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |_, record| {
             visit(&record.item);
             Ok(ControlFlow::Continue(()))
         });
@@ -196,30 +200,29 @@ impl ItemInput for SnapshotInput {
     }
 }
 
-/// Parts of earlier versions, pulled first where they are not here.
+/// Reads the parts of earlier versions, for a warm start or a comparison, downloading those that are missing.
 pub struct ModelPartFetcher {
-    /// The local part store.
     pub part_store: Arc<PartStore>,
     pub peer_client: Arc<dyn PeerClient>,
 }
 
 impl PartSource for ModelPartFetcher {
     fn get<'a>(&'a self, part: &'a PartRef) -> BoxFuture<'a, Result<Vec<u8>, TrainError>> {
-        let from: Vec<NodeId> = part.holders.iter().copied().map(NodeId).collect();
+        let holders: Vec<NodeId> = part.holders.iter().copied().map(NodeId).collect();
         async move {
-            let found = self.part_store.fetch(&part.blake3, part.bytes, &from, &*self.peer_client).await;
-            found.map_err(|error| input_error(format!("the version to go on from cannot be read: {}", error.message)))
+            let result = self.part_store.fetch(&part.blake3, part.bytes, &holders, &*self.peer_client).await;
+            result.map_err(|error| input_error(format!("an earlier model version cannot be read: {}", error.message)))
         }
         .boxed()
     }
 }
 
-/// Finished parts go to this node's disk, under their hash.
+/// Writes finished model parts to this node's part store.
 pub struct DiskPartSink(pub Arc<PartStore>);
 
 impl PartSink for DiskPartSink {
     fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
-        let put = self.0.put_all(parts.map(|(part, bytes)| (part.blake3, bytes)));
-        put.map_err(|error| TrainError::Sink(error.message))
+        let result = self.0.put_all(parts.map(|(part, bytes)| (part.blake3, bytes)));
+        result.map_err(|error| TrainError::Sink(error.message))
     }
 }

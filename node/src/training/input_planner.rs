@@ -1,5 +1,7 @@
-//! Asks the nodes for a job's input: a cut that somebody still holds, or a new one; and who computes what on it.
+//! Plans the input of a training attempt: reuses or creates a training snapshot, and assigns the virtual workers to
+//! nodes that hold it.
 
+use bytes::Bytes;
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -15,31 +17,38 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Timeout for the leaders to mark a cut; long enough to span an election.
+/// Timeout for the leaders to create a training snapshot. It is long enough to span an election.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum time a replica may lag behind a mark and still take part.
+/// A replica that takes longer than this to reach the snapshot's position does not take part.
 const MAX_REPLICA_LAG: Duration = Duration::from_secs(1);
-/// Pause before leaders that are missing are asked again.
+/// The pause before another round, when a shard had no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The input of an attempt and its placement.
 pub(super) struct PlannedInput {
-    /// The assignment of work to hosts. Work runs where its events are, so that none crosses the network.
+    /// The node of each virtual worker. Work runs where its events are, so that they do not cross the network.
     pub(super) assignment: WorkerAssignment,
-    /// Another node that holds the same input, or the host itself if there is none.
+    /// For each virtual worker, another node with the same input that stores a copy of its checkpoints; the worker's
+    /// own node if there is no other.
     pub(super) checkpoint_replicas: WorkerAssignment,
-    /// Everybody who may have checkpoints.
+    /// All nodes that may have checkpoints.
     pub(super) nodes: Vec<u64>,
-    /// The log position of the cut in each shard.
+    /// The log position of the training snapshot in each shard.
     pub(super) snapshot_positions: Vec<LogPosition>,
-    /// Of the cut.
+    /// A hash of `snapshot_positions`, which identifies the input that a checkpoint belongs to.
     pub(super) snapshot_hash: [u8; 32],
 }
 
-/// Each shard's position and the nodes that hold its state at that position.
-type SnapshotHolders = BTreeMap<ShardId, (LogPosition, Vec<NodeId>)>;
+/// A shard's position in a training snapshot, and the nodes that have pinned its state there.
+#[derive(Clone)]
+struct ShardHolders {
+    position: LogPosition,
+    nodes: Vec<NodeId>,
+}
 
-/// A driver's questions about one attempt.
+type SnapshotHolders = BTreeMap<ShardId, ShardHolders>;
+
+/// Plans the input of one attempt, on the job's driver.
 pub(super) struct InputPlanner<'a> {
     pub(super) peer_client: &'a dyn PeerClient,
     pub(super) gateway: &'a docent_gateway::Gateway,
@@ -50,28 +59,42 @@ pub(super) struct InputPlanner<'a> {
 }
 
 impl InputPlanner<'_> {
-    /// The input of this attempt: the cut of an earlier one if every shard of it is still held, so that what that one had done counts.
+    /// Pins the attempt's input and assigns the work. An earlier attempt's snapshot is reused if every shard of it is
+    /// still pinned somewhere, so that its checkpoints stay valid.
     pub(super) async fn plan_input(&self) -> Result<PlannedInput> {
-        let held = if self.job.epoch > 1 { self.reuse_earlier_snapshot().await } else { None };
-        let (leaders, holders) = match held {
+        let earlier_snapshot = if self.job.epoch > 1 { self.reuse_earlier_snapshot().await } else { None };
+        let (leaders, holders) = match earlier_snapshot {
             Some(holders) => (SnapshotHolders::new(), holders),
             None => {
-                // A visitor who is merged while the shards are marked would count twice or not at all.
+                // A visitor who is merged while the snapshot is taken would count twice or not at all.
                 let leaders = self.gateway.between_merges(|| self.create_snapshot()).await?;
                 let holders = self.pin_on_replicas(&leaders).await;
                 (leaders, holders)
             }
         };
-        let (hosts, keepers) = assign_workers(&self.current_metadata(), &leaders, &holders)?;
-        let positions: Vec<LogPosition> = holders.into_values().map(|(position, _)| position).collect();
-        let identity = *blake3::hash(&codec::encode(&positions)).as_bytes();
-        let nodes = self.alive_nodes().into_iter().map(|node| node.0).collect();
+
+        let cluster_metadata = self.current_metadata();
+        let mut assigner = WorkerAssigner {
+            cluster_metadata: &cluster_metadata,
+            leaders: &leaders,
+            holders: &holders,
+            worker_counts: VirtualWorkerCounts::default(),
+            checkpoint_counts: VirtualWorkerCounts::default(),
+        };
+        let users = assigner.assign(Keyspace::Users)?;
+        let items = assigner.assign(Keyspace::Items)?;
+
+        let snapshot_positions: Vec<LogPosition> = holders.values().map(|shard| shard.position).collect();
+        let snapshot_hash = *blake3::hash(&codec::encode(&snapshot_positions)).as_bytes();
         Ok(PlannedInput {
-            assignment: hosts,
-            checkpoint_replicas: keepers,
-            nodes,
-            snapshot_positions: positions,
-            snapshot_hash: identity,
+            assignment: WorkerAssignment { users: users.workers, items: items.workers },
+            checkpoint_replicas: WorkerAssignment {
+                users: users.checkpoint_replicas,
+                items: items.checkpoint_replicas,
+            },
+            nodes: self.alive_nodes().into_iter().map(|node| node.0).collect(),
+            snapshot_positions,
+            snapshot_hash,
         })
     }
 
@@ -83,132 +106,175 @@ impl InputPlanner<'_> {
         self.current_metadata().nodes.values().filter(|node| node.is_alive).map(|node| node.id).collect()
     }
 
-    /// The cut that most of an earlier attempt's pins are of, taken over by this one; `None` where a shard has nobody left.
+    /// Takes over an earlier attempt's snapshot, using for each shard the position that most nodes have pinned. Returns
+    /// `None` if some shard is no longer pinned anywhere.
     async fn reuse_earlier_snapshot(&self) -> Option<SnapshotHolders> {
-        let mut known: BTreeMap<ShardId, BTreeMap<u64, usize>> = BTreeMap::new();
-        for (_, positions) in
-            self.broadcast(&ShardRequest::ListPinnedShards { job: self.job.id }, MAX_REPLICA_LAG).await
-        {
+        // The number of nodes that have pinned each log index of each shard.
+        let mut pin_counts: BTreeMap<ShardId, BTreeMap<u64, usize>> = BTreeMap::new();
+        let request = ShardRequest::ListPinnedShards { job: self.job.id };
+        for (_, positions) in self.broadcast(&request, MAX_REPLICA_LAG).await {
             for position in positions {
-                *known.entry(position.shard).or_default().entry(position.index).or_default() += 1;
+                *pin_counts.entry(position.shard).or_default().entry(position.index).or_default() += 1;
             }
         }
-        let most = known.into_iter().filter_map(|(shard, indexes)| {
-            let (index, _) = indexes.into_iter().max_by_key(|(index, holders)| (*holders, *index))?;
-            Some((shard, (LogPosition { shard, index }, Vec::new())))
-        });
-        let holders = self.pin_on_replicas(&most.collect()).await;
-        let is_whole =
-            self.current_metadata().shards.keys().all(|shard| holders.get(shard).is_some_and(|(_, on)| !on.is_empty()));
-        is_whole.then_some(holders)
+
+        let mut snapshot = SnapshotHolders::new();
+        for (shard, counts) in pin_counts {
+            if let Some((index, _)) = counts.into_iter().max_by_key(|(index, count)| (*count, *index)) {
+                snapshot.insert(shard, ShardHolders { position: LogPosition { shard, index }, nodes: Vec::new() });
+            }
+        }
+        let holders = self.pin_on_replicas(&snapshot).await;
+        let is_complete = self
+            .current_metadata()
+            .shards
+            .keys()
+            .all(|id| holders.get(id).is_some_and(|shard| !shard.nodes.is_empty()));
+        is_complete.then_some(holders)
     }
 
-    /// Asks every living node to mark the shards that it leads, until every shard is marked once.
+    /// Asks every alive node to snapshot the shards that it leads, and repeats until one round covers all shards.
+    /// Returns each shard with its leader as the only holder.
     async fn create_snapshot(&self) -> Result<SnapshotHolders> {
         let deadline = Deadline::after(SNAPSHOT_TIMEOUT);
+        let request = ShardRequest::CreateTrainingSnapshot {
+            job: self.job.id,
+            epoch: self.job.epoch,
+            schema: self.schema.clone(),
+        };
         loop {
-            let mut marked = SnapshotHolders::new();
-            let request = ShardRequest::CreateTrainingSnapshot {
-                job: self.job.id,
-                epoch: self.job.epoch,
-                schema: self.schema.clone(),
-            };
+            let mut leaders = SnapshotHolders::new();
             for (node, positions) in self.broadcast(&request, deadline.remaining().min(SNAPSHOT_TIMEOUT / 4)).await {
-                marked.extend(positions.into_iter().map(|position| (position.shard, (position, vec![node]))));
-            }
-            let current = self.current_metadata();
-            let missing = current.shards.keys().find(|shard| !marked.contains_key(shard));
-            match missing {
-                None if !current.shards.is_empty() => return Ok(marked),
-                _ if deadline.has_passed() => {
-                    let shard = missing.map(ToString::to_string).unwrap_or_default();
-                    return Err(Error::new(
-                        ErrorKind::Unavailable,
-                        format!("no leader of shard {shard} gave its training input"),
-                    ));
+                for position in positions {
+                    leaders.insert(position.shard, ShardHolders { position, nodes: vec![node] });
                 }
-                _ => tokio::time::sleep(RETRY_INTERVAL).await, // a pause between rounds over leaders
             }
+
+            let cluster_metadata = self.current_metadata();
+            let missing_shard = cluster_metadata.shards.keys().find(|shard| !leaders.contains_key(shard));
+            if missing_shard.is_none() && !cluster_metadata.shards.is_empty() {
+                return Ok(leaders);
+            }
+            if deadline.has_passed() {
+                let shard = missing_shard.map(ToString::to_string).unwrap_or_default();
+                let message = format!("no leader of shard {shard} created a training snapshot in time");
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Asks every living node to hold the replicas that it has at a cut; adds those that do.
-    async fn pin_on_replicas(&self, cut: &SnapshotHolders) -> SnapshotHolders {
-        let positions: Vec<LogPosition> = cut.values().map(|(position, _)| *position).collect();
-        let mut holders = cut.clone();
+    /// Asks every alive node to pin its replicas at the snapshot's positions. Returns `snapshot` with the nodes that
+    /// did so added as holders.
+    async fn pin_on_replicas(&self, snapshot: &SnapshotHolders) -> SnapshotHolders {
         let request = ShardRequest::PinTrainingSnapshot {
             job: self.job.id,
             epoch: self.job.epoch,
-            positions,
+            positions: snapshot.values().map(|shard| shard.position).collect(),
             schema: self.schema.clone(),
         };
+        let mut holders = snapshot.clone();
         for (node, positions) in self.broadcast(&request, 2 * MAX_REPLICA_LAG).await {
             for position in positions {
-                let of_cut = holders.get_mut(&position.shard).filter(|(of_cut, _)| *of_cut == position);
-                if let Some((_, nodes)) = of_cut.filter(|(_, nodes)| !nodes.contains(&node)) {
-                    nodes.push(node);
+                if let Some(shard) = holders.get_mut(&position.shard)
+                    && shard.position == position
+                    && !shard.nodes.contains(&node)
+                {
+                    shard.nodes.push(node);
                 }
             }
         }
         holders
     }
 
-    /// Sends `request` to each live node and collects its pinned positions; none for a node that does not answer.
-    async fn broadcast(&self, request: &ShardRequest, within: Duration) -> Vec<(NodeId, Vec<LogPosition>)> {
+    /// Sends `request` to every alive node and returns the positions that each has pinned. A node that fails has none.
+    async fn broadcast(&self, request: &ShardRequest, timeout: Duration) -> Vec<(NodeId, Vec<LogPosition>)> {
         let body = codec::encode(request);
-        let asked = self.alive_nodes().into_iter().map(|node| {
-            let called = self.peer_client.call(node, ServiceId::Shard, body.clone(), Deadline::after(within));
-            async move { (node, called.await.and_then(|bytes| codec::decode("a cut", &bytes))) }
+        let calls = self.alive_nodes().into_iter().map(|node| {
+            let call = self.peer_client.call(node, ServiceId::Shard, body.clone(), Deadline::after(timeout));
+            async move { (node, decode_pinned_positions(node, call.await)) }
         });
-        let positions = |(node, answer): (NodeId, Result<ShardResponse>)| match answer {
-            Ok(ShardResponse::SnapshotPositions(positions)) => (node, positions),
-            Ok(_) => (node, Vec::new()),
-            Err(error) => {
-                tracing::debug!(%node, %error, "a node pinned nothing");
-                (node, Vec::new())
-            }
-        };
-        join_all(asked).await.into_iter().map(positions).collect()
+        join_all(calls).await
     }
 }
 
-/// Gives each shard's virtual workers to its leader, or to the holder that has the fewest, and their copies to the next such holder.
-fn assign_workers(
-    catalog: &ClusterMetadata,
-    leaders: &SnapshotHolders,
-    holders: &SnapshotHolders,
-) -> Result<(WorkerAssignment, WorkerAssignment)> {
-    let (mut hosts, mut keepers) = (VirtualWorkerCounts::default(), VirtualWorkerCounts::default());
-    let mut of = |keyspace: Keyspace| -> Result<(Vec<u64>, Vec<u64>)> {
-        let mut chosen: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
-        let all = (0..VIRTUAL_WORKERS).map(|vworker| {
-            let none =
-                || Error::new(ErrorKind::Unavailable, format!("virtual worker {vworker} of {keyspace:?} has no host"));
-            let shard = catalog.shard_for_slot(keyspace, Slot(vworker * SLOTS_PER_VIRTUAL_WORKER)).ok_or_else(none)?.id;
-            let (_, nodes) = holders.get(&shard).ok_or_else(none)?;
-            let leader = leaders.get(&shard).and_then(|(_, nodes)| nodes.first());
-            let (host, keeper) = match chosen.get(&shard) {
-                Some(both) => *both,
-                None => {
-                    let leader = leader.filter(|leader| nodes.contains(leader)).copied();
-                    let host = leader.or_else(|| hosts.least_loaded(nodes)).ok_or_else(none)?;
-                    let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != host).collect();
-                    (host.0, keepers.least_loaded(&others).unwrap_or(host).0)
-                }
-            };
-            chosen.insert(shard, (host, keeper));
-            hosts.add(host);
-            keepers.add(keeper);
-            Ok((host, keeper))
-        });
-        all.collect()
-    };
-    let (users, kept_users) = of(Keyspace::Users)?;
-    let (items, kept_items) = of(Keyspace::Items)?;
-    Ok((WorkerAssignment { users, items }, WorkerAssignment { users: kept_users, items: kept_items }))
+fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Vec<LogPosition> {
+    match response.and_then(|bytes| codec::decode("a training snapshot's positions", &bytes)) {
+        Ok(ShardResponse::SnapshotPositions(positions)) => positions,
+        Ok(_) => Vec::new(),
+        Err(error) => {
+            tracing::debug!(%node, %error, "a node did not pin the training snapshot");
+            Vec::new()
+        }
+    }
 }
 
-/// Number of virtual workers per node.
+/// Assigns virtual workers to nodes. All virtual workers of a shard go to the same node.
+struct WorkerAssigner<'a> {
+    cluster_metadata: &'a ClusterMetadata,
+    /// Empty if an earlier snapshot is reused.
+    leaders: &'a SnapshotHolders,
+    holders: &'a SnapshotHolders,
+    worker_counts: VirtualWorkerCounts,
+    checkpoint_counts: VirtualWorkerCounts,
+}
+
+/// Node ids for one keyspace, indexed by virtual worker.
+#[derive(Default)]
+struct KeyspaceAssignment {
+    workers: Vec<u64>,
+    checkpoint_replicas: Vec<u64>,
+}
+
+/// The nodes chosen for one shard.
+#[derive(Clone, Copy)]
+struct ShardNodes {
+    worker: NodeId,
+    checkpoint_replica: NodeId,
+}
+
+impl WorkerAssigner<'_> {
+    fn assign(&mut self, keyspace: Keyspace) -> Result<KeyspaceAssignment> {
+        let mut assignment = KeyspaceAssignment::default();
+        let mut chosen: BTreeMap<ShardId, ShardNodes> = BTreeMap::new();
+        for virtual_worker in 0..VIRTUAL_WORKERS {
+            let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
+            let Some(shard) = self.cluster_metadata.shard_for_slot(keyspace, first_slot) else {
+                return Err(no_worker_error(keyspace, virtual_worker));
+            };
+            let nodes = match chosen.get(&shard.id) {
+                Some(nodes) => *nodes,
+                None => self.choose_nodes(shard.id).ok_or_else(|| no_worker_error(keyspace, virtual_worker))?,
+            };
+            chosen.insert(shard.id, nodes);
+            self.worker_counts.add(nodes.worker.0);
+            self.checkpoint_counts.add(nodes.checkpoint_replica.0);
+            assignment.workers.push(nodes.worker.0);
+            assignment.checkpoint_replicas.push(nodes.checkpoint_replica.0);
+        }
+        Ok(assignment)
+    }
+
+    /// Chooses the shard's leader as its worker, or else the least loaded holder, and the least loaded other holder for
+    /// its checkpoints. Returns `None` if the shard has no holder.
+    fn choose_nodes(&self, shard: ShardId) -> Option<ShardNodes> {
+        let holders = &self.holders.get(&shard)?.nodes;
+        let worker = match self.leaders.get(&shard).and_then(|leader| leader.nodes.first()) {
+            Some(leader) if holders.contains(leader) => *leader,
+            _ => self.worker_counts.least_loaded(holders)?,
+        };
+        let other_holders: Vec<NodeId> = holders.iter().copied().filter(|node| *node != worker).collect();
+        let checkpoint_replica = self.checkpoint_counts.least_loaded(&other_holders).unwrap_or(worker);
+        Some(ShardNodes { worker, checkpoint_replica })
+    }
+}
+
+fn no_worker_error(keyspace: Keyspace, virtual_worker: u16) -> Error {
+    let message = format!("no node holds the training input of virtual worker {virtual_worker} of {keyspace:?}");
+    Error::new(ErrorKind::Unavailable, message)
+}
+
+/// The number of virtual workers assigned to each node.
 #[derive(Default)]
 struct VirtualWorkerCounts(BTreeMap<u64, usize>);
 

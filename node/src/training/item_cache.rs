@@ -1,29 +1,36 @@
-//! Items as the last job read them, for the next one: they are read again only where one changed.
+//! Caches the items that a training job read, so that the next job rereads only the shards in which an item changed.
 
 use docent_train::ItemInfo;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
-/// Items that are kept of a virtual worker, at most: a million of all 64, which take some 100 MB.
+/// Larger virtual workers are not cached. With all 64 at this limit the cache holds a million items, or about 100 MB.
 const MAX_ITEMS_PER_VIRTUAL_WORKER: usize = 1 << 14;
 
-/// By virtual worker: the log index of the cut, and the items.
+/// The items of each virtual worker, as the last job read them.
 #[derive(Default)]
-pub struct TrainingItemCache(Mutex<BTreeMap<u16, (u64, Vec<ItemInfo>)>>);
+pub struct TrainingItemCache(Mutex<BTreeMap<u16, CachedItems>>);
+
+struct CachedItems {
+    /// The log index of the training snapshot from which the items were read.
+    log_index: u64,
+    items: Vec<ItemInfo>,
+}
 
 impl TrainingItemCache {
-    /// The items of a virtual worker, if nothing changed since the cut that they were read at.
-    pub fn get(&self, vworker: u16, is_unchanged: impl Fn(u64) -> bool) -> Option<Vec<ItemInfo>> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(&vworker).filter(|(cut, _)| is_unchanged(*cut)).map(|(_, items)| items.clone())
+    /// Returns the cached items of a virtual worker, if `is_unchanged_since` accepts the log index at which they were read.
+    pub fn get(&self, virtual_worker: u16, is_unchanged_since: impl Fn(u64) -> bool) -> Option<Vec<ItemInfo>> {
+        let entries = self.0.lock();
+        let cached = entries.get(&virtual_worker)?;
+        is_unchanged_since(cached.log_index).then(|| cached.items.clone())
     }
 
-    /// Keeps what was read at `cut`, where it is not too much.
-    pub fn put(&self, vworker: u16, cut: u64, items: &[ItemInfo]) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.remove(&vworker);
+    /// Replaces a virtual worker's entry with the items read at `log_index`, or just removes it if they are too many.
+    pub fn put(&self, virtual_worker: u16, log_index: u64, items: &[ItemInfo]) {
+        let mut entries = self.0.lock();
+        entries.remove(&virtual_worker);
         if items.len() <= MAX_ITEMS_PER_VIRTUAL_WORKER {
-            known.insert(vworker, (cut, items.to_vec()));
+            entries.insert(virtual_worker, CachedItems { log_index, items: items.to_vec() });
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the jobs that the catalog gives to this node.
+//! Runs the training jobs for which the cluster metadata names this node as the driver, and reports their progress and
+//! results to the coordinator.
 
 use super::input_planner::InputPlanner;
 use super::snapshot::TrainingSnapshots;
@@ -32,156 +33,196 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout for reporting on a job to the coordinator.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for one phase on a host.
+/// Timeout for one phase on a worker.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(3_000);
-/// Users that a model is measured with, about: with as many the 95 % interval of its NDCG is some 3 % wide to either side, and in a large cluster measuring
-/// all would take longer than training.
+/// The approximate number of users on which a model is evaluated. This gives a 95 % confidence interval of about ±3 %
+/// of the NDCG. In a large cluster, evaluating all users would take longer than training.
 const MAX_EVALUATED_USERS: u32 = 12_288;
 /// Interval at which the worker is told to drop expired state.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// Timeout for transferring one page between hosts.
+/// Timeout for transferring one page between workers.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Identifies one attempt of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct AttemptId {
+    job_id: u64,
+    job_epoch: u64,
+}
+
+impl AttemptId {
+    fn for_job(job: &TrainingJob) -> AttemptId {
+        AttemptId { job_id: job.id, job_epoch: job.epoch }
+    }
+}
 
 /// Drives jobs from this node.
 #[derive(Clone)]
 pub struct JobRunner {
-    /// The families that this node trains.
+    /// The algorithms that this node can train.
     pub algorithms: TrainableAlgorithms,
-    /// This node.
     pub node: NodeId,
-    /// Holds merges back while the input is pinned.
+    /// Pauses merges while the training snapshot is taken.
     pub gateway: docent_gateway::Gateway,
     pub peer_client: Arc<dyn PeerClient>,
     /// Receives the job reports.
     pub coordinators: RemoteCoordinators,
     /// Stores the global part.
     pub part_store: Arc<PartStore>,
-    /// Pins of this node, dropped when their job is over.
+    /// This node's pins, which are released when their job has finished.
     pub training_snapshots: Arc<TrainingSnapshots>,
-    /// This node's share of the work; forgets the checkpoints of jobs that are over.
+    /// This node's worker, whose state for finished jobs the runner evicts.
     pub worker: Arc<TrainingWorker>,
-    /// Least time between two checkpoints.
+    /// The minimum time between two checkpoints.
     pub checkpoint_interval: Duration,
-    /// For progress and checkpoints alone.
+    /// Times progress reports and checkpoints. It does not influence the model.
     pub clock: Arc<dyn Clock>,
 }
 
 impl JobRunner {
-    /// Follows the catalog: starts attempts that are this node's, ends those that are not any more.
-    pub async fn run(self, mut catalog: watch::Receiver<Arc<ClusterMetadata>>, supervisor: Supervisor) -> Result<()> {
-        let mut attempts: BTreeMap<(u64, u64), CancellationToken> = BTreeMap::new();
+    /// Follows the cluster metadata: starts the attempts that are assigned to this node, and cancels those that no
+    /// longer are.
+    pub async fn run(
+        self,
+        mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>,
+        supervisor: Supervisor,
+    ) -> Result<()> {
+        let mut running: BTreeMap<AttemptId, CancellationToken> = BTreeMap::new();
         loop {
-            let current = catalog.borrow_and_update().clone();
-            let is_mine = |job: &&TrainingJob| job.state == JobState::Running && job.driver == Some(self.node);
-            let mine: BTreeMap<(u64, u64), &TrainingJob> =
-                current.jobs.values().filter(is_mine).map(|job| ((job.id, job.epoch), job)).collect();
-            attempts.iter().filter(|(attempt, _)| !mine.contains_key(attempt)).for_each(|(_, cancel)| cancel.cancel());
-            attempts.retain(|attempt, _| mine.contains_key(attempt));
-            for (attempt, job) in mine {
-                attempts
-                    .entry(attempt)
-                    .or_insert_with(|| self.start_attempt(job.clone(), catalog.clone(), &supervisor));
+            let cluster_metadata = metadata_watch.borrow_and_update().clone();
+            let assigned: BTreeMap<AttemptId, &TrainingJob> = cluster_metadata
+                .jobs
+                .values()
+                .filter(|job| job.state == JobState::Running && job.driver == Some(self.node))
+                .map(|job| (AttemptId::for_job(job), job))
+                .collect();
+            for (attempt, cancel) in &running {
+                if !assigned.contains_key(attempt) {
+                    cancel.cancel();
+                }
             }
-            self.training_snapshots.retain(|job| !is_job_finished(&current, job));
-            self.worker.evict_finished_jobs(|job| !is_job_finished(&current, job));
+            running.retain(|attempt, _| assigned.contains_key(attempt));
+            for (attempt, job) in assigned {
+                running
+                    .entry(attempt)
+                    .or_insert_with(|| self.start_attempt(job.clone(), metadata_watch.clone(), &supervisor));
+            }
+
+            self.training_snapshots.retain(|job| !is_job_finished(&cluster_metadata, job));
+            self.worker.evict_finished_jobs(|job| !is_job_finished(&cluster_metadata, job));
             tokio::select! {
-                changed = catalog.changed() => if changed.is_err() { return Ok(()) },
-                () = tokio::time::sleep(CLEANUP_INTERVAL) => {} // what is kept too long ends by time alone
+                changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
+                // Some of the worker's state expires without any change of the metadata.
+                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
                 () = supervisor.cancelled() => {
-                    attempts.values().for_each(CancellationToken::cancel);
+                    running.values().for_each(CancellationToken::cancel);
                     return Ok(());
                 }
             }
         }
     }
 
+    /// Spawns an attempt, and returns the token that cancels it.
     fn start_attempt(
         &self,
         job: TrainingJob,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        metadata_watch: watch::Receiver<Arc<ClusterMetadata>>,
         supervisor: &Supervisor,
     ) -> CancellationToken {
         let cancel = CancellationToken::new();
-        let (drive, token, inner) = (self.clone(), cancel.clone(), supervisor.clone());
-        supervisor.spawn_cancellable("training driver", OnExit::Log, async move {
-            tracing::info!(job = job.id, attempt = job.epoch, "training starts");
-            let (sender, receiver) = mpsc::channel(64);
-            let reporter = drive.clone();
-            let attempt = (job.id, job.epoch);
-            inner.spawn_cancellable("training reports", OnExit::Log, async move {
-                reporter.report_progress(attempt, receiver).await
-            });
-            let update = match drive.run_attempt(&job, &catalog, sender, token.clone()).await {
-                Ok(model) => JobUpdate::Finished(model),
-                Err(_) if token.is_cancelled() => return Ok(()),
-                Err(error) => {
-                    tracing::warn!(job = job.id, attempt = job.epoch, %error, "training attempt failed");
-                    let is_retryable = !matches!(error.kind, ErrorKind::Invalid);
-                    JobUpdate::Failed { error: error.message, is_retryable }
-                }
-            };
-            drive.report_until_acknowledged(attempt, update).await
-        });
+        let task = self.clone().run_and_report(job, metadata_watch, supervisor.clone(), cancel.clone());
+        supervisor.spawn_cancellable("training driver", OnExit::Log, task);
         cancel
     }
 
-    /// Reports what must not be lost: a finished model is not thrown away because no coordinator answers just now.
-    async fn report_until_acknowledged(&self, attempt: (u64, u64), update: JobUpdate) -> Result<()> {
+    /// Runs an attempt, and reports its progress and its result to the coordinator. A cancelled attempt reports no
+    /// result.
+    async fn run_and_report(
+        self,
+        job: TrainingJob,
+        metadata_watch: watch::Receiver<Arc<ClusterMetadata>>,
+        supervisor: Supervisor,
+        cancel: CancellationToken,
+    ) -> Result<()> {
+        tracing::info!(job = job.id, attempt = job.epoch, "training starts");
+        let attempt = AttemptId::for_job(&job);
+        let (progress_sender, progress_receiver) = mpsc::channel(64);
+        let reporter = self.clone();
+        supervisor.spawn_cancellable("training reports", OnExit::Log, async move {
+            reporter.report_progress(attempt, progress_receiver).await
+        });
+
+        let update = match self.run_attempt(&job, &metadata_watch, progress_sender, cancel.clone()).await {
+            Ok(model) => JobUpdate::Finished(model),
+            Err(_) if cancel.is_cancelled() => return Ok(()),
+            Err(error) => {
+                tracing::warn!(job = job.id, attempt = job.epoch, %error, "training attempt failed");
+                let is_retryable = error.kind != ErrorKind::Invalid;
+                JobUpdate::Failed { error: error.message, is_retryable }
+            }
+        };
+        self.report_until_acknowledged(attempt, update).await
+    }
+
+    /// Retries a report for as long as the coordinators are unavailable, so that a finished model is not discarded.
+    async fn report_until_acknowledged(&self, attempt: AttemptId, update: JobUpdate) -> Result<()> {
         loop {
             match self.report(attempt, update.clone()).await {
                 Err(error) if error.kind == ErrorKind::Unavailable => {
-                    tracing::warn!(job = attempt.0, %error, "a training job's report was not heard; telling it again");
+                    tracing::warn!(job = attempt.job_id, %error, "could not report on a training job; retrying");
                 }
-                heard => return heard,
+                result => return result,
             }
         }
     }
 
-    async fn report(&self, (job, epoch): (u64, u64), update: JobUpdate) -> Result<()> {
-        let report = CoordinatorRequest::ReportJob(JobReport { job, epoch, driver: self.node, update });
-        self.coordinators.call(&report, Deadline::after(REPORT_TIMEOUT)).await.map(drop)
+    async fn report(&self, attempt: AttemptId, update: JobUpdate) -> Result<()> {
+        let report = JobReport { job: attempt.job_id, epoch: attempt.job_epoch, driver: self.node, update };
+        self.coordinators.call(&CoordinatorRequest::ReportJob(report), Deadline::after(REPORT_TIMEOUT)).await?;
+        Ok(())
     }
 
-    /// Reports the newest progress; older ones that wait are skipped.
-    async fn report_progress(&self, attempt: (u64, u64), mut progress: mpsc::Receiver<ProgressSample>) -> Result<()> {
+    /// Reports progress until the channel closes. If several samples are queued, only the newest is sent.
+    async fn report_progress(&self, attempt: AttemptId, mut progress: mpsc::Receiver<ProgressSample>) -> Result<()> {
         while let Some(mut newest) = progress.recv().await {
             while let Ok(newer) = progress.try_recv() {
                 newest = newer;
             }
             if let Err(error) = self.report(attempt, JobUpdate::Progress(newest)).await {
-                tracing::debug!(%error, "progress was not heard");
+                tracing::debug!(%error, "could not report training progress");
             }
         }
         Ok(())
     }
 
+    /// Pins the input, resolves the settings that depend on the data, and trains the model.
     async fn run_attempt(
         &self,
         job: &TrainingJob,
-        catalog: &watch::Receiver<Arc<ClusterMetadata>>,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
         progress: mpsc::Sender<ProgressSample>,
         cancel: CancellationToken,
     ) -> Result<TrainedModel> {
-        // A study's trial combines values that were only checked one by one.
+        // Validate again, because a study's trial combines values that were only checked one by one.
         self.algorithm_registry().parse_settings((&job.settings).into())?;
-        let schema = job_schema(&catalog.borrow(), job)?;
-        let input = InputPlanner {
+        let schema = job_schema(&metadata_watch.borrow(), job)?;
+        let planner = InputPlanner {
             peer_client: &*self.peer_client,
             gateway: &self.gateway,
             job,
-            cluster_metadata: catalog,
+            cluster_metadata: metadata_watch,
             schema,
-        }
-        .plan_input()
-        .await?;
-        // Borrowed once: with a second borrow beside it, a change that comes in between waits for this thread, and this thread for the change.
-        let current = catalog.borrow().clone();
+        };
+        let input = planner.plan_input().await?;
+
+        // Clone the metadata instead of borrowing it twice below: an update between two borrows would deadlock.
+        let cluster_metadata = metadata_watch.borrow().clone();
         let mut plan = JobPlan {
             job: job.id,
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
-            warm_start_parts: warm_start_parts(&current, &job.settings.algorithm)?,
-            live_baseline: live_baseline(&current, &job.settings),
+            warm_start_parts: warm_start_parts(&cluster_metadata, &job.settings.algorithm)?,
+            live_baseline: live_baseline(&cluster_metadata, &job.settings),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
                 input_hash: input.snapshot_hash,
@@ -194,49 +235,42 @@ impl JobRunner {
         };
         let clock = self.clock.clone();
         let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()));
-        let peers = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
-        // A full queue means that newer progress is on its way.
-        let tell = move |step: TrainingProgress| {
+        let transport = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
+        // A sample is dropped if the queue is full, which is harmless because newer ones follow.
+        let on_progress = move |step: TrainingProgress| {
             record_progress_metrics(&step);
             drop(progress.try_send(to_progress_sample(&step)));
         };
+
         if job.settings.algorithm.is_unresolved() {
-            let mut counts =
-                driver.count_dataset(&plan, peers.clone(), tell.clone(), &cancel).await.map_err(train_error)?;
+            let mut counts = driver
+                .count_dataset(&plan, transport.clone(), on_progress.clone(), &cancel)
+                .await
+                .map_err(train_error)?;
             let settings =
                 self.algorithm_registry().resolve_algorithm(job.settings.clone(), !counts.has_side_information)?;
             if settings.algorithm.name != job.settings.algorithm.name {
-                // Each family holds out in its own way, so the counts differ.
+                // Each algorithm holds out data in its own way, so the counts differ.
                 plan.settings = job_settings(&settings);
-                counts =
-                    driver.count_dataset(&plan, peers.clone(), tell.clone(), &cancel).await.map_err(train_error)?;
+                counts = driver
+                    .count_dataset(&plan, transport.clone(), on_progress.clone(), &cancel)
+                    .await
+                    .map_err(train_error)?;
             }
             plan.settings = job_settings(&self.resolve_settings(job, settings, counts).await?);
         }
-        let outcome = driver.run(plan, peers, tell, cancel).await.map_err(train_error)?;
-        let hash = self.part_store.put(&outcome.global)?;
-        to_trained_model(self.node, input.snapshot_positions, &outcome, hash)
+
+        let result = driver.run(plan, transport, on_progress, cancel).await.map_err(train_error)?;
+        let global_hash = self.part_store.put(&result.global)?;
+        to_trained_model(self.node, input.snapshot_positions, &result, global_hash)
     }
-}
 
-/// The schema in force when the job was queued. All hosts and attempts use it.
-fn job_schema(catalog: &ClusterMetadata, job: &TrainingJob) -> Result<Arc<Schema>> {
-    let lacks = || {
-        Error::new(
-            ErrorKind::Internal,
-            format!("the catalog has lost schema {} of job {}", job.schema_revision, job.id),
-        )
-    };
-    catalog.schema_at_revision(job.schema_revision).cloned().ok_or_else(lacks)
-}
-
-impl JobRunner {
     fn algorithm_registry(&self) -> AlgorithmRegistry {
-        self.algorithms.iter().map(|family| *family as _).collect()
+        self.algorithms.iter().map(|algorithm| *algorithm as _).collect()
     }
 
-    /// Decides what a job's settings leave to the data. The catalog has it before anything is trained: a later attempt, maybe on newer data, trains
-    /// the same model.
+    /// Fills in the settings that depend on the size of the dataset. They are recorded in the cluster metadata before
+    /// training starts, so that a later attempt uses the same ones even on newer data.
     async fn resolve_settings(
         &self,
         job: &TrainingJob,
@@ -246,74 +280,97 @@ impl JobRunner {
         let DatasetCounts { users, items, positives, .. } = counts;
         self.algorithm_registry()
             .resolve_data_dependent(&mut settings.algorithm, DatasetSize { users, items, positives })?;
-        self.report_until_acknowledged((job.id, job.epoch), JobUpdate::SettingsResolved(settings.algorithm.clone()))
-            .await?;
-        tracing::info!(job = job.id, users, items, positives, algorithm = ?settings.algorithm, "settings follow the data");
+        let update = JobUpdate::SettingsResolved(settings.algorithm.clone());
+        self.report_until_acknowledged(AttemptId::for_job(job), update).await?;
+        tracing::info!(
+            job = job.id,
+            users,
+            items,
+            positives,
+            algorithm = ?settings.algorithm,
+            "chose training settings from the size of the dataset"
+        );
         Ok(settings)
     }
 }
 
-/// The parts of the version that a job goes on from. The job names it since it was queued, so that every attempt goes on from the same one.
-fn warm_start_parts(catalog: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<Vec<PartRef>>> {
-    let Some(version) = algorithm.warm_from() else { return Ok(None) };
-    let model = catalog.models.get(&version).ok_or_else(|| {
-        let message = format!("version {version}, which the job goes on from, is forgotten; start another job");
-        Error::new(ErrorKind::Invalid, message)
-    })?;
-    Ok(Some(model.parts.iter().map(|part| to_part_ref(catalog, part)).collect()))
+/// Returns the schema that was in force when the job was queued. All workers and attempts use it.
+fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<Arc<Schema>> {
+    cluster_metadata.schema_at_revision(job.schema_revision).cloned().ok_or_else(|| {
+        let message = format!("the cluster metadata lacks schema revision {} of job {}", job.schema_revision, job.id);
+        Error::new(ErrorKind::Internal, message)
+    })
 }
 
-/// A part of an earlier version, and who may have it.
-fn to_part_ref(catalog: &ClusterMetadata, part: &ModelPart) -> PartRef {
-    let alive = catalog.nodes.values().filter(|member| member.is_alive).map(|member| member.id.0);
+/// Returns the parts of the version from which a job warm-starts. That version was fixed when the job was queued, so
+/// every attempt starts from the same one.
+fn warm_start_parts(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<Vec<PartRef>>> {
+    let Some(version) = algorithm.warm_from() else { return Ok(None) };
+    let model = cluster_metadata.models.get(&version).ok_or_else(|| {
+        let message = format!("version {version}, from which the job warm-starts, no longer exists; start another job");
+        Error::new(ErrorKind::Invalid, message)
+    })?;
+    Ok(Some(model.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect()))
+}
+
+/// Describes a part of an earlier version. Its recorded holders are listed first, followed by all alive nodes.
+fn to_part_ref(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> PartRef {
+    let alive = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id.0);
     let holders = part.holders.iter().map(|node| node.0).chain(alive).collect();
     PartRef { blake3: part.hash, bytes: part.bytes, holders }
 }
 
-/// The live version, to be measured beside the job's; none where nothing is held out, and for a study's trials, which never go live themselves.
-fn live_baseline(catalog: &ClusterMetadata, settings: &TrainSettings) -> Option<LiveBaseline> {
+/// Returns the live version, for comparison with the new model. There is no comparison without a holdout, or for a
+/// study's trial, which never goes live.
+fn live_baseline(cluster_metadata: &ClusterMetadata, settings: &TrainSettings) -> Option<LiveBaseline> {
     let is_trial = !settings.activate && !settings.refit;
-    let live = catalog.live_model().filter(|_| settings.holdout > 0.0 && !is_trial)?;
-    let cut = |vworker: u16| {
-        let shard = catalog.shard_for_slot(Keyspace::Users, Slot(vworker * SLOTS_PER_VIRTUAL_WORKER))?.id;
-        live.snapshot_positions.iter().find(|position| position.shard == shard).map(|position| position.index)
-    };
+    if is_trial || settings.holdout <= 0.0 {
+        return None;
+    }
+    let live = cluster_metadata.live_model()?;
+
+    // The log index of the live version's training snapshot, for each virtual worker.
+    let mut snapshot_positions = Vec::new();
+    for virtual_worker in 0..VIRTUAL_WORKERS {
+        let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
+        let shard = cluster_metadata.shard_for_slot(Keyspace::Users, first_slot)?.id;
+        snapshot_positions.push(live.snapshot_positions.iter().find(|position| position.shard == shard)?.index);
+    }
     Some(LiveBaseline {
         version: live.version,
         algorithm: live.settings.algorithm.name.clone(),
-        global: to_part_ref(catalog, &live.global),
-        parts: live.parts.iter().map(|part| to_part_ref(catalog, part)).collect(),
-        snapshot_positions: (0..VIRTUAL_WORKERS).map(cut).collect::<Option<_>>()?,
+        global: to_part_ref(cluster_metadata, &live.global),
+        parts: live.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect(),
+        snapshot_positions,
     })
 }
 
-/// Whether this catalog knows that nothing more comes of a job. An older catalog than the driver's has it queued, or does not know it: what
-/// is pinned for it stays.
-fn is_job_finished(catalog: &ClusterMetadata, job: u64) -> bool {
-    catalog.jobs.get(&job).is_some_and(|job| job.state.is_finished())
+/// Returns true only if the job is known to have finished. This node's metadata may lag behind the driver's and show
+/// the job as queued, or not at all; its pins must survive that.
+fn is_job_finished(cluster_metadata: &ClusterMetadata, job: u64) -> bool {
+    cluster_metadata.jobs.get(&job).is_some_and(|job| job.state.is_finished())
 }
 
+/// Converts the API's training settings to the trainer's.
 fn job_settings(settings: &TrainSettings) -> JobSettings {
-    let share = settings.holdout as f32;
+    let holdout_fraction = settings.holdout as f32;
     let hold_out = match settings.split {
-        HoldoutSplit::Time => HoldoutStrategy::Newest(share),
-        HoldoutSplit::Random => HoldoutStrategy::Random(share),
+        HoldoutSplit::Time => HoldoutStrategy::Newest(holdout_fraction),
+        HoldoutSplit::Random => HoldoutStrategy::Random(holdout_fraction),
     };
-    let evaluate = EvaluationSettings {
+    let evaluation = (holdout_fraction > 0.0).then(|| EvaluationSettings {
         hold_out,
         retrain: settings.refit,
         users_max: MAX_EVALUATED_USERS,
         ..EvaluationSettings::default()
-    };
-    let evaluate = (share > 0.0).then_some(evaluate);
+    });
     let TrainingDataLimits { min_positives, items_max, history_max } = settings.data_limits;
-    let admission = docent_train::plan::ItemSelection { min_positives, items_max };
     JobSettings {
         algorithm: settings.algorithm.clone(),
-        item_selection: admission,
+        item_selection: docent_train::plan::ItemSelection { min_positives, items_max },
         history_max,
         seed: settings.seed,
-        evaluation: evaluate,
+        evaluation,
     }
 }
 
@@ -350,70 +407,69 @@ fn to_progress_sample(step: &TrainingProgress) -> ProgressSample {
     ProgressSample { progress, waited_seconds: step.waited_seconds, workers: step.worker_count }
 }
 
+/// Describes a finished model for the coordinator. `global_hash` is the hash under which `driver` has stored its global
+/// part.
 fn to_trained_model(
-    node: NodeId,
-    cut: Vec<LogPosition>,
-    outcome: &JobResult,
-    global: [u8; 32],
+    driver: NodeId,
+    snapshot_positions: Vec<LogPosition>,
+    result: &JobResult,
+    global_hash: [u8; 32],
 ) -> Result<TrainedModel> {
-    let is_global = |part: &&PublishedPart| part.slots.is_none();
-    let all = SlotRange { first: 0, end: SLOTS };
-    let part = |info: &PublishedPart, slots: SlotRange, holder: u64| ModelPart {
-        keyspace: Keyspace::Items,
-        slots,
-        hash: info.blake3,
-        bytes: info.bytes,
-        holders: vec![NodeId(holder)],
+    let Some(global_part) = result.parts.iter().find(|part| part.slots.is_none()) else {
+        return Err(Error::new(ErrorKind::Internal, "training produced no global part"));
     };
-    let info = outcome.parts.iter().find(is_global);
-    let info = info.ok_or_else(|| Error::new(ErrorKind::Internal, "the trainer gave no global part"))?;
-    if info.blake3 != global {
-        return Err(Error::new(
-            ErrorKind::Internal,
-            "the global part does not have the hash that it was announced with",
-        ));
+    if global_part.blake3 != global_hash {
+        return Err(Error::new(ErrorKind::Internal, "the global part does not match its published hash"));
     }
-    let rows = outcome.parts.iter().filter_map(|info| {
-        let (first, end) = info.slots?;
-        Some(part(info, SlotRange { first, end }, info.node))
-    });
+
+    let mut parts = Vec::new();
+    for part in &result.parts {
+        if let Some((first, end)) = part.slots {
+            parts.push(to_model_part(part, SlotRange { first, end }, NodeId(part.node)));
+        }
+    }
     Ok(TrainedModel {
-        snapshot_positions: cut,
-        parts: rows.collect(),
-        global: part(info, all, node.0),
-        metrics: model_metrics(outcome),
+        snapshot_positions,
+        parts,
+        global: to_model_part(global_part, SlotRange { first: 0, end: SLOTS }, driver),
+        metrics: model_metrics(result),
     })
 }
 
-fn model_metrics(outcome: &JobResult) -> BTreeMap<String, f64> {
-    let mut named = BTreeMap::from([
-        ("users".to_owned(), outcome.counts.users as f64),
-        ("items".to_owned(), outcome.counts.items as f64),
-        ("positives".to_owned(), outcome.counts.positives as f64),
-        ("bytes_exchanged".to_owned(), outcome.bytes_pulled as f64),
-    ]);
-    let DatasetCounts { truncated_users: shortened, truncated_positives: left_out, .. } = outcome.counts;
-    if shortened > 0 {
-        let told = [("shortened_users", shortened), ("left_out_positives", left_out)];
-        named.extend(told.map(|(name, count)| (name.to_owned(), count as f64)));
-    }
-    if let Some(LiveComparison { version, users, candidate_ndcg: ours, baseline_ndcg: theirs, standard_error: error }) =
-        outcome.comparison
-    {
-        let figures = [version as f64, users, ours, theirs, error];
-        named.extend(LIVE_COMPARISON_METRICS.into_iter().map(str::to_owned).zip(figures));
-    }
-    if let Some(PopularityBaseline { users, ndcg: popularity, standard_error: error }) = outcome.baseline {
-        named.extend(BASELINE_METRICS.into_iter().map(str::to_owned).zip([users, popularity, error]));
-    }
-    if let Some(loss) = outcome.losses.last() {
-        named.insert("loss".to_owned(), *loss);
-    }
-    named.extend(outcome.reports.iter().flat_map(EvaluationReport::named_metrics));
-    named.extend(outcome.metrics.clone());
-    named
+fn to_model_part(part: &PublishedPart, slots: SlotRange, holder: NodeId) -> ModelPart {
+    ModelPart { keyspace: Keyspace::Items, slots, hash: part.blake3, bytes: part.bytes, holders: vec![holder] }
 }
 
+/// Collects the metrics that are stored with a model version, by name.
+fn model_metrics(result: &JobResult) -> BTreeMap<String, f64> {
+    let counts = &result.counts;
+    let mut metrics = BTreeMap::from([
+        ("users".to_owned(), counts.users as f64),
+        ("items".to_owned(), counts.items as f64),
+        ("positives".to_owned(), counts.positives as f64),
+        ("bytes_exchanged".to_owned(), result.bytes_pulled as f64),
+    ]);
+    if counts.truncated_users > 0 {
+        metrics.insert("shortened_users".to_owned(), counts.truncated_users as f64);
+        metrics.insert("left_out_positives".to_owned(), counts.truncated_positives as f64);
+    }
+    if let Some(LiveComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error }) = result.comparison {
+        let values = [version as f64, users, candidate_ndcg, baseline_ndcg, standard_error];
+        metrics.extend(LIVE_COMPARISON_METRICS.into_iter().map(str::to_owned).zip(values));
+    }
+    if let Some(PopularityBaseline { users, ndcg, standard_error }) = result.baseline {
+        metrics.extend(BASELINE_METRICS.into_iter().map(str::to_owned).zip([users, ndcg, standard_error]));
+    }
+    if let Some(loss) = result.losses.last() {
+        metrics.insert("loss".to_owned(), *loss);
+    }
+    metrics.extend(result.reports.iter().flat_map(EvaluationReport::named_metrics));
+    metrics.extend(result.metrics.clone());
+    metrics
+}
+
+/// Converts a trainer's error. The kind decides about a retry: `Invalid` fails the job, and others start another
+/// attempt.
 fn train_error(error: docent_train::TrainError) -> Error {
     let kind = match &error {
         docent_train::TrainError::Invalid(_) | docent_train::TrainError::Diverged(_) => ErrorKind::Invalid,
@@ -427,11 +483,11 @@ fn train_error(error: docent_train::TrainError) -> Error {
 mod tests {
     use super::*;
 
-    /// Found by the lab (take-down-race, seed 1): a host that heard of the job's start after it was asked for its input dropped that input,
-    /// and the attempt failed.
+    /// Regression test: a worker that was asked to pin its input before it learned that the job had started dropped
+    /// that input again, and the attempt failed.
     #[test]
-    fn what_is_pinned_for_a_job_stays_until_the_job_is_known_to_be_over() {
-        let with = |state| {
+    fn pins_are_retained_until_the_job_is_known_to_have_finished() {
+        let metadata_with_job = |state| {
             let job = TrainingJob {
                 id: 1,
                 state,
@@ -448,10 +504,10 @@ mod tests {
             ClusterMetadata { jobs: BTreeMap::from([(1, job)]), ..ClusterMetadata::default() }
         };
         for state in [JobState::Queued, JobState::Running] {
-            assert!(!is_job_finished(&with(state), 1), "{state:?}");
+            assert!(!is_job_finished(&metadata_with_job(state), 1), "{state:?}");
         }
         for state in [JobState::Succeeded, JobState::Failed, JobState::Cancelled] {
-            assert!(is_job_finished(&with(state), 1), "{state:?}");
+            assert!(is_job_finished(&metadata_with_job(state), 1), "{state:?}");
         }
         assert!(!is_job_finished(&ClusterMetadata::default(), 1));
     }

@@ -1,15 +1,16 @@
-//! Training on this node: input pinned at the cut, a worker for its share, a driver where the coordinator says so.
+//! This node's part in training. Every node pins its replicas at a job's training snapshot and runs a worker on them.
+//! The node that the coordinator chooses as the driver also runs the job.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`cut`] | pinned views of this node's replicas at a job's cut |
-//! | `ask` | a driver's questions about the cut, and who computes what |
-//! | [`input`] | those views as the trainer's input; finished parts to disk |
-//! | [`items`] | items as the last job read them |
-//! | [`checkpoints`] | what a job has done so far, on disk while the process lives |
-//! | [`exchange`] | the trainer's messages over the members' calls |
-//! | [`cpu_monitor`] | the guaranteed share of the processors |
-//! | [`drive`] | runs the jobs that the catalog gives to this node |
+//! | [`job_runner`] | runs the jobs that this node drives |
+//! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
+//! | [`snapshot`] | pins this node's replicas at a training snapshot |
+//! | [`input`] | gives the worker its input from those pins, and stores its model parts |
+//! | [`item_cache`] | caches items between jobs |
+//! | [`checkpoints`] | stores the worker's checkpoints on disk |
+//! | [`transport`] | carries the trainer's messages between nodes |
+//! | [`cpu_monitor`] | keeps training at its guaranteed share of the processors |
 
 pub mod checkpoints;
 pub mod cpu_monitor;

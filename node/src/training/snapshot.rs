@@ -1,7 +1,9 @@
-//! The cut of a job: for each shard the state at one log index, pinned on every replica that still knows it until the job is over.
+//! Training snapshots. A job's input is the state of each shard at one log index, pinned on the shard's replicas until
+//! the job has finished.
 //!
-//! Leaders mark the moment by a `Digest` command in the shard's log, which changes nothing and at which every replica keeps its state for a
-//! while (`docent_store::digest`). So replicas pin the same state without waiting for one another, and any of them can take a lost host's place.
+//! A leader chooses the index by proposing a `Digest` command. That command changes nothing, but every replica retains
+//! its state at that entry for a while (see `docent_store::digest`). Replicas can therefore pin identical states
+//! without coordinating, and any of them can take over from a failed worker.
 
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use docent_runtime::Deadline;
@@ -10,26 +12,41 @@ use docent_shard::view::StateView;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-/// A pinned shard.
+/// One shard of a training snapshot.
 #[derive(Clone)]
 pub struct PinnedShard {
     pub slots: SlotRange,
-    /// Its state at the cut.
+    /// The shard's state at `position`.
     pub view: Arc<dyn StateView>,
-    /// The log position of the cut.
     pub position: LogPosition,
-    /// Tracks changes before and after the cut.
+    /// Tracks the shard's changes, both before and after `position`.
     pub changes: Arc<ChangeTracker>,
+}
+
+impl PinnedShard {
+    /// Returns true if nothing is known to have changed between `log_index` and the pinned position, and that range is
+    /// still tracked.
+    pub fn is_unchanged_since(&self, log_index: u64) -> bool {
+        log_index <= self.position.index
+            && self.changes.changed_between(log_index, self.position.index).is_some_and(|changed| changed.is_empty())
+    }
 }
 
 /// The pinned shards that one attempt reads on this node.
 pub type PinnedShards = BTreeMap<ShardId, PinnedShard>;
 
-/// A job, its attempt, and what events mean to it.
-pub type AttemptSpec = (u64, u64, Arc<Schema>);
+/// The attempt on whose behalf shards are pinned.
+pub struct AttemptSpec {
+    pub job_id: u64,
+    /// The attempt's number. It fences off requests from older attempts.
+    pub job_epoch: u64,
+    /// The schema under which the job interprets events.
+    pub schema: Arc<Schema>,
+}
 
 /// A job's pinned input.
 struct JobSnapshot {
@@ -39,130 +56,132 @@ struct JobSnapshot {
     pinned_shards: PinnedShards,
 }
 
-/// The pins of the jobs under way, by job: those of its newest attempt, which may have taken over an older one's.
+/// The pins of running jobs, by job id. They belong to a job's newest attempt, which may have taken them over from an
+/// older one.
 #[derive(Default)]
 pub struct TrainingSnapshots {
     jobs: Mutex<BTreeMap<u64, JobSnapshot>>,
 }
 
-/// Jobs that may hold pins at a time: pins hold back the store's clean-up.
+/// The number of jobs that may hold pins at a time. Pins prevent the store from reclaiming disk space.
 const MAX_PINNED_JOBS: usize = 2;
 
 impl TrainingSnapshots {
-    /// Marks the state of every shard that this node leads, and pins it; gives the positions of the marks.
+    /// Takes and pins a snapshot of every shard that this node leads, and returns their positions.
     ///
     /// # Errors
-    /// `Conflict` when a newer attempt was here.
+    /// Returns `Conflict` if a newer attempt of the job has already pinned shards here.
     pub async fn create(
         &self,
-        shards: &LocalReplicas,
+        replicas: &LocalReplicas,
         attempt: AttemptSpec,
         deadline: Deadline,
     ) -> Result<Vec<LogPosition>> {
-        let led = shards.all().into_iter().filter(|hosted| hosted.group.status().is_leader());
-        let marked = futures::future::join_all(led.map(|hosted| async move {
-            // A shard that is changing its leader is marked by the next one, or the driver asks again.
-            let position = propose_snapshot_marker(&hosted, deadline).await.ok()?;
-            pin_shard(&hosted, position)
+        let leaders = replicas.all().into_iter().filter(|replica| replica.group.status().is_leader());
+        let snapshots = futures::future::join_all(leaders.map(|replica| async move {
+            // A failure is not an error here: the driver asks again until it has every shard.
+            let position = propose_snapshot_marker(&replica, deadline).await.ok()?;
+            pin_shard(&replica, position)
         }));
-        let marked: Vec<PinnedShard> = marked.await.into_iter().flatten().collect();
-        let positions = marked.iter().map(|pin| pin.position).collect();
-        self.update_pins(attempt, |pins| pins.extend(marked.into_iter().map(|pin| (pin.position.shard, pin))))?;
+        let new_pins: Vec<PinnedShard> = snapshots.await.into_iter().flatten().collect();
+        let positions = new_pins.iter().map(|pin| pin.position).collect();
+        self.update_pins(attempt, |pins| pins.extend(new_pins.into_iter().map(|pin| (pin.position.shard, pin))))?;
         Ok(positions)
     }
 
-    /// Pins, or goes on holding, every replica of this node whose shard has a position here and that knows its state; drops what the job held
-    /// at other positions. Gives what is held.
+    /// Pins the local replicas at `positions`, where their state is still available, and releases the job's pins at
+    /// other positions. Returns the positions that are now pinned.
     ///
     /// # Errors
-    /// As [`Self::mark`].
+    /// Returns `Conflict` if a newer attempt of the job has already pinned shards here.
     pub async fn pin(
         &self,
-        shards: &LocalReplicas,
+        replicas: &LocalReplicas,
         attempt: AttemptSpec,
         positions: &[LogPosition],
         deadline: Deadline,
     ) -> Result<Vec<LogPosition>> {
-        let held = self.pinned_positions(attempt.0);
-        let new = positions.iter().filter(|position| !held.contains(position));
-        let found = futures::future::join_all(new.map(|position| async move {
-            let hosted = shards.get(position.shard).ok()?;
-            // One that lags behind is no host: the job need not wait for it.
-            deadline.run_with_timeout("reaching a cut", hosted.wait_until_applied(position.index)).await.ok()?;
-            pin_shard(&hosted, *position)
-        }));
-        let found = found.await;
+        let already_pinned = self.pinned_positions(attempt.job_id);
+        let missing = positions.iter().filter(|position| !already_pinned.contains(position));
+        let new_pins = futures::future::join_all(missing.map(|position| async move {
+            let replica = replicas.get(position.shard).ok()?;
+            // A lagging replica is skipped, so that the job need not wait for it.
+            let catch_up = replica.wait_until_applied(position.index);
+            deadline.run_with_timeout("reaching a training snapshot", catch_up).await.ok()?;
+            pin_shard(&replica, *position)
+        }))
+        .await;
         self.update_pins(attempt, |pins| {
             pins.retain(|_, pin| positions.contains(&pin.position));
-            pins.extend(found.into_iter().flatten().map(|pin| (pin.position.shard, pin)));
+            pins.extend(new_pins.into_iter().flatten().map(|pin| (pin.position.shard, pin)));
             pins.values().map(|pin| pin.position).collect()
         })
     }
 
-    /// Changes what a job holds, in the name of one of its attempts.
-    fn update_pins<T>(
-        &self,
-        (job, epoch, schema): AttemptSpec,
-        change: impl FnOnce(&mut PinnedShards) -> T,
-    ) -> Result<T> {
-        let mut jobs = self.lock();
-        let held = jobs.entry(job).or_insert_with(|| JobSnapshot {
-            job_epoch: epoch,
+    /// Applies `update` to a job's pins, unless a newer attempt owns them. Evicts the oldest jobs beyond
+    /// [`MAX_PINNED_JOBS`].
+    fn update_pins<T>(&self, attempt: AttemptSpec, update: impl FnOnce(&mut PinnedShards) -> T) -> Result<T> {
+        let AttemptSpec { job_id, job_epoch, schema } = attempt;
+        let mut jobs = self.jobs.lock();
+        let snapshot = jobs.entry(job_id).or_insert_with(|| JobSnapshot {
+            job_epoch,
             schema: schema.clone(),
             pinned_shards: PinnedShards::new(),
         });
-        if held.job_epoch > epoch {
-            return Err(Error::new(ErrorKind::Conflict, format!("job {job} has a newer attempt than {epoch}")));
+        if snapshot.job_epoch > job_epoch {
+            return Err(Error::new(ErrorKind::Conflict, format!("job {job_id} has a newer attempt than {job_epoch}")));
         }
-        (held.job_epoch, held.schema) = (epoch, schema);
-        let outcome = change(&mut held.pinned_shards);
+        snapshot.job_epoch = job_epoch;
+        snapshot.schema = schema;
+        let result = update(&mut snapshot.pinned_shards);
         while jobs.len() > MAX_PINNED_JOBS {
             jobs.pop_first();
         }
-        Ok(outcome)
+        Ok(result)
     }
 
-    /// The positions that are held for a job, whichever attempt made them.
-    pub fn pinned_positions(&self, job: u64) -> Vec<LogPosition> {
-        let jobs = self.lock();
-        jobs.get(&job).map_or_else(Vec::new, |held| held.pinned_shards.values().map(|pin| pin.position).collect())
+    /// Returns the positions that are pinned for a job by any of its attempts.
+    pub fn pinned_positions(&self, job_id: u64) -> Vec<LogPosition> {
+        match self.jobs.lock().get(&job_id) {
+            Some(snapshot) => snapshot.pinned_shards.values().map(|pin| pin.position).collect(),
+            None => Vec::new(),
+        }
     }
 
     /// Returns an attempt's pinned shards and event schema.
     ///
     /// # Errors
-    /// `NotFound` where nothing is pinned for it.
-    pub fn get(&self, job: u64, epoch: u64) -> Result<(PinnedShards, Arc<Schema>)> {
-        match self.lock().get(&job) {
-            Some(held) if held.job_epoch == epoch => Ok((held.pinned_shards.clone(), held.schema.clone())),
-            _ => Err(Error::new(
-                ErrorKind::NotFound,
-                format!("no input of job {job} is pinned here for attempt {epoch}"),
-            )),
+    /// Returns `NotFound` if nothing is pinned for this attempt.
+    pub fn get(&self, job_id: u64, job_epoch: u64) -> Result<(PinnedShards, Arc<Schema>)> {
+        match self.jobs.lock().get(&job_id) {
+            Some(snapshot) if snapshot.job_epoch == job_epoch => {
+                Ok((snapshot.pinned_shards.clone(), snapshot.schema.clone()))
+            }
+            _ => {
+                let message = format!("no input of job {job_id} is pinned on this node for attempt {job_epoch}");
+                Err(Error::new(ErrorKind::NotFound, message))
+            }
         }
     }
 
-    /// Ends the pins of jobs that are over.
+    /// Releases the pins of all jobs for which `is_running` returns false.
     pub fn retain(&self, is_running: impl Fn(u64) -> bool) {
-        self.lock().retain(|job, _| is_running(*job));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, JobSnapshot>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock().retain(|job_id, _| is_running(*job_id));
     }
 }
 
-/// Marks the moment in the shard's log.
-async fn propose_snapshot_marker(hosted: &LocalReplica, deadline: Deadline) -> Result<LogPosition> {
-    let command = match hosted.shard_id.keyspace {
+/// Proposes the command at which all replicas retain their state, and returns its position.
+async fn propose_snapshot_marker(replica: &LocalReplica, deadline: Deadline) -> Result<LogPosition> {
+    let command = match replica.shard_id.keyspace {
         Keyspace::Users => codec::encode(&UserCommand::Digest),
         Keyspace::Items => codec::encode(&ItemCommand::Digest),
     };
-    hosted.propose(command, deadline).await.map(|(position, _)| position)
+    replica.propose(command, deadline).await.map(|(position, _)| position)
 }
 
-/// The state at a mark that was applied here, if it is still known.
-fn pin_shard(hosted: &LocalReplica, position: LogPosition) -> Option<PinnedShard> {
-    let view = hosted.store.digests().pinned_state(position.index)?;
-    Some(PinnedShard { slots: hosted.slots, view, position, changes: hosted.state.changes().clone() })
+/// Pins the state at a marker that this replica has applied. Returns `None` if the store no longer retains that
+/// state.
+fn pin_shard(replica: &LocalReplica, position: LogPosition) -> Option<PinnedShard> {
+    let view = replica.store.digests().pinned_state(position.index)?;
+    Some(PinnedShard { slots: replica.slots, view, position, changes: replica.state.changes().clone() })
 }

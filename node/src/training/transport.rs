@@ -1,4 +1,4 @@
-//! The trainer's messages and streams over the members' calls.
+//! Carries the trainer's requests and blob streams over the cluster's internal RPC.
 
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
@@ -11,11 +11,10 @@ use docent_train::{
 use docent_types::{NodeId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reaches other hosts' workers.
+/// The client side: sends requests to the workers of other nodes.
 pub struct RpcWorkerTransport(pub Arc<dyn PeerClient>);
 
 impl WorkerTransport for RpcWorkerTransport {
@@ -23,12 +22,13 @@ impl WorkerTransport for RpcWorkerTransport {
         &self,
         node: u64,
         request: TrainRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<TrainResponse, TrainError>> {
         async move {
-            let peer = |error: docent_types::Error| TrainError::Peer { node, reason: error.message };
-            let bytes = self.0.call(NodeId(node), ServiceId::Train, codec::encode(&request), Deadline::after(within));
-            codec::decode("a worker's answer", &bytes.await.map_err(peer)?).map_err(peer)?
+            let call = self.0.call(NodeId(node), ServiceId::Train, codec::encode(&request), Deadline::after(timeout));
+            let bytes = call.await.map_err(|error| peer_error(node, error))?;
+            // The response is itself a `Result`, which carries the worker's own errors.
+            codec::decode("a worker's response", &bytes).map_err(|error| peer_error(node, error))?
         }
         .boxed()
     }
@@ -37,32 +37,39 @@ impl WorkerTransport for RpcWorkerTransport {
         &self,
         node: u64,
         request: ReadBlobRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<BlobStream, TrainError>> {
         async move {
-            let peer = move |error: docent_types::Error| TrainError::Peer { node, reason: error.message };
-            let bulk =
-                self.0.read_bulk(NodeId(node), ServiceId::Train, codec::encode(&request), Deadline::after(within));
-            let BulkResponse { header: head, chunks } = bulk.await.map_err(peer)?;
-            let bytes: Result<u64, TrainError> = codec::decode("a worker's answer", &head).map_err(peer)?;
+            let call =
+                self.0.read_bulk(NodeId(node), ServiceId::Train, codec::encode(&request), Deadline::after(timeout));
+            let BulkResponse { header, chunks } = call.await.map_err(|error| peer_error(node, error))?;
+            // The header holds the blob's size, or the worker's error.
+            let size_bytes: Result<u64, TrainError> =
+                codec::decode("a worker's response", &header).map_err(|error| peer_error(node, error))?;
+            // The timeout applies to each page separately.
             let pages = stream::unfold(chunks, move |mut chunks| async move {
-                let chunk = Deadline::after(within).run_with_timeout("a page of a stream", chunks.try_next()).await;
-                Some((chunk.transpose()?.map_err(peer), chunks))
+                let chunk = Deadline::after(timeout).run_with_timeout("a page of a stream", chunks.try_next()).await;
+                let page = chunk.transpose()?.map_err(|error| peer_error(node, error));
+                Some((page, chunks))
             });
-            Ok(BlobStream { size_bytes: bytes?, pages: pages.boxed() })
+            Ok(BlobStream { size_bytes: size_bytes?, pages: pages.boxed() })
         }
         .boxed()
     }
 }
 
-/// Serves this node's worker to others, and to who runs a job here.
+fn peer_error(node: u64, error: docent_types::Error) -> TrainError {
+    TrainError::Peer { node, reason: error.message }
+}
+
+/// The server side: exposes this node's worker to drivers and to other workers.
 pub struct TrainService {
     worker: Arc<TrainingWorker>,
     background: BackgroundRuntime,
 }
 
 impl TrainService {
-    /// Of `worker`, whose phases run in the `background`.
+    /// Creates the service. Requests run on the low-priority `background` runtime, so that they do not delay queries.
     pub fn new(worker: Arc<TrainingWorker>, background: BackgroundRuntime) -> TrainService {
         TrainService { worker, background }
     }
@@ -70,32 +77,31 @@ impl TrainService {
 
 impl RpcHandler for TrainService {
     fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, docent_types::Result<Bytes>> {
-        let (worker, background) = (self.worker.clone(), self.background.clone());
-        let answered = async move {
+        let worker = self.worker.clone();
+        let background = self.background.clone();
+        let handle = async move {
             let request: TrainRequest =
                 packed::with_shared_buffer(&body, |body| codec::decode("a request to a worker", body))?;
             Ok(codec::encode(&worker.handle(request).await))
         };
-        let ended =
-            |error: io::Error| docent_types::Error::new(docent_types::ErrorKind::Unavailable, error.to_string());
-        async move { background.run(answered).await.map_err(ended)? }.boxed()
+        async move { background.run(handle).await.map_err(unavailable_error)? }.boxed()
     }
 
     fn read_bulk(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, docent_types::Result<BulkResponse>> {
         let worker = self.worker.clone();
         async move {
-            let request: ReadBlobRequest = codec::decode("a request for bytes", &body)?;
-            let (bytes, chunks) = match worker.read(request).await {
-                Ok(BlobStream { size_bytes: bytes, pages }) => (Ok(bytes), pages.map_err(stream_aborted_error).boxed()),
+            let request: ReadBlobRequest = codec::decode("a request for a blob", &body)?;
+            let (header, chunks) = match worker.read(request).await {
+                // An error only aborts the stream. The reader learns its cause when it requests the rest.
+                Ok(BlobStream { size_bytes, pages }) => (Ok(size_bytes), pages.map_err(unavailable_error).boxed()),
                 Err(error) => (Err(error), stream::empty().boxed()),
             };
-            Ok(BulkResponse { header: codec::encode(&bytes), chunks })
+            Ok(BulkResponse { header: codec::encode(&header), chunks })
         }
         .boxed()
     }
 }
 
-/// Ends a stream. What it is, the reader is told when it asks for the rest.
-fn stream_aborted_error(error: TrainError) -> docent_types::Error {
+fn unavailable_error(error: impl std::fmt::Display) -> docent_types::Error {
     docent_types::Error::new(docent_types::ErrorKind::Unavailable, error.to_string())
 }

@@ -140,8 +140,9 @@ impl LocalBackend {
             self.observer.track_move(Some((name(&change["from"]), name(&change["to"]))));
         }
         self.observer.read_logs(&self.cluster);
-        let is_learning =
-            |change: &&Value| self.observer.last_step(change["shard"].as_str().unwrap_or_default()) == Some("Add");
+        let is_learning = |change: &&Value| {
+            self.observer.last_step(change["shard"].as_str().unwrap_or_default()) == Some("AddLearner")
+        };
         Some(match phase {
             MovePhase::Begun => !moving.is_empty(),
             MovePhase::Learner => moving.iter().any(is_learning),

@@ -76,7 +76,7 @@ impl ClusterObserver {
 
     /// Returns true if the latest logged step of any shard switched it to its new replicas or finished the switch.
     pub(super) fn has_swapped(&self) -> bool {
-        self.last_steps.values().any(|step| step == "Swap" || step == "Finish")
+        self.last_steps.values().any(|step| step == "ChangeVoters" || step == "FinishJointConsensus")
     }
 
     /// Processes the new lines of every member's log.
@@ -105,7 +105,7 @@ impl ClusterObserver {
             let term = log_field(line, "term=").and_then(|term| term.parse().ok()).unwrap_or(0);
             self.coordinator_leader = self.coordinator_leader.max(Some((term, name)));
         }
-        if line.contains("the group was changed")
+        if line.contains("changed the Raft group")
             && let (Some(shard), Some(step)) = (log_field(line, "shard="), log_field(line, "step="))
         {
             let word = step.chars().take_while(char::is_ascii_alphabetic).collect();
@@ -195,11 +195,11 @@ mod tests {
         );
         watch.process_line(
             MemberName::node(1),
-            "x  INFO docent_node::steward: the group was changed shard=users/3 step=Add(Replica { id: 7 }) took=1ms",
+            "x  INFO docent_node: changed the Raft group shard=users/3 step=AddLearner(ReplicaPlacement { id: 7 })",
         );
         assert_eq!(
             (watch.coordinator_leader(), watch.last_step("users/3")),
-            (Some(MemberName::coordinator(1)), Some("Add"))
+            (Some(MemberName::coordinator(1)), Some("AddLearner"))
         );
         watch.process_line(MemberName::node(1), "x  WARN docent_node::x: something");
         assert!(matches!(&watch.pending[..], [Observation::Log { level: LogLevel::Warn, .. }]));

@@ -26,6 +26,7 @@ fn describe(attributes: &BTreeMap<String, String>) -> String {
     attributes.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns a line with the maximum number of attributes, so that an item with any other attribute exceeds the limit.
 fn too_many_with_one_more() -> String {
     (0..MAX_ATTRIBUTES).map(|number| format!("x{number}=1 ")).collect()
 }
@@ -175,7 +176,7 @@ fn an_undo_reports_items_whose_earlier_values_are_no_longer_kept() {
 }
 
 #[test]
-fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
+fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
     let mut state = InMemoryView::default();
     let opted_out = Consent { train: false, ..Consent::default() };
     let import = |options, line: &str| {
@@ -194,7 +195,9 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_refusal() {
         };
         for (name, value) in change(line).attributes {
             match value {
-                Some(value) => drop(update.user.attributes.insert(name, value)),
+                Some(value) => {
+                    update.user.attributes.insert(name, value);
+                }
                 None => update.removed_attributes.push(name),
             }
         }

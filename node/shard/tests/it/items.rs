@@ -24,31 +24,36 @@ fn titled(item_id: ItemId, title: Option<String>) -> Item {
 fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemOutcome {
     match command {
         ItemCommand::CreateStubs { item_ids, .. } => {
-            item_ids.into_iter().for_each(|item_id| _ = items.entry(item_id).or_default());
+            for item_id in item_ids {
+                items.entry(item_id).or_default();
+            }
         }
         ItemCommand::CreateTombstones { item_ids, .. } => {
-            let deleted = || ModelItem { is_deleted: true, ..ModelItem::default() };
-            item_ids.into_iter().for_each(|item_id| _ = items.entry(item_id).or_insert_with(deleted));
-        }
-        ItemCommand::Put { items: put, .. } => {
-            for item in put {
-                let known = items.entry(item.item_id).or_default();
-                (known.title, known.is_deleted) = (item.title, false);
+            for item_id in item_ids {
+                items.entry(item_id).or_insert_with(|| ModelItem { is_deleted: true, ..ModelItem::default() });
             }
         }
-        ItemCommand::Import { items: put, restore_deleted, .. } => {
-            let mut left_out = Vec::new();
-            for (place, ItemState { item, is_taken_down, .. }) in (0..).zip(put) {
-                let known = items.entry(item.item_id).or_default();
-                if known.is_deleted && !restore_deleted {
-                    left_out.push(place);
+        ItemCommand::Put { items: new_items, .. } => {
+            for item in new_items {
+                let stored = items.entry(item.item_id).or_default();
+                stored.title = item.title;
+                stored.is_deleted = false;
+            }
+        }
+        ItemCommand::Import { items: new_items, restore_deleted, .. } => {
+            let mut skipped = Vec::new();
+            for (index, ItemState { item, is_taken_down, .. }) in (0..).zip(new_items) {
+                let stored = items.entry(item.item_id).or_default();
+                if stored.is_deleted && !restore_deleted {
+                    skipped.push(index);
                     continue;
                 }
-                (known.title, known.is_deleted) = (item.title, false);
-                known.is_taken_down |= is_taken_down;
+                stored.title = item.title;
+                stored.is_deleted = false;
+                stored.is_taken_down |= is_taken_down;
             }
-            if !left_out.is_empty() {
-                return ItemOutcome::Skipped(left_out);
+            if !skipped.is_empty() {
+                return ItemOutcome::Skipped(skipped);
             }
         }
         ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match items.get_mut(&item_id) {
@@ -60,15 +65,15 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             _ => return ItemOutcome::NotFound,
         },
         ItemCommand::Change { changes, .. } => {
-            let mut left_out = Vec::new();
-            for (place, (item_id, change)) in (0..).zip(changes) {
+            let mut skipped = Vec::new();
+            for (index, (item_id, change)) in (0..).zip(changes) {
                 match items.get_mut(&item_id).filter(|item| !item.is_deleted) {
                     Some(item) => item.title = change.title.unwrap_or(item.title.take()),
-                    None => left_out.push(place),
+                    None => skipped.push(index),
                 }
             }
-            if !left_out.is_empty() {
-                return ItemOutcome::Skipped(left_out);
+            if !skipped.is_empty() {
+                return ItemOutcome::Skipped(skipped);
             }
         }
         ItemCommand::ImportUpdates { .. } | ItemCommand::UndoImport { .. } => {
@@ -114,49 +119,61 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
     ]
 }
 
-fn all(state: &InMemoryView) -> BTreeMap<ItemId, ItemState> {
-    let mut found = BTreeMap::new();
+fn all_items(state: &InMemoryView) -> BTreeMap<ItemId, ItemState> {
+    let mut items = BTreeMap::new();
     let visited = item::scan_items(state, &tenant(), ALL_SLOTS, &mut |item| {
-        found.insert(item.item.item_id.clone(), item);
+        items.insert(item.item.item_id.clone(), item);
         Ok(ControlFlow::Continue(()))
     });
     assert_eq!(visited, Ok(()));
-    found
+    items
 }
 
-/// Follows effects as a node's index and popularity list do.
-fn follow(items: &mut BTreeMap<ItemId, ItemState>, effects: ApplyEffects) {
+/// Applies effects to a copy of the items, as a node does to its index and popularity list.
+fn apply_effects(items: &mut BTreeMap<ItemId, ItemState>, effects: ApplyEffects) {
     items.extend(effects.items_upserted.into_iter().map(|item| (item.item.item_id.clone(), item)));
-    effects.items_deleted.iter().for_each(|item_id| _ = items.remove(item_id));
-    effects.items_taken_down.iter().for_each(|item_id| items.get_mut(item_id).unwrap().is_taken_down = true);
-    effects.items_restored.iter().for_each(|item_id| items.get_mut(item_id).unwrap().is_taken_down = false);
+    for item_id in &effects.items_deleted {
+        items.remove(item_id);
+    }
+    for item_id in &effects.items_taken_down {
+        items.get_mut(item_id).unwrap().is_taken_down = true;
+    }
+    for item_id in &effects.items_restored {
+        items.get_mut(item_id).unwrap().is_taken_down = false;
+    }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_item_shard_is_its_naive_model(commands in proptest::collection::vec(any_command(), 1..30), together in 1usize..6) {
+    fn an_item_shard_matches_the_reference_model(
+        commands in proptest::collection::vec(any_command(), 1..30),
+        batch_size in 1usize..6,
+    ) {
         let mut expected = BTreeMap::new();
         let outcomes: Vec<ItemOutcome> = commands.iter().map(|c| model(&mut expected, c.clone())).collect();
-        let (mut state, mut whole) = (InMemoryView::default(), InMemoryView::default());
-        let done = apply_items(&mut state, &commands, together);
-        apply_items(&mut whole, &commands, commands.len());
-        prop_assert_eq!(&state, &whole);
-        prop_assert_eq!(done.iter().map(|(outcome, _)| outcome.clone()).collect::<Vec<_>>(), outcomes);
-        let there = expected.into_iter().filter(|(_, item)| !item.is_deleted);
-        let expected: BTreeMap<ItemId, ItemState> = there.map(|(item_id, item)| {
+        let mut state = InMemoryView::default();
+        let mut single_batch = InMemoryView::default();
+        let results = apply_items(&mut state, &commands, batch_size);
+        apply_items(&mut single_batch, &commands, commands.len());
+        prop_assert_eq!(&state, &single_batch);
+        prop_assert_eq!(results.iter().map(|(outcome, _)| outcome.clone()).collect::<Vec<_>>(), outcomes);
+        let existing = expected.into_iter().filter(|(_, item)| !item.is_deleted);
+        let expected: BTreeMap<ItemId, ItemState> = existing.map(|(item_id, item)| {
             let is_taken_down = item.is_taken_down;
             (item_id.clone(), ItemState { item: titled(item_id, item.title), is_taken_down, events: 0 })
         }).collect();
-        prop_assert_eq!(&all(&state), &expected);
+        prop_assert_eq!(&all_items(&state), &expected);
         for id in (0..8).map(item_id) {
             let item = item_shard().item(&state, &tenant(), &id).unwrap();
             prop_assert_eq!(item.as_ref(), expected.get(&id));
         }
-        let mut followed = BTreeMap::new();
-        done.into_iter().for_each(|(_, effects)| follow(&mut followed, effects));
-        prop_assert_eq!(followed, expected, "effects tell everything");
+        let mut copy = BTreeMap::new();
+        for (_, effects) in results {
+            apply_effects(&mut copy, effects);
+        }
+        prop_assert_eq!(copy, expected, "the effects describe every change");
     }
 }
 
@@ -181,23 +198,23 @@ fn delete() -> ItemCommand {
 #[test]
 fn neither_events_nor_an_import_bring_a_deleted_item_back() {
     let mut state = InMemoryView::default();
-    let ensure = ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(1)] };
-    let commands = [put("a"), delete(), ensure, import("b", false)];
-    let done = apply_items(&mut state, &commands, 2);
-    assert_eq!(done[3].0, ItemOutcome::Skipped(vec![0]));
-    assert!(done[2..].iter().all(|(_, effects)| effects.items_upserted.is_empty()));
-    assert_eq!(all(&state), BTreeMap::new());
+    let create_stub = ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(1)] };
+    let commands = [put("a"), delete(), create_stub, import("b", false)];
+    let results = apply_items(&mut state, &commands, 2);
+    assert_eq!(results[3].0, ItemOutcome::Skipped(vec![0]));
+    assert!(results[2..].iter().all(|(_, effects)| effects.items_upserted.is_empty()));
+    assert_eq!(all_items(&state), BTreeMap::new());
     let mut deleted = Vec::new();
     item::scan_deleted_items(&state, &tenant(), ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
-    for back in [put("c"), import("d", true)] {
-        let done = apply_items(&mut state, &[back, delete()], 1);
-        assert_eq!(done[0].1.items_upserted.len(), 1);
+    for recreate in [put("c"), import("d", true)] {
+        let results = apply_items(&mut state, &[recreate, delete()], 1);
+        assert_eq!(results[0].1.items_upserted.len(), 1);
     }
 }
 
 #[test]
-fn a_change_leaves_the_rest_alone_and_is_refused_whole() {
+fn a_change_keeps_other_fields_and_an_invalid_batch_is_rejected_entirely() {
     let mut state = InMemoryView::default();
     let attributes = |price: Option<&str>| BTreeMap::from([("price".to_owned(), price.map(str::to_owned))]);
     let change = |change| (item_id(1), change);
@@ -206,40 +223,40 @@ fn a_change_leaves_the_rest_alone_and_is_refused_whole() {
     let nameless = change(ItemChange { categories: Some(vec![String::new()]), ..ItemChange::default() });
     let changes = |changes| ItemCommand::Change { tenant: tenant(), changes };
     let commands = [put("a"), changes(vec![priced, sold_out.clone()]), changes(vec![sold_out, nameless])];
-    let done = apply_items(&mut state, &commands, 3);
-    assert!(matches!(&done[2].0, ItemOutcome::Rejected(1, _)), "{:?}", done[2].0);
-    let item = &all(&state)[&item_id(1)].item;
+    let results = apply_items(&mut state, &commands, 3);
+    assert!(matches!(&results[2].0, ItemOutcome::Rejected(1, _)), "{:?}", results[2].0);
+    let item = &all_items(&state)[&item_id(1)].item;
     assert_eq!((item.title.as_deref(), &*item.attributes["price"], item.expires_ms), (Some("a"), "9.90", Some(7)));
 }
 
 #[test]
 fn a_deletion_does_not_lift_a_take_down() {
     let mut state = InMemoryView::default();
-    let done = apply_items(&mut state, &[put("a"), take_down(), delete(), take_down(), put("b")], 1);
-    assert_eq!(done[3].0, ItemOutcome::NotFound);
-    assert!(all(&state)[&item_id(1)].is_taken_down);
+    let results = apply_items(&mut state, &[put("a"), take_down(), delete(), take_down(), put("b")], 1);
+    assert_eq!(results[3].0, ItemOutcome::NotFound);
+    assert!(all_items(&state)[&item_id(1)].is_taken_down);
 }
 
 #[test]
 fn new_metadata_leaves_a_take_down_alone() {
     let mut state = InMemoryView::default();
-    let done = apply_items(&mut state, &[put("a"), take_down(), put("b")], 1);
+    let results = apply_items(&mut state, &[put("a"), take_down(), put("b")], 1);
     let expected = ItemState { item: titled(item_id(1), Some("b".into())), is_taken_down: true, events: 0 };
-    assert_eq!(all(&state)[&item_id(1)], expected);
-    assert_eq!(done[2].1.items_upserted, [expected]);
+    assert_eq!(all_items(&state)[&item_id(1)], expected);
+    assert_eq!(results[2].1.items_upserted, [expected]);
 }
 
 #[test]
-fn a_late_copy_of_a_take_down_does_not_undo_a_later_restore() {
+fn a_retried_take_down_does_not_undo_a_later_restore() {
     let mut state = InMemoryView::default();
-    let once = |write, is_taken_down| {
+    let idempotent = |key, is_taken_down| {
         let command = ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down };
-        ItemCommand::Idempotent { idempotency_key: write, command: Box::new(command) }
+        ItemCommand::Idempotent { idempotency_key: key, command: Box::new(command) }
     };
     let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };
-    let done = apply_items(&mut state, &[put, once(1, true), once(2, false), once(1, true)], 4);
-    assert_eq!((&done[3].0, done[3].1.items_taken_down.len()), (&ItemOutcome::Done, 0));
-    assert!(!all(&state)[&item_id(1)].is_taken_down);
+    let results = apply_items(&mut state, &[put, idempotent(1, true), idempotent(2, false), idempotent(1, true)], 4);
+    assert_eq!((&results[3].0, results[3].1.items_taken_down.len()), (&ItemOutcome::Done, 0));
+    assert!(!all_items(&state)[&item_id(1)].is_taken_down);
 }
 
 #[test]
@@ -247,24 +264,27 @@ fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
     let mut state = InMemoryView::default();
     let retitle = |title: String| (item_id(1), ItemChange { title: Some(Some(title)), ..ItemChange::default() });
     let changes = vec![retitle("x".repeat(3_000)), retitle("b".to_owned())];
-    let done = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
-    assert_eq!(done[1].0, ItemOutcome::Done);
-    assert_eq!(all(&state)[&item_id(1)].item.title.as_deref(), Some("b"));
+    let results = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
+    assert_eq!(results[1].0, ItemOutcome::Done);
+    assert_eq!(all_items(&state)[&item_id(1)].item.title.as_deref(), Some("b"));
 }
 
 #[test]
-fn a_change_of_too_many_large_items_changes_nothing_and_says_how_many_fit() {
+fn a_change_of_too_many_large_items_changes_nothing_and_reports_how_many_fit() {
     let mut state = InMemoryView::default();
     let id = |number: usize| ItemId::new(format!("large{number}")).unwrap();
     let large = |number| Item { description: Some("x".repeat(16_000)), ..Item::stub(id(number)) };
     let count = item::MAX_CHANGED_BYTES / 16_000 + 10;
     let retitle = |count: usize| {
         let change = ItemChange { title: Some(Some("new".to_owned())), ..ItemChange::default() };
-        ItemCommand::Change { tenant: tenant(), changes: (0..count).map(|at| (id(at), change.clone())).collect() }
+        ItemCommand::Change {
+            tenant: tenant(),
+            changes: (0..count).map(|number| (id(number), change.clone())).collect(),
+        }
     };
     let put = ItemCommand::Put { tenant: tenant(), items: (0..count).map(large).collect() };
-    let done = apply_items(&mut state, &[put, retitle(count)], 1);
-    let ItemOutcome::Rejected(fitting, _) = done[1].0 else { panic!("{:?}", done[1].0) };
-    assert!(all(&state).values().all(|state| state.item.title.is_none()));
+    let results = apply_items(&mut state, &[put, retitle(count)], 1);
+    let ItemOutcome::Rejected(fitting, _) = results[1].0 else { panic!("{:?}", results[1].0) };
+    assert!(all_items(&state).values().all(|state| state.item.title.is_none()));
     assert_eq!(apply_items(&mut state, &[retitle(fitting as usize)], 1)[0].0, ItemOutcome::Done);
 }

@@ -1,4 +1,4 @@
-//! The state machines against naive models, under random commands.
+//! Tests of the shards' state machines, including comparisons with simple reference models under random commands.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

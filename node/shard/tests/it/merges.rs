@@ -28,15 +28,15 @@ fn user(state: &InMemoryView, user: u8) -> Option<User> {
     user_shard().user(state, &tenant(), &user_id(user)).unwrap()
 }
 
-fn freeze_and_adopt(state: &mut InMemoryView) -> UserOutcome {
+fn freeze_and_accept(state: &mut InMemoryView) -> UserOutcome {
     assert_eq!(step(state, MergeStep::Freeze), UserOutcome::Done);
     let profile = user(state, VISITOR);
     step(state, MergeStep::AcceptVisitor { profile })
 }
 
-/// Merges the visitor with one event of time 5.
+/// Merges the visitor, who has one event with timestamp 5, and returns the counts of the copy.
 fn merge(state: &mut InMemoryView) -> MergeCounts {
-    assert_eq!(freeze_and_adopt(state), UserOutcome::Done);
+    assert_eq!(freeze_and_accept(state), UserOutcome::Done);
     let events = vec![event(ACCOUNT, 1, 1, 0, None, 5)];
     let UserOutcome::Copied(progress) = step(state, MergeStep::CopyEvents { after: None, events, next: None }) else {
         panic!("the account did not take the page");
@@ -47,13 +47,14 @@ fn merge(state: &mut InMemoryView) -> MergeCounts {
 #[test]
 fn only_the_accounts_opt_out_or_erasure_drops_a_visitors_events() {
     let opt_out = |user| UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent: NO_COLLECTION };
-    for (before, kept) in [(opt_out(VISITOR), 1), (opt_out(ACCOUNT), 0), (erase(ACCOUNT, 5), 0), (erase(ACCOUNT, 4), 1)]
+    for (before, copied) in
+        [(opt_out(VISITOR), 1), (opt_out(ACCOUNT), 0), (erase(ACCOUNT, 5), 0), (erase(ACCOUNT, 4), 1)]
     {
         let mut state = InMemoryView::default();
         apply(&mut state, before.clone());
         let counts = merge(&mut state);
-        assert_eq!((counts.events, counts.not_collected), (kept, 1 - kept), "after {before:?}");
-        assert_eq!(user(&state, ACCOUNT).unwrap().events, kept);
+        assert_eq!((counts.events, counts.not_collected), (copied, 1 - copied), "after {before:?}");
+        assert_eq!(user(&state, ACCOUNT).unwrap().events, copied);
     }
 }
 
@@ -71,14 +72,14 @@ fn attributes_that_do_not_fit_are_counted() {
 }
 
 #[test]
-fn a_merge_that_would_drop_a_block_is_refused_and_changes_nobody() {
+fn a_merge_that_would_drop_a_block_is_rejected_and_changes_neither_user() {
     let mut state = InMemoryView::default();
     for (user, count) in [(VISITOR, 1), (ACCOUNT, MAX_BLOCKS)] {
         let blocks = (0..count).map(|number| ItemId::new(format!("{user}-{number}")).unwrap()).collect();
         apply(&mut state, UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks });
     }
     let before = [user(&state, VISITOR), user(&state, ACCOUNT)];
-    assert!(matches!(freeze_and_adopt(&mut state), UserOutcome::Rejected(error) if error.kind == ErrorKind::Conflict));
+    assert!(matches!(freeze_and_accept(&mut state), UserOutcome::Rejected(error) if error.kind == ErrorKind::Conflict));
     step(&mut state, MergeStep::Abort);
     assert_eq!([user(&state, VISITOR), user(&state, ACCOUNT)], before);
     assert!(docent_shard::merge::read_merge_activity(&state).unwrap().pending.is_empty());
@@ -97,7 +98,7 @@ fn exported_mark() -> ErasureMark {
 }
 
 #[test]
-fn an_imported_mark_holds_under_another_placement_key() {
+fn an_imported_mark_applies_under_another_placement_key() {
     let mark = exported_mark();
     assert_ne!(mark.hash_key, hasher().key(), "an export must not contain the placement key");
 
@@ -117,7 +118,7 @@ fn an_imported_mark_holds_under_another_placement_key() {
 }
 
 #[test]
-fn marks_from_too_many_clusters_are_refused_as_a_whole() {
+fn marks_from_too_many_clusters_are_all_rejected() {
     let mark = exported_mark();
     let marks = (0..=MAX_IMPORTED_ERASURE_KEYS as u8).map(|byte| ErasureMark { hash_key: [byte; 16], ..mark.clone() });
     let mut state = InMemoryView::default();

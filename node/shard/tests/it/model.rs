@@ -1,4 +1,4 @@
-//! A user shard said as simply as possible, and random commands for it.
+//! A simple reference model of a user shard, and a generator of random commands for it.
 
 use crate::support::{any_event, item_id, tenant, user_id};
 use docent_shard::history::SequencedEvent;
@@ -30,15 +30,16 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// Kept events of each item.
-    pub(crate) fn events_of_items(&self) -> BTreeMap<String, u64> {
+    /// Returns the number of stored events on each item.
+    pub(crate) fn event_counts_by_item(&self) -> BTreeMap<String, u64> {
         let mut events = BTreeMap::new();
-        let kept = self.users.values().flat_map(|user| user.events.values());
-        kept.for_each(|kept| *events.entry(kept.event.item_id.to_string()).or_default() += 1);
+        for stored in self.users.values().flat_map(|user| user.events.values()) {
+            *events.entry(stored.event.item_id.to_string()).or_default() += 1;
+        }
         events
     }
 
-    /// A user as is, or as one who is new begins.
+    /// Returns a user's current state, or the state with which an unknown user starts.
     fn user(&self, user_id: &UserId) -> ModelUser {
         self.users.get(user_id).or_else(|| self.erased.get(user_id)).cloned().unwrap_or_default()
     }
@@ -49,14 +50,18 @@ impl Model {
         self.users.insert(user_id, user);
     }
 
-    pub(crate) fn apply(&mut self, index: u64, command: UserCommand) -> UserOutcome {
+    pub(crate) fn apply(&mut self, log_index: u64, command: UserCommand) -> UserOutcome {
         match command {
             UserCommand::Append { events, .. } => {
-                self.each(index, events, |model, at, event| model.append(at, event, false))
+                self.apply_to_each_event(log_index, events, |model, sequence, event| {
+                    model.append(sequence, event, false)
+                })
             }
-            UserCommand::ReplaceEvents { events, .. } => self.each(index, events, Model::correct),
+            UserCommand::ReplaceEvents { events, .. } => self.apply_to_each_event(log_index, events, Model::correct),
             UserCommand::ImportEvents { events, .. } => {
-                self.each(index, events, |model, at, event| model.append(at, event, true))
+                self.apply_to_each_event(log_index, events, |model, sequence, event| {
+                    model.append(sequence, event, true)
+                })
             }
             UserCommand::PutProfiles { profiles, .. } => {
                 for profile in profiles {
@@ -65,15 +70,15 @@ impl Model {
                 UserOutcome::Done
             }
             UserCommand::ImportUsers { users, restore_deleted, .. } => {
-                let mut left_out = Vec::new();
-                for (place, imported) in (0..).zip(users) {
+                let mut skipped = Vec::new();
+                for (position, imported) in (0..).zip(users) {
                     let user_id = imported.user_id;
                     let is_erased = self.erased.contains_key(&user_id) && !self.user(&user_id).was_restored;
                     if is_erased && !restore_deleted {
                         if let Some(user) = self.users.get_mut(&user_id) {
                             user.consent = user.consent.intersect(imported.consent);
                         }
-                        left_out.push(place);
+                        skipped.push(position);
                         continue;
                     }
                     self.change(user_id, |user| {
@@ -83,10 +88,10 @@ impl Model {
                         user.blocks.extend(imported.blocks);
                     });
                 }
-                if left_out.is_empty() {
+                if skipped.is_empty() {
                     UserOutcome::Done
                 } else {
-                    UserOutcome::Partial { erased: left_out, redirected: Vec::new() }
+                    UserOutcome::Partial { erased: skipped, redirected: Vec::new() }
                 }
             }
             UserCommand::SetConsent { user_id, consent, .. } => {
@@ -105,11 +110,17 @@ impl Model {
                 });
                 UserOutcome::Done
             }
-            UserCommand::DeleteEvents { user_id, events, .. } => self.take_back(&user_id, &events),
+            UserCommand::DeleteEvents { user_id, events, .. } => self.delete_events(&user_id, &events),
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
-                let ModelUser { consent, events, erased_ms: before, mut erased_ids, .. } = self.user(&user_id);
-                let before = before.map(|before| before + i64::from(self.users.contains_key(&user_id)));
-                let times = events.values().map(|kept| kept.event.timestamp_ms).chain(before).chain([erased_ms]);
+                let ModelUser { consent, events, erased_ms: previous_erasure_ms, mut erased_ids, .. } =
+                    self.user(&user_id);
+                let previous_erasure_ms = previous_erasure_ms
+                    .map(|previous_erasure_ms| previous_erasure_ms + i64::from(self.users.contains_key(&user_id)));
+                let times = events
+                    .values()
+                    .map(|stored| stored.event.timestamp_ms)
+                    .chain(previous_erasure_ms)
+                    .chain([erased_ms]);
                 let erased_ms = times.max();
                 erased_ids.extend(events.keys().cloned());
                 let mark = ModelUser { consent, erased_ms, erased_ids, ..ModelUser::default() };
@@ -118,49 +129,49 @@ impl Model {
             }
             UserCommand::ImportUpdates { .. } => unreachable!("imports.rs has its tests"),
             UserCommand::Digest => UserOutcome::Done,
-            UserCommand::Idempotent { command, .. } => self.apply(index, *command),
+            UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),
             UserCommand::IfRevision { .. } => unreachable!("users.rs has its tests"),
             UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {
                 unreachable!("merges.rs has their tests")
             }
             UserCommand::StoreRecommendations { .. } | UserCommand::ExpireRecommendations { .. } => {
-                unreachable!("served.rs has their tests")
+                unreachable!("recommendation_store.rs has their tests")
             }
             UserCommand::Restore(_) | UserCommand::RestoreDone(_) => unreachable!("restore.rs has their tests"),
         }
     }
 
-    fn take_back(&mut self, user_id: &UserId, events: &EventSelector) -> UserOutcome {
-        let is_taken = |kept: &SequencedEvent| match events {
-            EventSelector::Ids(ids) => ids.contains(&kept.event.event_id),
-            EventSelector::Item(item_id) => kept.event.item_id == *item_id,
+    fn delete_events(&mut self, user_id: &UserId, events: &EventSelector) -> UserOutcome {
+        let is_selected = |stored: &SequencedEvent| match events {
+            EventSelector::Ids(ids) => ids.contains(&stored.event.event_id),
+            EventSelector::Item(item_id) => stored.event.item_id == *item_id,
         };
         let Some(user) = self.users.get_mut(user_id) else { return UserOutcome::Deleted(0) };
-        let taken: Vec<SequencedEvent> = user.events.values().filter(|kept| is_taken(kept)).cloned().collect();
-        for kept in &taken {
-            user.events.remove(&kept.event.event_id);
+        let deleted: Vec<SequencedEvent> = user.events.values().filter(|stored| is_selected(stored)).cloned().collect();
+        for stored in &deleted {
+            user.events.remove(&stored.event.event_id);
         }
-        UserOutcome::Deleted(taken.len() as u64)
+        UserOutcome::Deleted(deleted.len() as u64)
     }
 
-    fn each(
+    fn apply_to_each_event(
         &mut self,
-        index: u64,
+        log_index: u64,
         events: Vec<Event>,
-        take: impl Fn(&mut Model, EventSequence, Event) -> EventOutcome,
+        apply_event: impl Fn(&mut Model, EventSequence, Event) -> EventOutcome,
     ) -> UserOutcome {
         let outcomes =
-            (0u32..).zip(events).map(|(offset, event)| take(self, EventSequence { log_index: index, offset }, event));
+            (0u32..).zip(events).map(|(offset, event)| apply_event(self, EventSequence { log_index, offset }, event));
         UserOutcome::Events(outcomes.collect())
     }
 
-    fn correct(&mut self, at: EventSequence, event: Event) -> EventOutcome {
-        match self.append(at, event.clone(), false) {
+    fn correct(&mut self, sequence: EventSequence, event: Event) -> EventOutcome {
+        match self.append(sequence, event.clone(), false) {
             EventOutcome::ValueDiffers if !self.user(&event.user_id).consent.collect => EventOutcome::NotCollected,
             EventOutcome::ValueDiffers => {
                 self.change(event.user_id.clone(), |user| {
-                    user.events.entry(event.event_id.clone()).and_modify(|kept| {
-                        kept.event = Event { import: kept.event.import, ..event };
+                    user.events.entry(event.event_id.clone()).and_modify(|stored| {
+                        stored.event = Event { import: stored.event.import, ..event };
                     });
                 });
                 EventOutcome::Accepted
@@ -169,7 +180,7 @@ impl Model {
         }
     }
 
-    fn append(&mut self, at: EventSequence, event: Event, is_import: bool) -> EventOutcome {
+    fn append(&mut self, sequence: EventSequence, event: Event, is_import: bool) -> EventOutcome {
         let user = self.user(&event.user_id);
         if user.erased_ms >= Some(event.timestamp_ms) || user.erased_ids.contains(&event.event_id) {
             return EventOutcome::Erased;
@@ -179,11 +190,12 @@ impl Model {
             let differs = !is_import && is_same && old.value != event.value;
             return if differs { EventOutcome::ValueDiffers } else { EventOutcome::Duplicate };
         }
-        if !(if is_import { self.users.contains_key(&event.user_id) } else { user.consent.collect }) {
+        let may_collect = if is_import { self.users.contains_key(&event.user_id) } else { user.consent.collect };
+        if !may_collect {
             return EventOutcome::NotCollected;
         }
         self.change(event.user_id.clone(), |user| {
-            _ = user.events.insert(event.event_id.clone(), SequencedEvent { sequence: at, event })
+            user.events.insert(event.event_id.clone(), SequencedEvent { sequence, event });
         });
         EventOutcome::Accepted
     }
@@ -198,11 +210,11 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
     let correct = proptest::collection::vec(any_event(), 0..8)
         .prop_map(|events| UserCommand::ReplaceEvents { tenant: tenant(), events });
     let profiles = proptest::collection::vec((any::<u8>(), "[ab]{0,2}"), 0..3).prop_map(|profiles| {
-        let of = |(user, value): (u8, String)| UserProfile {
+        let to_profile = |(user, value): (u8, String)| UserProfile {
             user_id: user_id(user),
             attributes: BTreeMap::from([("k".to_owned(), value)]),
         };
-        UserCommand::PutProfiles { tenant: tenant(), profiles: profiles.into_iter().map(of).collect() }
+        UserCommand::PutProfiles { tenant: tenant(), profiles: profiles.into_iter().map(to_profile).collect() }
     });
     let consent = (any::<u8>(), any::<[bool; 3]>()).prop_map(|(user, [collect, recommend, train])| {
         let consent = Consent { collect, recommend, train };
@@ -221,12 +233,12 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
             UserCommand::Change { tenant: tenant(), user_id: user_id(user), change }
         },
     );
-    let which = prop_oneof![
+    let selector = prop_oneof![
         proptest::collection::vec(any_event(), 0..4)
             .prop_map(|events| EventSelector::Ids(events.into_iter().map(|event| event.event_id).collect())),
         (0u8..8).prop_map(|item| EventSelector::Item(item_id(item))),
     ];
-    let take_back = (any::<u8>(), which).prop_map(|(user, events)| UserCommand::DeleteEvents {
+    let delete_events = (any::<u8>(), selector).prop_map(|(user, events)| UserCommand::DeleteEvents {
         tenant: tenant(),
         user_id: user_id(user),
         events,
@@ -235,7 +247,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
         .prop_map(|events| UserCommand::ImportEvents { tenant: tenant(), events });
     let user = (any::<u8>(), any::<[bool; 3]>(), proptest::collection::vec(0u8..8, 0..3));
     let import_users = (proptest::collection::vec(user, 0..3), any::<bool>()).prop_map(|(users, restore_deleted)| {
-        let of = |(user, [collect, recommend, train], blocks): (u8, [bool; 3], Vec<u8>)| User {
+        let to_user = |(user, [collect, recommend, train], blocks): (u8, [bool; 3], Vec<u8>)| User {
             user_id: user_id(user),
             attributes: BTreeMap::new(),
             consent: Consent { collect, recommend, train },
@@ -245,11 +257,20 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
             merged: Vec::new(),
             last_erased_ms: None,
         };
-        UserCommand::ImportUsers { tenant: tenant(), users: users.into_iter().map(of).collect(), restore_deleted }
+        UserCommand::ImportUsers { tenant: tenant(), users: users.into_iter().map(to_user).collect(), restore_deleted }
     });
     let delete = (any::<u8>(), 0i64..9).prop_map(|(user, erased_ms)| erase(user, erased_ms));
     prop_oneof![
-        6 => append, 2 => correct, 1 => profiles, 1 => consent, 1 => blocks, 2 => change, 2 => take_back, 1 => delete, 2 => import_events, 1 => import_users
+        6 => append,
+        2 => correct,
+        1 => profiles,
+        1 => consent,
+        1 => blocks,
+        2 => change,
+        2 => delete_events,
+        1 => delete,
+        2 => import_events,
+        1 => import_users,
     ]
 }
 

@@ -8,7 +8,7 @@ use docent_types::command::UserCommand;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::user::Consent;
 
-fn answer(timestamp_ms: i64) -> StoredRecommendation {
+fn recommendation(timestamp_ms: i64) -> StoredRecommendation {
     let items = vec![Impression { item_id: item_id(0), position: 1, probability: Some(0.5) }];
     StoredRecommendation {
         recommendation_id: format!("r{timestamp_ms}"),
@@ -19,9 +19,9 @@ fn answer(timestamp_ms: i64) -> StoredRecommendation {
     }
 }
 
-fn store(times: impl IntoIterator<Item = i64>) -> UserCommand {
-    let answers = times.into_iter().map(|ms| (user_id(0), answer(ms))).collect();
-    UserCommand::StoreRecommendations { tenant: tenant(), recommendations: answers, schema_revision: 2 }
+fn store(timestamps: impl IntoIterator<Item = i64>) -> UserCommand {
+    let recommendations = timestamps.into_iter().map(|ms| (user_id(0), recommendation(ms))).collect();
+    UserCommand::StoreRecommendations { tenant: tenant(), recommendations, schema_revision: 2 }
 }
 
 fn consent(collect: bool, recommend: bool) -> UserCommand {
@@ -29,50 +29,50 @@ fn consent(collect: bool, recommend: bool) -> UserCommand {
     UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent }
 }
 
-/// The state after the user was created and `commands` were applied.
-fn after(commands: &[UserCommand]) -> InMemoryView {
+/// Returns the state after creating the user and applying `commands`.
+fn state_after(commands: &[UserCommand]) -> InMemoryView {
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &[&[consent(true, true)][..], commands].concat(), 2);
     state
 }
 
-fn times(state: &InMemoryView) -> Vec<i64> {
-    let answers = user_shard().stored_recommendations(&tenant(), &user_id(0)).read_since(state, 0).unwrap();
-    answers.iter().map(|answer| answer.timestamp_ms).collect()
+fn stored_timestamps(state: &InMemoryView) -> Vec<i64> {
+    let recommendations = user_shard().stored_recommendations(&tenant(), &user_id(0)).read_since(state, 0).unwrap();
+    recommendations.iter().map(|recommendation| recommendation.timestamp_ms).collect()
 }
 
 #[test]
-fn stored_answers_are_bounded_count_once_and_leave_caches_alone() {
-    let mut state = after(&[]);
+fn stored_recommendations_are_bounded_and_deduplicated_and_do_not_invalidate_caches() {
+    let mut state = state_after(&[]);
     assert_eq!(apply_users(&mut state, 2, &[store(0..250)], 1)[0].1.users_changed, []);
-    assert_eq!((times(&state), state.len()), ((150..250).rev().collect(), 102));
-    assert_eq!(times(&after(&[store([1, 2]), store([1, 2])])), [2, 1]);
+    assert_eq!((stored_timestamps(&state), state.len()), ((150..250).rev().collect(), 102));
+    assert_eq!(stored_timestamps(&state_after(&[store([1, 2]), store([1, 2])])), [2, 1]);
 }
 
 #[test]
-fn expired_answers_leave_no_record() {
+fn expired_recommendations_leave_no_record() {
     let expire =
         |before_ms| UserCommand::ExpireRecommendations { tenant: tenant(), user_ids: vec![user_id(0)], before_ms };
-    let state = after(&[store([9, 1, 5]), expire(5)]);
-    assert_eq!(times(&state), [9, 5]);
+    let state = state_after(&[store([9, 1, 5]), expire(5)]);
+    assert_eq!(stored_timestamps(&state), [9, 5]);
     let due = |before_ms, schema| users_due_for_expiry(&state, &tenant(), ALL_SLOTS, before_ms, schema).unwrap().len();
     assert_eq!([due(5, 2), due(6, 2), due(6, 1)], [0, 1, 0]);
-    assert_eq!(after(&[store([9, 1, 5]), expire(5), expire(10)]), after(&[]));
+    assert_eq!(state_after(&[store([9, 1, 5]), expire(5), expire(10)]), state_after(&[]));
 }
 
 #[test]
-fn an_answer_in_flight_yields_to_an_erasure_or_opt_out() {
+fn a_recommendation_in_flight_is_dropped_after_an_erasure_or_opt_out() {
     let erase = || UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 5 };
-    assert_eq!(after(&[store([1]), erase(), store([4, 6])]), after(&[erase()]));
-    assert_eq!(times(&after(&[erase(), consent(true, true), store([4, 6])])), [6]);
+    assert_eq!(state_after(&[store([1]), erase(), store([4, 6])]), state_after(&[erase()]));
+    assert_eq!(stored_timestamps(&state_after(&[erase(), consent(true, true), store([4, 6])])), [6]);
     for opt_out in [consent(false, true), consent(true, false)] {
-        assert_eq!(times(&after(&[store([1]), opt_out, store([2])])), [1]);
+        assert_eq!(stored_timestamps(&state_after(&[store([1]), opt_out, store([2])])), [1]);
     }
 }
 
 #[test]
-fn stored_answers_are_compared_between_replicas_and_left_out_of_backups() {
-    let states = [after(&[]), after(&[store([1])])];
+fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
+    let states = [state_after(&[]), state_after(&[store([1])])];
     let [without, with] = states.each_ref().map(|state| compute_digest(state, &|| false).unwrap().unwrap());
     assert!(with.content == without.content && with.state != without.state);
     let [without, with] =
@@ -82,10 +82,10 @@ fn stored_answers_are_compared_between_replicas_and_left_out_of_backups() {
 
 #[test]
 fn a_positive_event_restarts_the_count_towards_fatigue() {
-    let answers = [4, 3, 2, 1].map(answer);
+    let recommendations = [4, 3, 2, 1].map(recommendation);
     let count = |last_ms| {
         let liked = [Interaction { item_id: item_id(0), confidence: 1.0, last_ms }];
-        fatigued_items(&answers, &liked, 3).into_values().next()
+        fatigued_items(&recommendations, &liked, 3).into_values().next()
     };
     assert_eq!([0, 1, 2].map(count), [Some(4), Some(3), None]);
 }

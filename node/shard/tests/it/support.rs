@@ -1,4 +1,4 @@
-//! Shards over the in-memory view, and small vocabularies for random commands.
+//! Helpers that run shards on the in-memory view, and small sets of ids and events for random commands.
 
 use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::{UserItemSignal, scan_user_item_signals};
@@ -12,21 +12,25 @@ use std::collections::BTreeMap;
 
 pub(crate) const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 
-/// Kept events of each item, as popularity counts them.
+/// Returns the number of stored events on each item, as the popularity scan counts them.
 pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64> {
-    let (mut ids, mut events) = (Vec::<String>::new(), BTreeMap::<String, u64>::new());
-    let mut number = |id: &str| {
+    let mut ids: Vec<String> = Vec::new();
+    let mut item_number = |id: &str| {
         ids.push(id.to_owned());
         Ok(ids.iter().position(|known| known == id).unwrap_or_default() as u32)
     };
-    let mut said = Vec::new();
-    let mut visit = |item: u32, word: UserItemSignal| {
-        said.push((item, word.event_count));
+    let mut pair_counts = Vec::new();
+    let mut visit = |item: u32, signal: UserItemSignal| {
+        pair_counts.push((item, signal.event_count));
         Ok(())
     };
-    scan_user_item_signals(state, &tenant(), ALL_SLOTS, &Schema::default(), &mut number, &mut visit).unwrap();
-    said.into_iter().for_each(|(item, count)| *events.entry(ids[item as usize].clone()).or_default() += count);
-    events
+    scan_user_item_signals(state, &tenant(), ALL_SLOTS, &Schema::default(), &mut item_number, &mut visit).unwrap();
+
+    let mut counts = BTreeMap::new();
+    for (item, count) in pair_counts {
+        *counts.entry(ids[item as usize].clone()).or_default() += count;
+    }
+    counts
 }
 
 pub(crate) fn tenant() -> TenantId {
@@ -79,47 +83,47 @@ pub(crate) fn item_shard() -> ItemShard {
     ItemShard::new(hasher())
 }
 
-/// Applies commands, numbered from `first`, in batches of `together`.
+/// Applies commands at consecutive log indexes from `first_index`, committing after every `batch_size` commands.
 pub(crate) fn apply_users(
     state: &mut InMemoryView,
-    first: u64,
+    first_index: u64,
     commands: &[UserCommand],
-    together: usize,
+    batch_size: usize,
 ) -> Vec<(UserOutcome, ApplyEffects)> {
-    let mut done = Vec::new();
-    let mut index = first;
-    for commands in commands.chunks(together) {
+    let mut results = Vec::new();
+    let mut log_index = first_index;
+    for commands in commands.chunks(batch_size) {
         let batch: WriteBatch = {
             let mut tx = Transaction::new(state);
             for command in commands {
-                done.push(user_shard().apply(&mut tx, index, command.clone()).unwrap());
-                index += 1;
+                results.push(user_shard().apply(&mut tx, log_index, command.clone()).unwrap());
+                log_index += 1;
             }
             tx.into_batch()
         };
         state.commit(batch);
     }
-    done
+    results
 }
 
-/// The same for items.
+/// Like [`apply_users`], for an item shard and starting at log index 1.
 pub(crate) fn apply_items(
     state: &mut InMemoryView,
     commands: &[ItemCommand],
-    together: usize,
+    batch_size: usize,
 ) -> Vec<(ItemOutcome, ApplyEffects)> {
-    let mut done = Vec::new();
-    let mut index = 0;
-    for commands in commands.chunks(together) {
+    let mut results = Vec::new();
+    let mut log_index = 0;
+    for commands in commands.chunks(batch_size) {
         let batch: WriteBatch = {
             let mut tx = Transaction::new(state);
             for command in commands {
-                index += 1;
-                done.push(item_shard().apply(&mut tx, index, command.clone()).unwrap());
+                log_index += 1;
+                results.push(item_shard().apply(&mut tx, log_index, command.clone()).unwrap());
             }
             tx.into_batch()
         };
         state.commit(batch);
     }
-    done
+    results
 }

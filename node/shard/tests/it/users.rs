@@ -1,4 +1,4 @@
-//! User shards: exactly once, consent, blocks, erasure, counts, independence of the log's order.
+//! User shards: deduplication, consent, blocks, erasure, counts, and independence of the log's order.
 
 use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
@@ -17,19 +17,20 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// Slot, user and positives of everybody who is trained on.
+/// The slot, id and positives of each user in the training input.
 type Training = Vec<(Slot, UserId, Vec<Interaction>)>;
 
-/// At this time, items bought after the fourth millisecond are still hidden.
+/// At this time, purchases hide their items only if their timestamp is above 4 ms.
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
-fn history_of(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Option<UserHistoryView> {
+fn read_history(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Option<UserHistoryView> {
     user_shard().history(state, &tenant(), user_id, EventInterpretation { schema, now_ms: NOW_MS }).unwrap()
 }
 
-/// Items are numbered as they come, so that numbers are in no order.
+/// Reads the training input. Items are numbered in order of appearance, so numbers are unrelated to the order of ids.
 fn training(state: &InMemoryView) -> Training {
-    let (mut users, mut items) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut items = Vec::new();
     let number = &mut |item: &str| {
         let known = items.iter().position(|known| *known == ItemId::new(item).unwrap());
         Ok(known.unwrap_or_else(|| {
@@ -61,13 +62,14 @@ fn training(state: &InMemoryView) -> Training {
     users.into_iter().map(with_ids).collect()
 }
 
-fn all_events(state: &InMemoryView, bytes_max: usize) -> Vec<SequencedEvent> {
-    let (mut kept, mut after) = (Vec::new(), None);
+fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
+    let mut stored = Vec::new();
+    let mut after = None;
     loop {
-        let page = history::export_events(state, &tenant(), ALL_SLOTS, after.as_ref(), bytes_max).unwrap();
-        kept.extend(page.events);
+        let page = history::export_events(state, &tenant(), ALL_SLOTS, after.as_ref(), max_bytes).unwrap();
+        stored.extend(page.events);
         match page.next {
-            None => return kept,
+            None => return stored,
             next => after = next,
         }
     }
@@ -84,12 +86,13 @@ fn assert_same(state: &InMemoryView, model: &Model) {
     assert_eq!((visited, known), (Ok(()), model.users.keys().cloned().collect()));
     for user_id in (0..5).map(user_id) {
         let user = shard.user(state, &tenant(), &user_id).unwrap();
-        let history = history_of(state, &user_id, &Schema::default());
+        let history = read_history(state, &user_id, &Schema::default());
         let Some(expected) = model.users.get(&user_id) else {
             assert_eq!((user, history), (None, None));
             continue;
         };
-        let (user, history) = (user.unwrap(), history.unwrap());
+        let user = user.unwrap();
+        let history = history.unwrap();
         let blocks: Vec<ItemId> = expected.blocks.iter().cloned().collect();
         assert_eq!((&user.attributes, user.consent), (&expected.attributes, expected.consent));
         assert_eq!((user.events, &user.blocks), (expected.events.len() as u64, &blocks));
@@ -97,18 +100,19 @@ fn assert_same(state: &InMemoryView, model: &Model) {
         assert_eq!(history.hidden, hidden(expected));
         assert_eq!(history.positives, positives(expected));
         let mut events: Vec<SequencedEvent> = expected.events.values().cloned().collect();
-        events.sort_by_key(|kept| kept.sequence);
+        events.sort_by_key(|stored| stored.sequence);
         assert_eq!(shard.user_events(state, &tenant(), &user_id).unwrap(), events);
-        let (mut paged, mut after) = (Vec::new(), None);
+        let mut paged = Vec::new();
+        let mut after = None;
         loop {
-            let page = shard.events_after(state, &tenant(), &user_id, after.as_ref(), (3, usize::MAX)).unwrap();
-            paged.extend(page.0);
-            after = page.1;
+            let (page, next) = shard.events_after(state, &tenant(), &user_id, after.as_ref(), (3, usize::MAX)).unwrap();
+            paged.extend(page);
+            after = next;
             if after.is_none() {
                 break;
             }
         }
-        let mut by_id: Vec<Event> = events.iter().map(|kept| kept.event.clone()).collect();
+        let mut by_id: Vec<Event> = events.iter().map(|stored| stored.event.clone()).collect();
         by_id.sort_by(|a, b| a.event_id.cmp(&b.event_id));
         assert_eq!(paged, by_id);
         assert_eq!(shard.has_events(state, &tenant(), &user_id).unwrap(), !events.is_empty());
@@ -118,34 +122,35 @@ fn assert_same(state: &InMemoryView, model: &Model) {
     let mut expected: Training = training_users.map(|(id, user)| (slot(id), id.clone(), positives(user))).collect();
     expected.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
     assert_eq!(training(state), expected);
-    assert_eq!(event_counts_by_item(state), model.events_of_items());
+    assert_eq!(event_counts_by_item(state), model.event_counts_by_item());
 }
 
-/// The default rules, said again: ratings hide their item for good if they have a value, purchases for 90 days, views never.
-/// A low rating hides nothing once the item is liked again.
+/// Restates the default schema's rules for hiding: a rating with a value hides its item permanently, a purchase for 90
+/// days, and a view not at all. A low rating stops hiding once the item is liked again.
 fn hidden(user: &ModelUser) -> Vec<ItemId> {
     let liked = positives(user);
     let hides = |event: &Event| match &*event.event_type {
         "rating" => {
-            let is_liked = liked.iter().any(|opinion| opinion.item_id == event.item_id);
+            let is_liked = liked.iter().any(|like| like.item_id == event.item_id);
             event.value.is_some_and(|value| value >= 3.5 || !is_liked)
         }
         "purchase" => event.timestamp_ms > 4,
         _ => false,
     };
-    let events = user.events.values().map(|kept| &kept.event).filter(|event| hides(event));
+    let events = user.events.values().map(|stored| &stored.event).filter(|event| hides(event));
     events.map(|event| event.item_id.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The default rules, said again: pairs with a view, a purchase or a rating from 3.5, and no lower rating at that time or later.
+/// Restates the default schema's rules for positives: a view, a purchase or a rating of at least 3.5, with no lower
+/// rating at the same time or later.
 fn positives(user: &ModelUser) -> Vec<Interaction> {
     let mut newest: BTreeMap<ItemId, i64> = BTreeMap::new();
     let is_low = |event: &Event| &*event.event_type == "rating" && event.value.is_some_and(|value| value < 3.5);
-    let refused = |event: &Event| {
+    let is_overridden = |event: &Event| {
         let later = |other: &Event| other.item_id == event.item_id && other.timestamp_ms >= event.timestamp_ms;
-        user.events.values().any(|kept| is_low(&kept.event) && later(&kept.event))
+        user.events.values().any(|stored| is_low(&stored.event) && later(&stored.event))
     };
-    for SequencedEvent { event, .. } in user.events.values().filter(|kept| !refused(&kept.event)) {
+    for SequencedEvent { event, .. } in user.events.values().filter(|stored| !is_overridden(&stored.event)) {
         if &*event.event_type != "rating" || event.value.is_some_and(|value| value >= 3.5) {
             let last_ms = newest.entry(event.item_id.clone()).or_insert(event.timestamp_ms);
             *last_ms = event.timestamp_ms.max(*last_ms);
@@ -158,35 +163,38 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_user_shard_is_its_naive_model(commands in proptest::collection::vec(any_command(), 1..25), together in 1usize..6) {
+    fn a_user_shard_matches_the_reference_model(
+        commands in proptest::collection::vec(any_command(), 1..25),
+        batch_size in 1usize..6,
+    ) {
         let mut model = Model::default();
         let expected: Vec<UserOutcome> =
             (1..).zip(&commands).map(|(index, command)| model.apply(index, command.clone())).collect();
         let mut state = InMemoryView::default();
         let outcomes: Vec<UserOutcome> =
-            apply_users(&mut state, 1, &commands, together).into_iter().map(|(outcome, _)| outcome).collect();
+            apply_users(&mut state, 1, &commands, batch_size).into_iter().map(|(outcome, _)| outcome).collect();
         prop_assert_eq!(outcomes, expected);
         assert_same(&state, &model);
     }
 
     #[test]
     fn a_replay_from_any_snapshot_gives_the_same_bytes(
-        commands in proptest::collection::vec(any_command(), 1..20), cut in any::<prop::sample::Index>(), together in 1usize..6,
+        commands in proptest::collection::vec(any_command(), 1..20), split in any::<prop::sample::Index>(), batch_size in 1usize..6,
     ) {
-        let mut whole = InMemoryView::default();
-        apply_users(&mut whole, 1, &commands, commands.len());
-        let cut = cut.index(commands.len());
+        let mut single_batch = InMemoryView::default();
+        apply_users(&mut single_batch, 1, &commands, commands.len());
+        let split = split.index(commands.len());
         let mut resumed = InMemoryView::default();
-        apply_users(&mut resumed, 1, &commands[..cut], together);
-        apply_users(&mut resumed, 1 + cut as u64, &commands[cut..], 1);
-        prop_assert_eq!(resumed, whole);
+        apply_users(&mut resumed, 1, &commands[..split], batch_size);
+        apply_users(&mut resumed, 1 + split as u64, &commands[split..], 1);
+        prop_assert_eq!(resumed, single_batch);
     }
 
     #[test]
     fn training_input_does_not_depend_on_the_order_of_the_log(
-        events in proptest::collection::vec(any_event(), 1..30), seed in any::<u64>(), together in 1usize..9,
+        events in proptest::collection::vec(any_event(), 1..30), seed in any::<u64>(), batch_size in 1usize..9,
     ) {
-        // One event an id: which of two with one id is kept does depend on the order.
+        // Keep one event per id, because which of two duplicates is stored does depend on the order.
         let distinct: BTreeMap<_, _> = events.into_iter().map(|e| ((e.user_id.clone(), e.event_id.clone()), e)).collect();
         let distinct: Vec<Event> = distinct.into_values().collect();
         let mut shuffled = distinct.clone();
@@ -194,19 +202,21 @@ proptest! {
         let append = |events: &[Event]| UserCommand::Append { tenant: tenant(), events: events.to_vec(), received_ms: 1 };
         let (mut a, mut b) = (InMemoryView::default(), InMemoryView::default());
         apply_users(&mut a, 1, &[append(&distinct)], 1);
-        apply_users(&mut b, 9, &shuffled.chunks(together).map(append).collect::<Vec<_>>(), 1);
+        apply_users(&mut b, 9, &shuffled.chunks(batch_size).map(append).collect::<Vec<_>>(), 1);
         prop_assert_eq!(training(&a), training(&b));
         prop_assert_eq!(event_counts_by_item(&a), event_counts_by_item(&b));
     }
 
     #[test]
-    fn who_is_trained_on_otherwise_has_changed(commands in proptest::collection::vec(any_command(), 1..25)) {
+    fn every_user_whose_training_input_changes_is_reported_as_changed(
+        commands in proptest::collection::vec(any_command(), 1..25),
+    ) {
         let (mut state, mut before) = (InMemoryView::default(), Vec::new());
         for (index, command) in (1..).zip(commands) {
             let effects = &apply_users(&mut state, index, &[command], 1)[0].1;
             let after = training(&state);
-            let is_other = |user: &&(Slot, UserId, Vec<Interaction>)| !before.contains(*user) || !after.contains(*user);
-            for (_, user_id, _) in before.iter().chain(&after).filter(is_other) {
+            let has_changed = |user: &&(Slot, UserId, Vec<Interaction>)| !before.contains(*user) || !after.contains(*user);
+            for (_, user_id, _) in before.iter().chain(&after).filter(has_changed) {
                 prop_assert!(effects.users_changed.contains(user_id), "{user_id:?} of {effects:?}");
             }
             before = after;
@@ -214,10 +224,13 @@ proptest! {
     }
 
     #[test]
-    fn pages_of_any_size_make_one_export(events in proptest::collection::vec(any_event(), 0..40), bytes_max in 1usize..400) {
+    fn an_export_is_the_same_for_any_page_size(
+        events in proptest::collection::vec(any_event(), 0..40),
+        max_bytes in 1usize..400,
+    ) {
         let mut state = InMemoryView::default();
         apply_users(&mut state, 1, &[UserCommand::Append { tenant: tenant(), events, received_ms: 1 }], 1);
-        prop_assert_eq!(all_events(&state, bytes_max), all_events(&state, usize::MAX));
+        prop_assert_eq!(all_events(&state, max_bytes), all_events(&state, usize::MAX));
     }
 }
 
@@ -235,36 +248,38 @@ fn an_event_repeated_in_a_batch_or_later_counts_once() {
     let mut state = InMemoryView::default();
     let one = event(0, 1, 1, 0, None, 1);
     let other_item = event(0, 1, 2, 0, None, 2);
-    let done = apply_users(&mut state, 1, &[append(vec![one.clone(), one.clone()]), append(vec![one, other_item])], 2);
+    let results =
+        apply_users(&mut state, 1, &[append(vec![one.clone(), one.clone()]), append(vec![one, other_item])], 2);
     use EventOutcome::{Accepted, Duplicate};
-    assert_eq!(done[0].0, UserOutcome::Events(vec![Accepted, Duplicate]));
-    assert_eq!(done[1].0, UserOutcome::Events(vec![Duplicate, Duplicate]));
-    assert_eq!((done[0].1.users_changed.len(), done[1].1.users_changed.len()), (1, 0));
+    assert_eq!(results[0].0, UserOutcome::Events(vec![Accepted, Duplicate]));
+    assert_eq!(results[1].0, UserOutcome::Events(vec![Duplicate, Duplicate]));
+    assert_eq!((results[0].1.users_changed.len(), results[1].1.users_changed.len()), (1, 0));
     assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
 }
 
 #[test]
-fn after_an_opt_out_nothing_is_collected_and_what_was_kept_stays() {
+fn after_an_opt_out_nothing_is_collected_and_earlier_events_stay() {
     let mut state = InMemoryView::default();
     let events = |id| append(vec![event(0, id, id, 0, None, 1)]);
-    let done = apply_users(&mut state, 1, &[events(1), consent(0, false, true), events(2), events(1)], 3);
-    assert_eq!(done[2].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
-    assert_eq!(done[3].0, UserOutcome::Events(vec![EventOutcome::Duplicate]), "a repeat of what was kept");
+    let results = apply_users(&mut state, 1, &[events(1), consent(0, false, true), events(2), events(1)], 3);
+    assert_eq!(results[2].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
+    assert_eq!(results[3].0, UserOutcome::Events(vec![EventOutcome::Duplicate]), "a repeat of what was kept");
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
 }
 
 #[test]
-fn a_late_copy_of_a_consent_does_not_undo_a_later_opt_out() {
+fn a_retried_opt_in_does_not_undo_a_later_opt_out() {
     let mut state = InMemoryView::default();
-    let once = |write, command| UserCommand::Idempotent { idempotency_key: write, command: Box::new(command) };
-    let (opt_in, opt_out) = (once(1, consent(0, true, true)), once(2, consent(0, false, true)));
-    let done = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
-    assert_eq!((&done[2].0, done[2].1.users_changed.len()), (&UserOutcome::Done, 0));
+    let idempotent = |key, command| UserCommand::Idempotent { idempotency_key: key, command: Box::new(command) };
+    let opt_in = idempotent(1, consent(0, true, true));
+    let opt_out = idempotent(2, consent(0, false, true));
+    let results = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
+    assert_eq!((&results[2].0, results[2].1.users_changed.len()), (&UserOutcome::Done, 0));
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.collect);
 }
 
 #[test]
-fn who_does_not_allow_training_is_no_training_input() {
+fn a_user_who_opts_out_of_training_is_not_in_the_training_input() {
     let mut state = InMemoryView::default();
     let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
     apply_users(&mut state, 1, &[append(events), consent(0, true, false)], 1);
@@ -274,25 +289,26 @@ fn who_does_not_allow_training_is_no_training_input() {
 }
 
 #[test]
-fn users_of_one_slot_are_told_apart_and_those_of_another_tenant_are_not_seen() {
+fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
     let slot = |user: u32| hasher().slot(&tenant(), &format!("u{user}"));
-    let together: Vec<u32> = (0..100_000).filter(|user| slot(*user) == slot(0)).take(6).collect();
-    let of = |user: &u32| Event { user_id: UserId::new(format!("u{user}")).unwrap(), ..event(0, 1, 1, 0, None, 1) };
-    let mut commands = vec![append(together.iter().map(of).collect())];
+    let same_slot: Vec<u32> = (0..100_000).filter(|user| slot(*user) == slot(0)).take(6).collect();
+    let event_for =
+        |user: &u32| Event { user_id: UserId::new(format!("u{user}")).unwrap(), ..event(0, 1, 1, 0, None, 1) };
+    let mut commands = vec![append(same_slot.iter().map(event_for).collect())];
     commands.push(UserCommand::Append {
         tenant: TenantId::new("another").unwrap(),
-        events: together.iter().map(of).collect(),
+        events: same_slot.iter().map(event_for).collect(),
         received_ms: 1,
     });
-    for user in [&together[1], &together[2], &together[5]] {
-        let user_id = of(user).user_id;
+    for user in [&same_slot[1], &same_slot[2], &same_slot[5]] {
+        let user_id = event_for(user).user_id;
         let consent = Consent { train: false, ..Consent::default() };
         commands.push(UserCommand::SetConsent { tenant: tenant(), user_id, consent });
     }
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &commands, 1);
     let seen: BTreeSet<UserId> = training(&state).into_iter().map(|(_, user, _)| user).collect();
-    let expected = [&together[0], &together[3], &together[4]].map(|user| of(user).user_id);
+    let expected = [&same_slot[0], &same_slot[3], &same_slot[4]].map(|user| event_for(user).user_id);
     assert_eq!(seen, BTreeSet::from(expected));
     assert_eq!(training(&state).len(), 3);
 }
@@ -302,9 +318,9 @@ fn nothing_readable_is_left_of_an_erased_user() {
     let mut state = InMemoryView::default();
     let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
     let blocks = UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(0), blocks: vec![item_id(3)] };
-    let done = apply_users(&mut state, 1, &[append(events), blocks, erase(0, 5), erase(0, 5)], 2);
-    assert_eq!((&done[2].0, &done[3].0), (&UserOutcome::Done, &UserOutcome::NotFound));
-    assert_eq!(history_of(&state, &user_id(0), &Schema::default()), None);
+    let results = apply_users(&mut state, 1, &[append(events), blocks, erase(0, 5), erase(0, 5)], 2);
+    assert_eq!((&results[2].0, &results[3].0), (&UserOutcome::Done, &UserOutcome::NotFound));
+    assert_eq!(read_history(&state, &user_id(0), &Schema::default()), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
     let slot = hasher().slot(&tenant(), user_id(0).as_str());
     let mut left = Vec::new();
@@ -318,57 +334,59 @@ fn nothing_readable_is_left_of_an_erased_user() {
 }
 
 #[test]
-fn old_events_of_an_erased_user_are_refused_and_leave_nobody_behind() {
+fn old_events_of_an_erased_user_are_rejected_and_do_not_recreate_the_user() {
     use EventOutcome::{Accepted, Erased};
     let mut state = InMemoryView::default();
-    let of = |id, at| event(0, id, id, 0, None, at);
-    // The clock of the node that took the erasure was behind: what it erased is refused all the same.
-    apply_users(&mut state, 1, &[append(vec![of(1, 70), of(2, 80)]), erase(0, 50)], 1);
-    let again = apply_users(&mut state, 3, &[append(vec![of(1, 70), of(2, 80), of(3, 10)])], 1);
+    let event_at = |id, timestamp_ms| event(0, id, id, 0, None, timestamp_ms);
+    // The erasure's time is earlier than the events because of a slow clock. They must be rejected nevertheless.
+    apply_users(&mut state, 1, &[append(vec![event_at(1, 70), event_at(2, 80)]), erase(0, 50)], 1);
+    let again = apply_users(&mut state, 3, &[append(vec![event_at(1, 70), event_at(2, 80), event_at(3, 10)])], 1);
     assert_eq!(again[0].0, UserOutcome::Events(vec![Erased; 3]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::new());
     // A new event begins a new history, and the old ones stay out of it.
-    let new = apply_users(&mut state, 4, &[append(vec![of(4, 81)]), append(vec![of(1, 70)])], 1);
+    let new = apply_users(&mut state, 4, &[append(vec![event_at(4, 81)]), append(vec![event_at(1, 70)])], 1);
     assert_eq!([&new[0].0, &new[1].0], [&UserOutcome::Events(vec![Accepted]), &UserOutcome::Events(vec![Erased])]);
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
 }
 
 #[test]
-fn an_erased_event_is_refused_though_its_client_sends_no_times() {
+fn an_erased_event_is_rejected_even_if_its_client_sends_no_timestamp() {
     use EventOutcome::{Accepted, Erased};
     let mut state = InMemoryView::default();
-    // The gateway puts in its clock where the client says nothing: the same event is later each time.
-    let of = |id, at| event(0, id, id, 0, None, at);
-    let commands = [append(vec![of(1, 1)]), erase(0, 5), append(vec![of(1, 6), of(2, 7)]), erase(0, 8)];
-    let done = apply_users(&mut state, 1, &commands, 1);
-    assert_eq!(done[2].0, UserOutcome::Events(vec![Erased, Accepted]));
-    let done = apply_users(&mut state, 5, &[append(vec![of(1, 9), of(2, 9), of(3, 9), of(2, 9)])], 1);
-    assert_eq!(done[0].0, UserOutcome::Events(vec![Erased, Erased, Accepted, Erased]), "of both erasures");
+    // The gateway fills in a missing timestamp from its clock, so the same event is later on each retry.
+    let event_at = |id, timestamp_ms| event(0, id, id, 0, None, timestamp_ms);
+    let commands =
+        [append(vec![event_at(1, 1)]), erase(0, 5), append(vec![event_at(1, 6), event_at(2, 7)]), erase(0, 8)];
+    let results = apply_users(&mut state, 1, &commands, 1);
+    assert_eq!(results[2].0, UserOutcome::Events(vec![Erased, Accepted]));
+    let results =
+        apply_users(&mut state, 5, &[append(vec![event_at(1, 9), event_at(2, 9), event_at(3, 9), event_at(2, 9)])], 1);
+    assert_eq!(results[0].0, UserOutcome::Events(vec![Erased, Erased, Accepted, Erased]), "of both erasures");
 }
 
 #[test]
-fn events_on_their_way_are_refused_though_the_erased_user_was_not_known_yet() {
+fn events_in_flight_are_rejected_even_if_the_erased_user_was_unknown() {
     let mut state = InMemoryView::default();
-    let done = apply_users(&mut state, 1, &[erase(0, 50), append(vec![event(0, 1, 1, 0, None, 50)])], 1);
-    assert_eq!(done[0].0, UserOutcome::NotFound);
-    assert_eq!(done[1].0, UserOutcome::Events(vec![EventOutcome::Erased]));
+    let results = apply_users(&mut state, 1, &[erase(0, 50), append(vec![event(0, 1, 1, 0, None, 50)])], 1);
+    assert_eq!(results[0].0, UserOutcome::NotFound);
+    assert_eq!(results[1].0, UserOutcome::Events(vec![EventOutcome::Erased]));
 }
 
 #[test]
 fn an_opt_out_outlives_the_erasure() {
     let mut state = InMemoryView::default();
     let event = |id, at| append(vec![event(0, id, 1, 0, None, at)]);
-    let done = apply_users(&mut state, 1, &[event(1, 1), consent(0, false, false), erase(0, 5), event(2, 6)], 2);
-    assert_eq!(done[3].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
+    let results = apply_users(&mut state, 1, &[event(1, 1), consent(0, false, false), erase(0, 5), event(2, 6)], 2);
+    assert_eq!(results[3].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
-    let done = apply_users(&mut state, 5, &[consent(0, true, false), event(2, 6), event(1, 1)], 1);
-    assert_eq!(done[1].0, UserOutcome::Events(vec![EventOutcome::Accepted]));
-    assert_eq!(done[2].0, UserOutcome::Events(vec![EventOutcome::Erased]));
+    let results = apply_users(&mut state, 5, &[consent(0, true, false), event(2, 6), event(1, 1)], 1);
+    assert_eq!(results[1].0, UserOutcome::Events(vec![EventOutcome::Accepted]));
+    assert_eq!(results[2].0, UserOutcome::Events(vec![EventOutcome::Erased]));
 }
 
 #[test]
-fn an_import_leaves_erased_users_out_unless_it_is_told_otherwise() {
+fn an_import_skips_erased_users_unless_it_is_told_to_restore_them() {
     let mut state = InMemoryView::default();
     let import = |restore_deleted| {
         let (attributes, consent, blocks) = (BTreeMap::new(), Consent::default(), Vec::new());
@@ -384,52 +402,54 @@ fn an_import_leaves_erased_users_out_unless_it_is_told_otherwise() {
         };
         UserCommand::ImportUsers { tenant: tenant(), users: vec![user(0), user(1)], restore_deleted }
     };
-    let done = apply_users(&mut state, 1, &[import(false), erase(1, 5), import(false), import(true), import(false)], 1);
-    let outcomes: Vec<&UserOutcome> = done.iter().map(|(outcome, _)| outcome).collect();
+    let results =
+        apply_users(&mut state, 1, &[import(false), erase(1, 5), import(false), import(true), import(false)], 1);
+    let outcomes: Vec<&UserOutcome> = results.iter().map(|(outcome, _)| outcome).collect();
     use UserOutcome::Done;
-    let left_out = UserOutcome::Partial { erased: vec![1], redirected: Vec::new() };
-    assert_eq!(outcomes, [&Done, &Done, &left_out, &Done, &Done]);
+    let skipped = UserOutcome::Partial { erased: vec![1], redirected: Vec::new() };
+    assert_eq!(outcomes, [&Done, &Done, &skipped, &Done, &Done]);
 }
 
 #[test]
-fn the_heaviest_event_of_a_pair_is_its_confidence_and_the_last_one_hidden_says_until_when() {
+fn the_strongest_event_sets_the_confidence_and_the_last_hiding_event_sets_the_expiry() {
     let mut state = InMemoryView::default();
     let events = (0..5).map(|id| event(0, id, 1, if id < 2 { 2 } else { 0 }, None, 10 + i64::from(id))).collect();
     apply_users(&mut state, 1, &[append(events)], 1);
     let mut schema = Schema::default();
     for (weight, confidence) in [(1.0, 1.0), (3.5, 3.5), (0.5, 1.0)] {
         schema.types.get_mut("purchase").unwrap().weight = weight;
-        let history = history_of(&state, &user_id(0), &schema).unwrap();
+        let history = read_history(&state, &user_id(0), &schema).unwrap();
         assert_eq!(history.positives, [Interaction { item_id: item_id(1), confidence, last_ms: 14 }]);
         assert_eq!((history.hidden, history.hidden_until_ms), (vec![item_id(1)], NOW_MS + 7));
     }
     schema.types.remove("view");
-    assert_eq!(history_of(&state, &user_id(0), &schema).unwrap().positives[0].last_ms, 11, "nobody declares views");
+    assert_eq!(read_history(&state, &user_id(0), &schema).unwrap().positives[0].last_ms, 11, "nobody declares views");
 }
 
 #[test]
-fn a_guarded_change_counts_only_while_the_user_is_as_it_was_seen() {
+fn a_conditional_write_applies_only_at_the_expected_revision() {
     let mut state = InMemoryView::default();
-    let seen = |state: &InMemoryView| user_revision(user_shard().user(state, &tenant(), &user_id(0)).unwrap().unwrap());
-    let guarded = |revision, command| UserCommand::IfRevision {
+    let current_revision =
+        |state: &InMemoryView| user_revision(user_shard().user(state, &tenant(), &user_id(0)).unwrap().unwrap());
+    let if_revision = |revision, command| UserCommand::IfRevision {
         tenant: tenant(),
         user_id: user_id(0),
         expected_revision: revision,
         command: Box::new(command),
     };
     apply_users(&mut state, 1, &[consent(0, true, true)], 1);
-    let first = seen(&state);
-    // Events are no change of the user.
+    let first = current_revision(&state);
+    // Events do not change the revision.
     apply_users(&mut state, 2, &[append(vec![event(0, 1, 1, 0, None, 1)])], 1);
-    assert_eq!(seen(&state), first);
-    let done = apply_users(
+    assert_eq!(current_revision(&state), first);
+    let results = apply_users(
         &mut state,
         3,
-        &[guarded(first, consent(0, true, false)), guarded(first, consent(0, true, true))],
+        &[if_revision(first, consent(0, true, false)), if_revision(first, consent(0, true, true))],
         1,
     );
-    assert_eq!(done[0].0, UserOutcome::Done);
-    assert!(matches!(&done[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict));
+    assert_eq!(results[0].0, UserOutcome::Done);
+    assert!(matches!(&results[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict));
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.train);
 }
 
@@ -442,7 +462,7 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
         }
         let mut state = InMemoryView::default();
         apply_users(&mut state, 1, &[append(events)], 1);
-        !history_of(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
+        !read_history(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
     };
     assert!(!is_hidden(&[("play", 1), ("skip", 2), ("play", 3)]));
     assert!(!is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]), "the times count, not the order of arrival");
@@ -453,7 +473,7 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
 }
 
 #[test]
-fn without_a_leader_a_pending_block_holds_and_a_pending_unblock_does_not() {
+fn without_a_leader_a_pending_block_applies_and_a_pending_unblock_does_not() {
     let set_blocks =
         |user, item| UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(user), blocks: vec![item_id(item)] };
     let mut state = InMemoryView::default();

@@ -1,12 +1,13 @@
-//! Mean rows: of a category (a new item's first vector, design.md section 7) and of the catalogue.
+//! The mean row of the items in each category, from which an item added after training gets its cold-start vector.
 use crate::reduction_tree::TreeSum;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::{BTreeMap, btree_map::Entry};
+use std::{cmp::Reverse, sync::Arc};
 
-/// Sums of rows per category, to be added over virtual workers by [`crate::tree`].
+/// The sum of item rows for each category. Virtual workers' sums are combined by [`crate::reduction_tree`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct CategorySums {
-    /// Per category: number of rows and their sum (`dim` values).
+    /// For each category, the number of its rows and their sum (`dim` values).
     pub sums: BTreeMap<Arc<str>, (u64, Vec<f64>)>,
 }
 
@@ -22,15 +23,21 @@ impl CategorySums {
         }
     }
 
-    /// The mean rows of the `categories_max` categories with most items (ties by name), sorted by name.
+    /// Returns the name, item count and mean row of the `categories_max` largest categories, sorted by name. Categories
+    /// of equal size are chosen by name.
     #[must_use]
     pub fn means(&self, categories_max: usize) -> Vec<(Arc<str>, u64, Vec<f32>)> {
-        let mut order: Vec<_> = self.sums.iter().collect();
-        order.sort_by_key(|(name, (count, _))| (std::cmp::Reverse(*count), (*name).clone()));
-        order.truncate(categories_max);
-        order.sort_by_key(|(name, _)| (*name).clone());
-        let mean = |(count, sum): &(u64, Vec<f64>)| sum.iter().map(|sum| (sum / *count as f64) as f32).collect();
-        order.into_iter().map(|(name, entry)| (name.clone(), entry.0, mean(entry))).collect()
+        let mut largest: Vec<_> = self.sums.iter().collect();
+        largest.sort_by_key(|(name, (count, _))| (Reverse(*count), (*name).clone()));
+        largest.truncate(categories_max);
+        largest.sort_by_key(|(name, _)| (*name).clone());
+
+        let mut means = Vec::with_capacity(largest.len());
+        for (name, (count, sum)) in largest {
+            let mean = sum.iter().map(|value| (value / *count as f64) as f32).collect();
+            means.push((name.clone(), *count, mean));
+        }
+        means
     }
 }
 
@@ -38,10 +45,10 @@ impl TreeSum for CategorySums {
     fn add(&mut self, right: Self) {
         for (category, (right_count, right_sum)) in right.sums {
             match self.sums.entry(category) {
-                std::collections::btree_map::Entry::Vacant(vacant) => {
+                Entry::Vacant(vacant) => {
                     vacant.insert((right_count, right_sum));
                 }
-                std::collections::btree_map::Entry::Occupied(mut occupied) => {
+                Entry::Occupied(mut occupied) => {
                     let (count, sum) = occupied.get_mut();
                     *count += right_count;
                     sum.add(right_sum);
@@ -56,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_categorys_mean_is_over_its_items_on_all_workers() {
+    fn a_category_mean_covers_the_items_of_all_workers() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let (mut left, mut right) = (CategorySums::default(), CategorySums::default());
         left.push([&a, &b], &[1.0, 2.0]);

@@ -1,44 +1,62 @@
-//! Vectors from a team's own encoder as terms, so that they share one index with words and tags.
+//! Converts embeddings from an external encoder into terms, so that they share one index with words and tags.
 //!
-//! An encoder's vectors all point roughly the same way, so their mean is subtracted. The rest is projected on its principal
-//! axes, and each axis is a term. Its frequency has a sign, so that unrelated items have a similarity of 0 on average, as
-//! they have by their words. Measurements: decision 0051.
+//! An encoder's vectors all point in roughly the same direction, so their mean is subtracted. The remainder is
+//! projected onto its principal axes (PCA), and each axis becomes a term. These terms have signed frequencies, so that
+//! unrelated items have a similarity of 0 on average, as they do with words. Decision 0051 has the measurements.
 
 use crate::arithmetic::{add_scaled, dot, inverse_norm, with_norm};
 use crate::content::TermFrequencies;
 use serde::{Deserialize, Serialize};
 
-/// Components of an [`QuantizedEmbedding`], at most.
+/// The maximum number of components of a [`QuantizedEmbedding`].
 pub const MAX_COMPONENTS: usize = 512;
-/// 64 axes keep the recall of all 384 components of MiniLM.
+/// The maximum number of principal axes. With MiniLM, 64 axes give the same recall as all 384 components.
 const MAX_AXES: usize = 64;
-/// Items from which the axes are found, at most.
+/// The maximum number of items from which the axes are estimated.
 const MAX_SAMPLE_ITEMS: usize = 8_192;
 /// Rounds of orthogonal iteration. Axes of nearly equal variance may stay mixed, which changes no similarity.
 const ORTHOGONAL_ITERATIONS: usize = 24;
-/// An axis with less of the total variance holds mostly the rounding to eight bits.
+/// An axis that explains less of the total variance is dropped, because it holds mostly quantization noise.
 const MIN_VARIANCE_RATIO: f32 = 1e-4;
-/// The length of a vector among an item's terms: about that of one rare word. Twice as much drowns citeulike's tags.
+/// The norm of an embedding among an item's terms, about that of one rare word. On citeulike, twice this value
+/// outweighs the tags.
 const TERMS_NORM: f32 = 20.0;
 
-/// The direction of an item's vectors in eight bits a component; empty for an item without any.
+/// The direction of an item's vector attributes, with eight bits per component. It is empty if the item has none.
 pub type QuantizedEmbedding = Vec<i8>;
 
-/// Joins vectors, each with its length and its values if the item has it. Each counts alike. Components beyond
-/// [`MAX_COMPONENTS`] are added to earlier ones with a pseudo-random sign, which keeps dot products in expectation.
+/// Concatenates an item's vector attributes, each normalized to length 1, and quantizes the result.
+///
+/// Each entry of `vectors` holds an attribute's declared length and the item's values. Values of another length count
+/// as missing. Components beyond [`MAX_COMPONENTS`] are folded onto earlier ones with a pseudo-random sign, which
+/// preserves dot products in expectation.
 pub fn quantize_embedding(vectors: &[(usize, Vec<f64>)]) -> QuantizedEmbedding {
-    let mut sums = vec![0.0; vectors.iter().map(|(length, _)| length).sum::<usize>().min(MAX_COMPONENTS)];
-    let mut first = 0;
+    let total_length: usize = vectors.iter().map(|(length, _)| length).sum();
+    let mut sums = vec![0.0; total_length.min(MAX_COMPONENTS)];
+    let mut first_component = 0;
     for (length, values) in vectors {
         let norm = values.iter().map(|value| value * value).sum::<f64>().sqrt();
-        for (at, value) in (first..).zip(values).filter(|_| values.len() == *length && norm.is_normal()) {
-            let is_flipped = (at as u64).wrapping_mul(at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1;
-            sums[at % MAX_COMPONENTS] += if is_flipped { -value } else { *value } / norm;
+        if values.len() == *length && norm.is_normal() {
+            for (component, value) in (first_component..).zip(values) {
+                let signed_value = if is_sign_flipped(component) { -value } else { *value };
+                sums[component % MAX_COMPONENTS] += signed_value / norm;
+            }
         }
-        first += length;
+        first_component += length;
     }
+
     let largest = sums.iter().fold(0.0, |largest, sum| sum.abs().max(largest));
-    sums.iter().filter(|_| largest > 0.0).map(|sum| (sum / largest * 127.0).round() as i8).collect()
+    if largest > 0.0 {
+        sums.iter().map(|sum| (sum / largest * 127.0).round() as i8).collect()
+    } else {
+        QuantizedEmbedding::new()
+    }
+}
+
+/// Returns a component's pseudo-random sign: the top bit of the Fibonacci hash of its squared index.
+fn is_sign_flipped(component: usize) -> bool {
+    let index = component as u64;
+    index.wrapping_mul(index).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 63 == 1
 }
 
 /// The mean and the principal axes of the embeddings of a model's items.
@@ -53,36 +71,46 @@ fn unit_vector(embedding: &[i8]) -> Vec<f32> {
 }
 
 impl PcaProjection {
-    /// Learns from the first items that have an embedding, so they should come in the order of a hash.
+    /// Estimates the mean and the axes from the first 8,192 non-empty embeddings. Pass the items in hash order, so that
+    /// these are a random sample.
     pub fn fit<'a>(embeddings: impl Iterator<Item = &'a QuantizedEmbedding>) -> PcaProjection {
         let sample = embeddings.filter(|embedding| !embedding.is_empty()).take(MAX_SAMPLE_ITEMS);
         let mut sample: Vec<Vec<f32>> = sample.map(|embedding| unit_vector(embedding)).collect();
-        let (width, share) = (sample.first().map_or(0, Vec::len), 1.0 / sample.len() as f32);
-        let (mut mean, mut covariance) = (vec![0.0; width], vec![vec![0.0; width]; width]);
-        sample.iter().for_each(|vector| add_scaled(&mut mean, share, vector));
+        let width = sample.first().map_or(0, Vec::len);
+        let sample_weight = 1.0 / sample.len() as f32;
+
+        let mut mean = vec![0.0; width];
+        for vector in &sample {
+            add_scaled(&mut mean, sample_weight, vector);
+        }
+
+        let mut covariance = vec![vec![0.0; width]; width];
         for vector in &mut sample {
             add_scaled(vector, -1.0, &mean);
-            covariance.iter_mut().zip(&*vector).for_each(|(row, value)| add_scaled(row, share * value, vector));
+            for (row, value) in covariance.iter_mut().zip(&*vector) {
+                add_scaled(row, sample_weight * value, vector);
+            }
         }
-        let total: f32 = covariance.iter().enumerate().map(|(at, row)| row[at]).sum();
-        let varies = |axis: &Vec<f32>| {
-            dot(axis, &matrix_vector_product(&covariance, axis)) > (MIN_VARIANCE_RATIO * total).max(1e-9)
-        };
-        PcaProjection { mean, axes: principal_axes(&covariance).into_iter().filter(varies).collect() }
+
+        let total_variance: f32 = covariance.iter().enumerate().map(|(index, row)| row[index]).sum();
+        let min_variance = (MIN_VARIANCE_RATIO * total_variance).max(1e-9);
+        let mut axes = principal_axes(&covariance);
+        axes.retain(|axis| dot(axis, &matrix_vector_product(&covariance, axis)) > min_variance);
+        PcaProjection { mean, axes }
     }
 
-    /// The terms of an embedding; none if it is empty, or no trained item had one.
+    /// Returns one term for each axis. The result is empty if the embedding is empty or no trained item had one.
     pub fn terms(&self, embedding: &[i8]) -> TermFrequencies {
         if embedding.len() != self.mean.len() {
             return TermFrequencies::new();
         }
-        let mut centred = unit_vector(embedding);
-        add_scaled(&mut centred, -1.0, &self.mean);
-        // An axis's number stands for its hash; no word is likely to have so small a one.
-        (0..).zip(with_norm(matrix_vector_product(&self.axes, &centred), TERMS_NORM)).collect()
+        let mut centered = unit_vector(embedding);
+        add_scaled(&mut centered, -1.0, &self.mean);
+        // An axis's index serves as its term hash. A word is very unlikely to hash to so small a number.
+        (0..).zip(with_norm(matrix_vector_product(&self.axes, &centered), TERMS_NORM)).collect()
     }
 
-    /// Whether every number is finite and the lengths agree.
+    /// Returns true if every number is finite and all axes have the length of the mean.
     pub fn is_valid(&self) -> bool {
         self.axes.iter().all(|axis| axis.len() == self.mean.len())
             && self.axes.iter().flatten().chain(&self.mean).all(|value| value.is_finite())
@@ -93,22 +121,27 @@ fn matrix_vector_product(matrix: &[Vec<f32>], vector: &[f32]) -> Vec<f32> {
     matrix.iter().map(|row| dot(row, vector)).collect()
 }
 
-/// Orthogonal iteration (Golub and Van Loan, *Matrix Computations*, 8.2.4), from the components of the largest variance.
-/// Axes beyond the matrix's rank are left out.
+/// Returns the leading eigenvectors of `covariance`, by orthogonal iteration (Golub and Van Loan, *Matrix
+/// Computations*, 8.2.4).
+///
+/// The iteration starts from the components with the largest variance. Axes beyond the matrix's rank are dropped.
 fn principal_axes(covariance: &[Vec<f32>]) -> Vec<Vec<f32>> {
     let mut components = Vec::from_iter(0..covariance.len());
     components.sort_by(|a, b| covariance[*b][*b].total_cmp(&covariance[*a][*a]));
-    let unit = |own: &usize| (0..covariance.len()).map(|at| f32::from(at == *own)).collect();
-    let mut axes: Vec<Vec<f32>> = components.iter().take(MAX_AXES).map(unit).collect();
+    let basis_vector = |component: &usize| (0..covariance.len()).map(|index| f32::from(index == *component)).collect();
+    let mut axes: Vec<Vec<f32>> = components.iter().take(MAX_AXES).map(basis_vector).collect();
     for _ in 0..ORTHOGONAL_ITERATIONS {
         for axis in std::mem::take(&mut axes) {
             let mut next = with_norm(matrix_vector_product(covariance, &axis), 1.0);
-            axes.iter().for_each(|earlier| {
-                let along = dot(&next, earlier);
-                add_scaled(&mut next, -along, earlier);
-            });
-            // What is left of a dependent axis is rounding, and not orthogonal to the others.
-            axes.extend((f32::MIN_POSITIVE..1e3).contains(&inverse_norm(&next)).then(|| with_norm(next, 1.0)));
+            for earlier_axis in &axes {
+                let overlap = dot(&next, earlier_axis);
+                add_scaled(&mut next, -overlap, earlier_axis);
+            }
+            // Only rounding error remains of a linearly dependent axis, and that is not orthogonal to the others.
+            let is_independent = (f32::MIN_POSITIVE..1e3).contains(&inverse_norm(&next));
+            if is_independent {
+                axes.push(with_norm(next, 1.0));
+            }
         }
     }
     axes
@@ -126,18 +159,20 @@ mod tests {
     fn vectors_that_differ_a_little_by_topic_get_the_terms_of_their_topic() {
         for length in [3, 384, 1_536] {
             let noise = |seed: usize| (seed as f64 * 12.9898).sin() * 43_758.545_3 % 1.0;
-            let of = |item: usize| {
-                let value = |at: usize| {
-                    10.0 * (1.0 + noise(at).abs()) + f64::from(at % 3 == item % 3) + 0.02 * noise(item * length + at)
+            let embed = |item: usize| {
+                let value = |index: usize| {
+                    10.0 * (1.0 + noise(index).abs())
+                        + f64::from(index % 3 == item % 3)
+                        + 0.02 * noise(item * length + index)
                 };
                 quantize_embedding(&[(length, (0..length).map(value).collect())])
             };
-            let projection = PcaProjection::fit((0..90).map(of).collect::<Vec<_>>().iter());
-            let [new, alike, unlike] = [90, 3, 4].map(|item| projection.terms(&of(item)));
-            assert!(dot(&unit_vector(&of(90)), &unit_vector(&of(4))) > 0.99, "as they come, all are alike");
+            let projection = PcaProjection::fit((0..90).map(embed).collect::<Vec<_>>().iter());
+            let [new, same_topic, other_topic] = [90, 3, 4].map(|item| projection.terms(&embed(item)));
+            assert!(dot(&unit_vector(&embed(90)), &unit_vector(&embed(4))) > 0.99, "the raw vectors are all similar");
             assert!(
-                cosine(&new, &alike) > 0.7 && cosine(&new, &unlike) < 0.0,
-                "{length}: {new:?} {alike:?} {unlike:?}"
+                cosine(&new, &same_topic) > 0.7 && cosine(&new, &other_topic) < 0.0,
+                "{length}: {new:?} {same_topic:?} {other_topic:?}"
             );
             assert!(projection.is_valid() && new.len() <= MAX_AXES);
         }
@@ -153,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn vectors_that_say_nothing_give_no_terms() {
+    fn missing_invalid_or_constant_vectors_give_no_terms() {
         for values in [vec![], vec![0.0; 3], vec![1e300, 1.0, 1.0], vec![1.0, 2.0]] {
             assert_eq!(quantize_embedding(&[(3, values)]), QuantizedEmbedding::new());
         }

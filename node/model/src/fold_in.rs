@@ -1,12 +1,15 @@
-//! One user's vector at read time, from history and the version's item rows alone.
+//! Fold-in: computes a user's iALS vector at query time from the user's history and the model's item rows.
 //!
-//! It is the optimum that the user's row of the next half pass moves towards (see [`crate::IalsHyperparameters`]), solved exactly, so a click counts
-//! at once and a trained user needs no stored vector. Since `x = M^-1 sum_h c_h y_h`, a score splits over the history exactly (Hu, Koren, Volinsky
-//! 2008, section 5): `x.y_i = sum_h c_h y_i^T M^-1 y_h`. Those terms are the reasons.
+//! The vector is the exact solution of the least-squares problem that a half pass solves approximately (see
+//! [`crate::IalsHyperparameters`]). A new click therefore takes effect immediately, and no user vectors need to be
+//! stored.
+//!
+//! Since `x = M^-1 sum_h c_h y_h`, a score decomposes exactly over the history items `h` (Hu, Koren, Volinsky 2008,
+//! section 5): `x.y_i = sum_h c_h y_i^T M^-1 y_h`. These contributions explain a recommendation.
 use crate::kernel::NormalEquations;
 use crate::{IalsHyperparameters, ModelError, TrainingKernel, check_shape, gramian, kernel};
 
-/// The fixed side of a version: its Gramian and settings.
+/// Solves users' vectors against the item Gramian of one model version.
 #[derive(Debug, Clone)]
 pub struct FoldInSolver {
     settings: IalsHyperparameters,
@@ -16,47 +19,51 @@ pub struct FoldInSolver {
 }
 
 impl FoldInSolver {
-    /// Takes a version's item Gramian (packed) and number of trained items.
+    /// Creates a solver from a model's packed item Gramian and its number of trained items.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`], [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`].
+    /// Fails if a setting is out of range, or if the Gramian has the wrong length or a value that is not finite.
     pub fn new(
         settings: IalsHyperparameters,
         kernel: TrainingKernel,
         item_gramian: &[f64],
-        items_total: u64,
+        item_count: u64,
     ) -> Result<Self, ModelError> {
         settings.validate()?;
-        let base = gramian::unpack_scaled(usize::from(settings.dim), item_gramian, settings.alpha0)?;
-        Ok(Self { settings, kernel, scaled_gramian: base, item_count: items_total })
+        let scaled_gramian = gramian::unpack_scaled(usize::from(settings.dim), item_gramian, settings.alpha0)?;
+        Ok(Self { settings, kernel, scaled_gramian, item_count })
     }
 
-    /// Solves a user's vector. `history`: row (`dim` values) and confidence of each positive, one entry per item, in an order
-    /// that is the same everywhere (by slot and id), for the same bytes. An empty history gives the zero vector.
-    /// `zeros`: the same of items that the user dislikes. Each is an observed 0, as everything else is a presumed one.
+    /// Solves a user's vector. An empty history gives the zero vector.
+    ///
+    /// `history` holds the row (`dim` values) and the confidence of each liked item, once per item. Its order affects
+    /// rounding, so callers sort it by slot and id to get the same bytes on every node. `dislikes` holds the same for
+    /// disliked items, each of which is treated as an observed preference of 0.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] and [`ModelError::InvalidValue`] for rows and confidences that are not usable.
-    pub fn solve(&self, history: &[(&[f32], f32)], zeros: &[(&[f32], f32)]) -> Result<FoldInSolution, ModelError> {
+    /// Returns [`ModelError::ShapeMismatch`] if a row does not have `dim` values, and [`ModelError::InvalidValue`] if a
+    /// row is not finite or a confidence is not positive and finite.
+    pub fn solve(&self, history: &[(&[f32], f32)], dislikes: &[(&[f32], f32)]) -> Result<FoldInSolution, ModelError> {
         let dim = usize::from(self.settings.dim);
-        for (row, confidence) in history.iter().chain(zeros) {
+        for (row, confidence) in history.iter().chain(dislikes) {
             check_shape("item row", dim, row.len())?;
             if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
                 return Err(ModelError::InvalidValue { subject: "history" });
             }
         }
-        let mut normal = NormalEquations::new(dim);
-        normal.reset(
-            (&self.scaled_gramian, 1.0),
-            self.settings.row_regularization(history.len(), self.item_count as f64),
-        );
-        zeros.iter().for_each(|(row, confidence)| normal.observe_zero(row, *confidence));
-        self.kernel.solve_one(&mut normal, history);
-        Ok(FoldInSolution { vector: normal.solution().to_vec(), equations: normal, kernel: self.kernel })
+
+        let regularization = self.settings.row_regularization(history.len(), self.item_count as f64);
+        let mut equations = NormalEquations::new(dim);
+        equations.reset(&self.scaled_gramian, 1.0, regularization);
+        for (row, confidence) in dislikes {
+            equations.observe_zero(row, *confidence);
+        }
+        self.kernel.solve_one(&mut equations, history);
+        Ok(FoldInSolution { vector: equations.solution().to_vec(), equations, kernel: self.kernel })
     }
 }
 
-/// A solved user.
+/// A user's vector, with the factored normal equations that are needed to explain its scores.
 pub struct FoldInSolution {
     vector: Vec<f32>,
     equations: NormalEquations,
@@ -64,17 +71,17 @@ pub struct FoldInSolution {
 }
 
 impl FoldInSolution {
-    /// The user's vector, `dim` values.
+    /// Returns the user's vector of `dim` values.
     #[must_use]
     pub fn vector(&self) -> &[f32] {
         &self.vector
     }
 
-    /// The contribution of each entry of `history` (as passed to [`FoldInSolver::solve`]) to the score of `item`: `c_h
-    /// y_item^T M^-1 y_h`. They sum to the score, up to rounding.
+    /// Returns the contribution `c_h y_item^T M^-1 y_h` of each history entry to the score of `item`. The contributions
+    /// sum to the score, up to rounding. `history` must be the one passed to [`FoldInSolver::solve`].
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] when a row has not `dim` values.
+    /// Returns [`ModelError::ShapeMismatch`] if a row does not have `dim` values.
     pub fn contributions(&self, item: &[f32], history: &[(&[f32], f32)]) -> Result<Vec<f32>, ModelError> {
         let dim = self.vector.len();
         check_shape("item row", dim, item.len())?;
@@ -101,7 +108,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     #[test]
-    fn a_user_gets_the_exact_row_of_half_a_pass_and_reasons_sum_to_the_score() {
+    fn fold_in_equals_an_exact_half_pass_and_contributions_sum_to_the_score() {
         let settings = IalsHyperparameters { dim: 20, ..IalsHyperparameters::default() };
         let mut table = vec![0.0; 20 * 12];
         crate::init::fill_initial_row(1, "t", 15.0, &mut table);
@@ -117,28 +124,28 @@ mod tests {
 
         let row = |i: usize| &table[i * 20..][..20];
         let history = [(row(1), 1.0), (row(4), 2.0), (row(7), 1.0)];
-        let folded = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap().solve(&history, &[]).unwrap();
-        assert_eq!(folded.vector(), trained);
-        let reasons = folded.contributions(row(5), &history).unwrap();
-        let score = kernel.dot(folded.vector(), row(5));
-        assert!((reasons.iter().sum::<f32>() - score).abs() < 1e-4, "{reasons:?} {score}");
+        let solution = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap().solve(&history, &[]).unwrap();
+        assert_eq!(solution.vector(), trained);
+        let contributions = solution.contributions(row(5), &history).unwrap();
+        let score = kernel.dot(solution.vector(), row(5));
+        assert!((contributions.iter().sum::<f32>() - score).abs() < 1e-4, "{contributions:?} {score}");
 
-        // A dislike takes a score towards 0, and what is like the item with it; reasons sum to the score as before.
-        let fold = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap();
-        let disliking = fold.solve(&history, &[(row(5), 1.0)]).unwrap();
+        // A dislike pulls the item's score towards 0. The contributions still sum to the score.
+        let solver = FoldInSolver::new(settings, kernel, &gramian, 12).unwrap();
+        let disliking = solver.solve(&history, &[(row(5), 1.0)]).unwrap();
         let after = kernel.dot(disliking.vector(), row(5));
         assert!(after.abs() < score.abs(), "{after} {score}");
-        let reasons = disliking.contributions(row(5), &history).unwrap();
-        assert!((reasons.iter().sum::<f32>() - after).abs() < 1e-4, "{reasons:?} {after}");
+        let contributions = disliking.contributions(row(5), &history).unwrap();
+        assert!((contributions.iter().sum::<f32>() - after).abs() < 1e-4, "{contributions:?} {after}");
     }
 
     #[test]
-    fn an_empty_history_gives_zero_and_bad_rows_are_refused() {
+    fn an_empty_history_gives_zero_and_invalid_rows_are_rejected() {
         let settings = IalsHyperparameters { dim: 2, ..IalsHyperparameters::default() };
-        let fold = FoldInSolver::new(settings, TrainingKernel::detect(), &[1.0, 0.0, 1.0], 3).unwrap();
-        assert_eq!(fold.solve(&[], &[]).unwrap().vector(), [0.0, 0.0]);
-        assert!(fold.solve(&[(&[1.0], 1.0)], &[]).is_err());
-        assert!(fold.solve(&[(&[1.0, f32::NAN], 1.0)], &[]).is_err());
-        assert!(fold.solve(&[], &[(&[1.0, 0.0], -1.0)]).is_err());
+        let solver = FoldInSolver::new(settings, TrainingKernel::detect(), &[1.0, 0.0, 1.0], 3).unwrap();
+        assert_eq!(solver.solve(&[], &[]).unwrap().vector(), [0.0, 0.0]);
+        assert!(solver.solve(&[(&[1.0], 1.0)], &[]).is_err());
+        assert!(solver.solve(&[(&[1.0, f32::NAN], 1.0)], &[]).is_err());
+        assert!(solver.solve(&[], &[(&[1.0, 0.0], -1.0)]).is_err());
     }
 }

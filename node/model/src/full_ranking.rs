@@ -1,8 +1,8 @@
-//! Full ranking: every item scored for every user, the best kept.
+//! Full ranking for offline evaluation: scores every item for every user and keeps each user's best items.
 use crate::kernel::RankTask;
 use crate::{ModelError, TrainingKernel, check_shape, parallel};
 
-/// Items laid out for scoring: `[block of 16][dim][16]`.
+/// Item rows transposed in blocks of 16 for SIMD scoring. The layout is `[block][dim][16]`.
 pub struct PackedItems {
     dim: usize,
     item_count: usize,
@@ -10,29 +10,31 @@ pub struct PackedItems {
 }
 
 impl PackedItems {
-    /// Packs `rows` (each `dim` values).
+    /// Packs `rows`, which holds `dim` values for each item.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] when the rows are not whole.
+    /// Returns [`ModelError::ShapeMismatch`] if the length of `rows` is not a multiple of `dim`.
     pub fn new(dim: usize, rows: &[f32]) -> Result<Self, ModelError> {
         let dim = dim.max(1);
-        let total = rows.len() / dim;
-        check_shape("item rows", total * dim, rows.len())?;
-        let mut packed = vec![0.0; total.next_multiple_of(16) * dim];
+        let item_count = rows.len() / dim;
+        check_shape("item rows", item_count * dim, rows.len())?;
+        let mut packed = vec![0.0; item_count.next_multiple_of(16) * dim];
         for (item, row) in rows.chunks_exact(dim).enumerate() {
             let block = &mut packed[item / 16 * 16 * dim..][..16 * dim];
             for (k, &value) in row.iter().enumerate() {
                 block[k * 16 + item % 16] = value;
             }
         }
-        Ok(Self { dim, item_count: total, packed })
+        Ok(Self { dim, item_count, packed })
     }
 
-    /// For each user (rows of `dim` values) the `n` items with the highest scores, best first, ties by lower index, leaving
-    /// out the user's `seen` items (sorted). Shorter where fewer are left.
+    /// Returns each user's `n` highest-scoring items, best first, with ties broken by the lower item number.
+    ///
+    /// `users` holds `dim` values for each user, and `seen` holds each user's sorted items to exclude. A list is
+    /// shorter than `n` if too few items remain.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] when users and seen lists do not fit.
+    /// Returns [`ModelError::ShapeMismatch`] if `users` and `seen` describe different numbers of users.
     pub fn rank(
         &self,
         kernel: TrainingKernel,
@@ -42,11 +44,11 @@ impl PackedItems {
         n: usize,
     ) -> Result<Vec<Vec<u32>>, ModelError> {
         check_shape("user rows", seen.len() * self.dim, users.len())?;
-        const USERS_OF_TASK: usize = 128;
+        const USERS_PER_TASK: usize = 128;
         let mut lists = vec![Vec::new(); seen.len()];
         let tasks = lists
-            .chunks_mut(USERS_OF_TASK)
-            .zip(users.chunks(USERS_OF_TASK * self.dim).zip(seen.chunks(USERS_OF_TASK)))
+            .chunks_mut(USERS_PER_TASK)
+            .zip(users.chunks(USERS_PER_TASK * self.dim).zip(seen.chunks(USERS_PER_TASK)))
             .collect();
         parallel::for_each(
             threads,
@@ -70,10 +72,11 @@ impl PackedItems {
     }
 }
 
-/// Scores of some of `rows` (each `dim` values) for one user: inner products, in the order of `items`.
+/// Returns the dot product of `user` with the row of each of `items`, in the order of `items`.
 ///
 /// # Errors
-/// [`ModelError::ShapeMismatch`] when the user or the rows do not fit, [`ModelError::InvalidValue`] for an item without a row.
+/// Returns [`ModelError::ShapeMismatch`] if `user` does not have `dim` values, and [`ModelError::InvalidValue`] if an
+/// item has no row.
 pub fn scores(
     kernel: TrainingKernel,
     dim: usize,
@@ -82,11 +85,14 @@ pub fn scores(
     items: &[u32],
 ) -> Result<Vec<f32>, ModelError> {
     check_shape("user row", dim, user.len())?;
-    let score = |item: &u32| {
-        let at = *item as usize * dim;
-        rows.get(at..at + dim).map(|row| kernel.dot(user, row)).ok_or(ModelError::InvalidValue { subject: "items" })
-    };
-    items.iter().map(score).collect()
+    items
+        .iter()
+        .map(|item| {
+            let start = *item as usize * dim;
+            let row = rows.get(start..start + dim).ok_or(ModelError::InvalidValue { subject: "items" })?;
+            Ok(kernel.dot(user, row))
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -108,7 +114,7 @@ mod tests {
             let lists = PackedItems::new(dim, &rows).unwrap()
                 .rank(TrainingKernel::detect(), 2, &x, &vec![&seen[..]; users], n).unwrap();
             for (list, x) in lists.iter().zip(x.chunks(dim)) {
-                // Small whole numbers: every order of summation is exact.
+                // The values are small integers, so every order of summation is exact.
                 let score = |i: u32| rows[i as usize * dim..][..dim].iter().zip(x).map(|(a, b)| a * b).sum::<f32>();
                 let mut all: Vec<u32> = (0..total as u32).filter(|i| !seen.contains(i)).collect();
                 all.sort_by(|a, b| score(*b).partial_cmp(&score(*a)).unwrap().then(a.cmp(b)));
@@ -121,9 +127,9 @@ mod tests {
     #[test]
     fn scores_are_inner_products_in_the_order_asked_for() {
         let rows = [1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
-        let of = |user: &[f32], items: &[u32]| scores(TrainingKernel::detect(), 2, &rows, user, items);
-        assert_eq!(of(&[1.0, 10.0], &[2, 0]).unwrap(), [65.0, 21.0]);
-        assert!(matches!(of(&[1.0], &[0]), Err(ModelError::ShapeMismatch { .. })));
-        assert!(matches!(of(&[1.0, 1.0], &[3]), Err(ModelError::InvalidValue { .. })));
+        let score = |user: &[f32], items: &[u32]| scores(TrainingKernel::detect(), 2, &rows, user, items);
+        assert_eq!(score(&[1.0, 10.0], &[2, 0]).unwrap(), [65.0, 21.0]);
+        assert!(matches!(score(&[1.0], &[0]), Err(ModelError::ShapeMismatch { .. })));
+        assert!(matches!(score(&[1.0, 1.0], &[3]), Err(ModelError::InvalidValue { .. })));
     }
 }

@@ -2,19 +2,19 @@
 use crate::{ModelError, TrainingKernel, check_shape, kernel, parallel};
 use std::ops::Range;
 
-/// Length of a packed Gramian.
+/// Returns the number of values in a packed Gramian.
 #[must_use]
 pub const fn packed_len(dim: usize) -> usize {
     dim * (dim + 1) / 2
 }
 
-/// The Gramian of `rows` (each `dim` values), added up in the order of the rows.
+/// Returns the packed Gramian of `rows`, which holds `dim` values for each row. Rows are added in their given order.
 #[must_use]
 pub fn compute_packed(kernel: TrainingKernel, dim: usize, rows: &[f32]) -> Vec<f64> {
     compute_weighted(kernel, dim, rows, &[])
 }
 
-/// The same of rows each times its factor, the root of its weight; where there are none, of the rows as they are.
+/// Returns the packed Gramian of the rows, each multiplied by its factor. Empty `factors` leave the rows unscaled.
 fn compute_weighted(kernel: TrainingKernel, dim: usize, rows: &[f32], factors: &[f32]) -> Vec<f64> {
     let stride = kernel::stride(dim);
     let mut sum = vec![0.0; stride * stride];
@@ -22,8 +22,10 @@ fn compute_weighted(kernel: TrainingKernel, dim: usize, rows: &[f32], factors: &
     (0..dim).flat_map(|i| sum[i * stride + i..i * stride + dim].iter().copied()).collect()
 }
 
-/// The Gramian of each range of rows, each times its factor (the root of its weight; none: 1), on up to `threads` threads; a range outside of `rows`
-/// counts as empty.
+/// Returns the packed Gramian of each range of rows, computed on up to `threads` threads.
+///
+/// Each row is first multiplied by its entry in `factors`, the square root of its weight. Empty `factors` leave the
+/// rows unscaled. A range outside `rows` is treated as empty.
 #[must_use]
 pub fn compute_for_ranges(
     kernel: TrainingKernel,
@@ -46,7 +48,8 @@ pub fn compute_for_ranges(
     gramians
 }
 
-/// `alpha0 G` in f32, as the square with padded stride that the kernels take; below the diagonal it is zero.
+/// Unpacks `alpha0 * G` into the square `f32` matrix with padded rows that the kernels expect. The lower triangle is
+/// zero.
 pub(crate) fn unpack_scaled(dim: usize, packed: &[f64], alpha0: f32) -> Result<Vec<f32>, ModelError> {
     check_shape("gramian", packed_len(dim), packed.len())?;
     if packed.iter().any(|value| !value.is_finite()) {
@@ -54,13 +57,13 @@ pub(crate) fn unpack_scaled(dim: usize, packed: &[f64], alpha0: f32) -> Result<V
     }
     let stride = kernel::stride(dim);
     let mut square = vec![0.0f32; stride * stride];
-    let mut rest = packed;
+    let mut remaining = packed;
     for i in 0..dim {
-        let (row, after) = rest.split_at(dim - i);
+        let (row, later_rows) = remaining.split_at(dim - i);
         for (out, value) in square[i * stride + i..].iter_mut().zip(row) {
             *out = (f64::from(alpha0) * value) as f32;
         }
-        rest = after;
+        remaining = later_rows;
     }
     Ok(square)
 }
@@ -77,14 +80,14 @@ mod tests {
             let mut expected = Vec::new();
             for i in 0..dim {
                 for j in i..dim {
-                    let of_block = |rows: &[f32]| rows.chunks(dim).fold(0.0, |sum, row| row[i].mul_add(row[j], sum));
-                    let blocks = rows.chunks(64 * dim).map(|rows| f64::from(of_block(rows)));
+                    let block_sum = |rows: &[f32]| rows.chunks(dim).fold(0.0, |sum, row| row[i].mul_add(row[j], sum));
+                    let blocks = rows.chunks(64 * dim).map(|rows| f64::from(block_sum(rows)));
                     expected.push(blocks.fold(0.0f64, |sum, block| sum + block).to_bits());
                 }
             }
             for kernel in TrainingKernel::available() {
-                let found: Vec<_> = compute_packed(kernel, dim, &rows).into_iter().map(f64::to_bits).collect();
-                assert_eq!(found, expected, "dim {dim} {}", kernel.name());
+                let actual: Vec<_> = compute_packed(kernel, dim, &rows).into_iter().map(f64::to_bits).collect();
+                assert_eq!(actual, expected, "dim {dim} {}", kernel.name());
             }
             let halves = compute_for_ranges(TrainingKernel::detect(), 2, dim, (&rows, &[]), &[0..70, 70..150]);
             assert_eq!(
@@ -94,7 +97,7 @@ mod tests {
                     compute_packed(TrainingKernel::detect(), dim, &rows[70 * dim..])
                 ]
             );
-            // Halves and doubles are exact.
+            // Scaling by 2 and by 0.5 is exact.
             let factors: Vec<f32> = (0..150).map(|row| if row % 3 == 0 { 2.0 } else { 0.5 }).collect();
             let scaled = rows.chunks(dim).zip(&factors).flat_map(|(row, factor)| row.iter().map(move |v| factor * v));
             let scaled: Vec<f32> = scaled.collect();

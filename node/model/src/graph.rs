@@ -1,61 +1,67 @@
-//! The item-item graph filter: what was liked together, normalised, a few neighbours of each item.
+//! The item-item graph filter: normalized co-occurrence counts, pruned to each item's strongest neighbours.
 //!
-//! The weight of item i (a *source*, in somebody's history) for item j (a *target*) is
+//! The weight of a *source* item i (in a user's history) for a *target* item j (being scored) is
 //!
 //! `w_ij = (d_i^-b d_j^-c sum_{u has both} d_u^-a)^s`
 //!
-//! with the positives d of users and items, and a user's score of j is the sum of w_ij over its history. That is one step over the normalised
-//! graph of users and items (Shen et al., *How powerful is graph convolution for recommendation?*, CIKM 2021); b and c beside 1/2 are the
-//! asymmetric cosine and s the locality of Aiolli (*Efficient top-N recommendation for very large scale binary rated datasets*, RecSys
-//! 2013). Item-kNN by cosine is a = 0, b = c = 1/2, s = 1.
+//! where d is the number of positives of a user or an item. A user's score for j is the sum of `w_ij` over the user's
+//! history. This is one propagation step on the normalized user-item graph (Shen et al., *How powerful is graph
+//! convolution for recommendation?*, CIKM 2021). Values of b and c other than 1/2 give the asymmetric cosine, and s is
+//! the locality, both from Aiolli (*Efficient top-N recommendation for very large scale binary rated datasets*, RecSys
+//! 2013). Cosine item-kNN is the case a = 0, b = c = 1/2, s = 1.
 //!
-//! **Inverse frequencies.** In the words of information retrieval an item is a document and its users are terms: those who like little tell
-//! more (Robertson and Zaragoza, *The probabilistic relevance framework: BM25 and beyond*, 2009, section 3). So a user may count
-//! `d_u^-a idf_u^g` with `idf_u = 1 - ln(1 + d_u) / ln(items)`, and the exponents b and c may be of something else than d ([`ItemNorm`]).
-//! Item-kNN by TF-IDF is a = 0, g = 2, b = c = 1/2 of weights; by BM25, a = 0, g = 2, b = c = 1 of lengths; both with s = 1.
+//! # Inverse frequencies
+//! In terms of information retrieval, an item is a document and its users are its terms, so users with few likes are
+//! more informative (Robertson and Zaragoza, *The probabilistic relevance framework: BM25 and beyond*, 2009, section
+//! 3). A user can therefore be weighted by `d_u^-a idf_u^g`, with `idf_u = 1 - ln(1 + d_u) / ln(items)`, and b and c
+//! can apply to a quantity other than d ([`ItemNorm`]). With a = 0, g = 2 and s = 1, TF-IDF item-kNN is b = c = 1/2
+//! with [`ItemNorm::Weights`], and BM25 is b = c = 1 with [`ItemNorm::Length`].
 //!
-//! **Masses.** The power takes the normalisation away again: the weights of an item add up to whatever they do. So, after the strongest n
-//! targets of each source were chosen, they can be divided by what they add up to, first over the targets of a source, then over the
-//! sources of a target:
+//! # Mass normalization
+//! Raising the weights to the power s undoes their normalization. After pruning, the weights can therefore be divided
+//! by their sum (their mass), first over the targets of each source and then over the sources of each target:
 //!
 //! `w'_ij = w_ij (sum_k w_ik)^-e`, then `w''_ij = w'_ij (sum_k w'_kj)^-f`
 //!
-//! (the anisotropic kernels of Coifman and Lafon, *Diffusion maps*, 2006, with an exponent for each side, one side after the other). The
-//! first is done where a source's list is made ([`Weights::neighbours`]), the second by whoever has all entries of a target
-//! ([`GraphFilterSettings::target_factor`]): its owner, who scores it, or an evaluation that has all lists ([`balance`]).
+//! These are the anisotropic kernels of Coifman and Lafon (*Diffusion maps*, 2006), with one exponent for each side.
+//! [`EdgeWeighting::neighbours`] applies the first step. The second needs all entries of a target, so the target's
+//! owner applies it ([`GraphFilterSettings::normalize_target`]), or an evaluation that holds all lists
+//! ([`normalize_targets`]).
 //!
-//! The sums over users are whole numbers of 2^-32, so they add up to the same bits in any order, over any hosts.
+//! Sums over users are fixed-point integers in units of 2^-32, so they are identical in any order of addition and for
+//! any assignment of users to workers.
 use crate::{
     AdjacencyMatrix, ModelError,
     arithmetic::{ln, power},
+    blend::top_n,
 };
 use serde::{Deserialize, Serialize};
 
-/// Most neighbours of an item; bounds what an item costs.
+/// The maximum number of neighbours of an item, which bounds the memory that one item needs.
 pub const MAX_NEIGHBOURS: u32 = 10_000;
 
-/// A share of one in the units of sums.
+/// The value 1.0 in the fixed-point format of co-occurrence sums.
 const FIXED_POINT_ONE: f64 = (1u64 << 32) as f64;
 
-/// Exponents and sizes of a graph filter.
+/// The hyperparameters of a graph filter. The letters refer to the formulas in the [module documentation](self).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct GraphFilterSettings {
-    /// Exponent a of a user's positives, [0, 2].
+    /// The exponent a of a user's number of positives, in [0, 2].
     pub user_exponent: f32,
-    /// Exponent b of a source's positives, [0, 2].
+    /// The exponent b of the source item's norm, in [0, 2].
     pub source_exponent: f32,
-    /// Exponent c of a target's positives, [0, 2].
+    /// The exponent c of the target item's norm, in [0, 2].
     pub target_exponent: f32,
-    /// Power s of a weight, (0, 4].
+    /// The power s to which each weight is raised, in (0, 4].
     pub power: f32,
-    /// Targets kept of each source, the strongest ones: 1..=10,000.
+    /// How many of its strongest targets each source keeps, from 1 to 10,000.
     pub neighbours: u32,
-    /// Exponent e of what a source's weights add up to, [0, 2]; 0 leaves them as they are.
+    /// The exponent e of the sum of a source's weights, in [0, 2]. With 0, this normalization is off.
     pub source_mass_exponent: f32,
-    /// Exponent f of what a target's weights add up to, [0, 2].
+    /// The exponent f of the sum of a target's weights, in [0, 2]. With 0, this normalization is off.
     pub target_mass_exponent: f32,
-    /// Power g of a user's inverse frequency, [0, 8]; 0 leaves it out.
+    /// The power g of a user's inverse frequency, in [0, 8]. With 0, inverse frequencies are not used.
     pub idf_power: f32,
     /// The base of the exponents b and c.
     pub item_norm: ItemNorm,
@@ -71,8 +77,8 @@ pub enum ItemNorm {
     /// The summed pair weights of the item's users. With pairs as products of columns, this is the squared length of
     /// its column, so exponents of 1/2 give a cosine.
     Weights,
-    /// `1 - share + share d / mean(d)`: BM25's damping of long documents. A user likes an item or not, so its two constants are one,
-    /// `share = k1 b / (k1 + 1)`.
+    /// BM25's length normalization, `1 - share + share * d / mean(d)`. Because likes are binary, BM25's two constants
+    /// reduce to one: `share = k1 b / (k1 + 1)`.
     Length {
         /// The influence of the length, [0, 1].
         share: f32,
@@ -80,7 +86,7 @@ pub enum ItemNorm {
 }
 
 impl Default for GraphFilterSettings {
-    /// Chosen on held-out training data of gowalla (`examples/gowalla`, decision 0015).
+    /// Returns the values that were tuned on a holdout of Gowalla's training data (decision 0015).
     fn default() -> Self {
         Self {
             user_exponent: 0.7,
@@ -97,10 +103,10 @@ impl Default for GraphFilterSettings {
 }
 
 impl GraphFilterSettings {
-    /// Checks every range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    /// Returns [`ModelError::InvalidSetting`] for the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ModelError> {
         let exponents = [
             ("user_exponent", self.user_exponent),
@@ -127,36 +133,34 @@ impl GraphFilterSettings {
         Ok(())
     }
 
-    /// The scaling factor `(sum_k w_kj)^-f` of a target's weights, given all of them in source order.
+    /// Returns the factor `(sum_k w_kj)^-f` for a target, given all its weights in the order of their sources.
     #[must_use]
     pub fn target_factor(&self, weights: impl IntoIterator<Item = f32>) -> f64 {
-        normalization_factor(
-            weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight)),
-            self.target_mass_exponent,
-        )
+        let mass = weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight));
+        normalization_factor(mass, self.target_mass_exponent)
     }
 
-    /// Divides the weights of a target, with their sources ascending, by what they add up to; those that are no longer numbers above 0 go.
+    /// Applies mass normalization to one target's (source, weight) entries, which must be sorted by source. Entries
+    /// whose weight underflows or overflows are removed.
     pub fn normalize_target(&self, entries: &mut Vec<(u32, f32)>) {
         let factor = self.target_factor(entries.iter().map(|(_, weight)| *weight));
-        entries.iter_mut().for_each(|(_, weight)| *weight = (f64::from(*weight) * factor) as f32);
-        entries.retain(|(_, weight)| is_usable(*weight));
+        scale_weights(entries, factor);
     }
 
-    /// The weight that a user with `positives` out of `items` adds to each pair: `d^-a idf^g` in units of 2^-32, at
-    /// least one unit.
+    /// Returns the weight `d^-a idf^g` that a user with `positives` likes adds to each pair of liked items. It is in
+    /// units of 2^-32 and at least 1.
     #[must_use]
-    pub fn user_pair_weight(&self, positives: usize, items: usize) -> u64 {
-        let mut share = 1.0 / power(positives.max(1) as f64, f64::from(self.user_exponent));
+    pub fn user_pair_weight(&self, positives: usize, item_count: usize) -> u64 {
+        let mut weight = 1.0 / power(positives.max(1) as f64, f64::from(self.user_exponent));
         if self.idf_power > 0.0 {
-            let idf = 1.0 - ln(1.0 + positives as f64) / ln(items.max(2) as f64);
-            share *= power(idf.max(0.0), f64::from(self.idf_power));
+            let idf = 1.0 - ln(1.0 + positives as f64) / ln(item_count.max(2) as f64);
+            weight *= power(idf.max(0.0), f64::from(self.idf_power));
         }
-        ((share * FIXED_POINT_ONE).round() as u64).max(1)
+        ((weight * FIXED_POINT_ONE).round() as u64).max(1)
     }
 }
 
-/// Adds up what belongs to items, for one source after another.
+/// Accumulates the co-occurrence sums of one source item at a time, reusing its buffers between sources.
 #[derive(Debug)]
 pub struct CooccurrenceCounter {
     sums: Vec<u64>,
@@ -164,16 +168,16 @@ pub struct CooccurrenceCounter {
 }
 
 impl CooccurrenceCounter {
-    /// For items `0..items`.
+    /// Creates a counter for the items `0..item_count`.
     #[must_use]
-    pub fn new(items: usize) -> Self {
-        Self { sums: vec![0; items], touched: TwoLevelBitset::new(items) }
+    pub fn new(item_count: usize) -> Self {
+        Self { sums: vec![0; item_count], touched: TwoLevelBitset::new(item_count) }
     }
 
-    /// Adds to an item, in units of 2^-32.
+    /// Adds a weight in units of 2^-32 to an item's sum.
     #[inline]
     pub fn add(&mut self, item: u32, units: u64) {
-        // 2^32 users of one unit each fit; more than that are not on one host.
+        // The sum cannot saturate in practice: that would take 2^32 users of weight 1.0 on one worker.
         let sum = &mut self.sums[item as usize];
         *sum = sum.saturating_add(units);
         self.touched.set(item as usize);
@@ -181,38 +185,52 @@ impl CooccurrenceCounter {
 
     /// Drains the sums accumulated since the last call, ascending by item.
     pub fn take(&mut self) -> Vec<(u32, u64)> {
-        let mut taken = Vec::new();
-        self.touched.drain(|item| taken.push((item as u32, std::mem::take(&mut self.sums[item]))));
-        taken
-    }
-
-    /// The sums over `users` (rows of `histories`, whose columns are items) of what each adds (`units`, by row): every other item that they
-    /// have, ascending.
-    pub fn count(&mut self, item: u32, users: &[u32], histories: &AdjacencyMatrix, units: &[u64]) -> Vec<(u32, u64)> {
-        for user in users {
-            let unit = units[*user as usize];
-            histories.row(*user as usize).0.iter().for_each(|other| self.add(*other, unit));
-        }
-        let mut sums = self.take();
-        sums.retain(|(other, _)| *other != item);
+        let mut sums = Vec::new();
+        self.touched.drain(|item| sums.push((item as u32, std::mem::take(&mut self.sums[item]))));
         sums
     }
 
-    /// Adds up the lists of one source from several hosts; their items are below those of this counter.
+    /// Returns the co-occurrence sum of `item` with every other item, sorted by item.
+    ///
+    /// `users` are the users who liked `item`, as row indexes into `histories` and `user_weights`.
+    pub fn count(
+        &mut self,
+        item: u32,
+        users: &[u32],
+        histories: &AdjacencyMatrix,
+        user_weights: &[u64],
+    ) -> Vec<(u32, u64)> {
+        for user in users {
+            let weight = user_weights[*user as usize];
+            let (liked_items, _) = histories.row(*user as usize);
+            for other_item in liked_items {
+                self.add(*other_item, weight);
+            }
+        }
+        let mut sums = self.take();
+        sums.retain(|(other_item, _)| *other_item != item);
+        sums
+    }
+
+    /// Adds up the partial sums that several workers computed for one source. All items must be within this counter's
+    /// range.
     pub fn merge(&mut self, lists: &[Vec<(u32, u64)>]) -> Vec<(u32, u64)> {
         if let [list] = lists {
             return list.clone();
         }
-        lists.iter().flatten().for_each(|(item, sum)| self.add(*item, *sum));
+        for (item, sum) in lists.iter().flatten() {
+            self.add(*item, *sum);
+        }
         self.take()
     }
 }
 
-/// A set of numbers that gives them in their order: cheaper than sorting thousands, and hardly dearer than a list for a few of a million.
+/// A set of integers that can be drained in ascending order. This is cheaper than sorting thousands of members, and the
+/// second level keeps it cheap for a few members out of a million.
 #[derive(Debug)]
 struct TwoLevelBitset {
     bits: Vec<u64>,
-    /// A bit for each word of `bits` that has any.
+    /// One bit for each word of `bits`, set if that word is not zero.
     words: Vec<u64>,
 }
 
@@ -227,12 +245,12 @@ impl TwoLevelBitset {
         self.words[number / 4_096] |= 1 << (number / 64 % 64);
     }
 
-    /// Visits all of them, ascending, and forgets them.
+    /// Visits the members in ascending order and leaves the set empty.
     fn drain(&mut self, mut visit: impl FnMut(usize)) {
-        for (at, word) in self.words.iter_mut().enumerate() {
-            for_each_set_bit(std::mem::take(word), |word| {
-                let word = at * 64 + word;
-                for_each_set_bit(std::mem::take(&mut self.bits[word]), |bit| visit(word * 64 + bit));
+        for (summary_index, summary) in self.words.iter_mut().enumerate() {
+            for_each_set_bit(std::mem::take(summary), |summary_bit| {
+                let word_index = summary_index * 64 + summary_bit;
+                for_each_set_bit(std::mem::take(&mut self.bits[word_index]), |bit| visit(word_index * 64 + bit));
             });
         }
     }
@@ -245,32 +263,40 @@ fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
     }
 }
 
-/// `mass^-exponent`, 1 for a mass of nothing.
+/// Returns `mass^-exponent`, or 1 if the mass is 0.
 fn normalization_factor(mass: f64, exponent: f32) -> f64 {
     if mass > 0.0 { 1.0 / power(mass, f64::from(exponent)) } else { 1.0 }
 }
 
-/// Multiplies every target's weights (columns below `targets`) by [`GraphFilterSettings::target_factor`]; `by_source` has one row a source. Weights that are
-/// no longer numbers above 0 go.
+/// Multiplies the weights by `factor` and removes the entries that underflow or overflow.
+fn scale_weights(entries: &mut Vec<(u32, f32)>, factor: f64) {
+    for (_, weight) in entries.iter_mut() {
+        *weight = (f64::from(*weight) * factor) as f32;
+    }
+    entries.retain(|(_, weight)| is_usable(*weight));
+}
+
+/// Applies mass normalization to all targets of a matrix that has one row for each source and `target_count` columns.
+/// Entries whose weight underflows or overflows are removed.
 #[must_use]
 pub fn normalize_targets(
     settings: &GraphFilterSettings,
     by_source: &AdjacencyMatrix,
-    targets: usize,
+    target_count: usize,
 ) -> AdjacencyMatrix {
-    let by_target = by_source.transposed(targets);
+    let by_target = by_source.transposed(target_count);
     let factors: Vec<f64> =
-        (0..targets).map(|target| settings.target_factor(by_target.row(target).1.iter().copied())).collect();
-    let mut balanced = AdjacencyMatrix::new();
+        (0..target_count).map(|target| settings.target_factor(by_target.row(target).1.iter().copied())).collect();
+    let mut normalized = AdjacencyMatrix::new();
     for source in 0..by_source.row_count() {
         let (columns, weights) = by_source.row(source);
         let entries = columns
             .iter()
             .zip(weights)
             .map(|(target, weight)| (*target, (f64::from(*weight) * factors[*target as usize]) as f32));
-        balanced.push_row(entries.filter(|(_, weight)| is_usable(*weight)));
+        normalized.push_row(entries.filter(|(_, weight)| is_usable(*weight)));
     }
-    balanced
+    normalized
 }
 
 /// A weight carries information only if it is positive and finite as an `f32`.
@@ -278,11 +304,11 @@ fn is_usable(weight: f32) -> bool {
     weight > 0.0 && weight.is_finite()
 }
 
-/// Turns sums into weights.
+/// Turns co-occurrence sums into pruned edge weights.
 #[derive(Debug)]
 pub struct EdgeWeighting {
     settings: GraphFilterSettings,
-    /// By item: its norm to the exponent of a source, and of a target.
+    /// For each item, its norm raised to the source exponent and to the target exponent.
     damping: Vec<[f64; 2]>,
 }
 
@@ -290,17 +316,20 @@ pub struct EdgeWeighting {
 const TIE_TOLERANCE: f64 = 1e-6;
 
 impl EdgeWeighting {
-    /// For items with so many positives, whose users add so many units to a pair; no one asks for units unless the norm is
-    /// [`ItemNorm::Weights`].
+    /// Precomputes the damping of each item from its number of `positives`.
+    ///
+    /// `pair_weight_sums` holds, for each item, the sum of its users' pair weights. It is read only for
+    /// [`ItemNorm::Weights`] and may otherwise be empty.
     #[must_use]
-    pub fn new(settings: &GraphFilterSettings, positives: &[u32], units: &[u64]) -> Self {
+    pub fn new(settings: &GraphFilterSettings, positives: &[u32], pair_weight_sums: &[u64]) -> Self {
         let counts = positives.iter().map(|count| f64::from((*count).max(1)));
         let norms: Vec<f64> = match settings.item_norm {
             ItemNorm::Positives => counts.collect(),
-            ItemNorm::Weights => units.iter().map(|units| (*units).max(1) as f64 / FIXED_POINT_ONE).collect(),
+            ItemNorm::Weights => pair_weight_sums.iter().map(|sum| (*sum).max(1) as f64 / FIXED_POINT_ONE).collect(),
             ItemNorm::Length { share } => {
-                let all: u64 = positives.iter().map(|count| u64::from((*count).max(1))).sum();
-                let (mean, share) = (all as f64 / positives.len() as f64, f64::from(share));
+                let total: u64 = positives.iter().map(|count| u64::from((*count).max(1))).sum();
+                let mean = total as f64 / positives.len() as f64;
+                let share = f64::from(share);
                 counts.map(|count| 1.0 - share + share * count / mean).collect()
             }
         };
@@ -309,98 +338,104 @@ impl EdgeWeighting {
         Self { settings: *settings, damping: norms.into_iter().map(damping).collect() }
     }
 
-    /// The neighbours of a source: its strongest targets with their weights, ascending by item; of equal ones the smaller items stay. Items
-    /// beyond those that there are positives of have no weight. Masses of targets are still to come ([`balance`]).
+    /// Returns a source's strongest targets with their weights, sorted by item. Ties favour the lower item number, and
+    /// unknown items are skipped.
+    ///
+    /// The weights are normalized by the source's mass, but not yet by the targets' (see [`normalize_targets`]).
     #[must_use]
     pub fn neighbours(&self, source: u32, sums: &[(u32, u64)]) -> Vec<(u32, f32)> {
-        let Some([of_source, _]) = self.damping.get(source as usize) else { return Vec::new() };
-        let weight = |(target, sum): &(u32, u64)| {
-            let [_, of_target] = self.damping.get(*target as usize)?;
-            let together = *sum as f64 / FIXED_POINT_ONE;
-            let weight = power(together / (of_source * of_target), f64::from(self.settings.power)) as f32;
-            (weight > 0.0).then_some((*target, weight))
-        };
-        let least = self.candidate_threshold(sums, *of_source);
-        let is_candidate =
-            |(target, sum): &&(u32, u64)| self.damped_sum(*target, *sum).is_some_and(|damped| damped >= least);
-        let mut kept: Vec<(u32, f32)> = sums.iter().filter(is_candidate).filter_map(weight).collect();
-        let most = self.settings.neighbours as usize;
-        if kept.len() > most {
-            kept.select_nth_unstable_by(most, |a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
-            kept.truncate(most);
+        let Some(&[source_damping, _]) = self.damping.get(source as usize) else { return Vec::new() };
+        let threshold = self.candidate_threshold(sums, source_damping);
+        let mut neighbours: Vec<(u32, f32)> = sums
+            .iter()
+            .filter(|(target, sum)| self.damped_sum(*target, *sum).is_some_and(|damped| damped >= threshold))
+            .filter_map(|&(target, sum)| Some((target, self.edge_weight(source_damping, target, sum)?)))
+            .collect();
+
+        let limit = self.settings.neighbours as usize;
+        if neighbours.len() > limit {
+            neighbours.select_nth_unstable_by(limit, |a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+            neighbours.truncate(limit);
         }
-        kept.sort_unstable_by_key(|(target, _)| *target);
+        neighbours.sort_unstable_by_key(|(target, _)| *target);
+
         let exponent = self.settings.source_mass_exponent;
         if exponent > 0.0 {
-            let factor = normalization_factor(kept.iter().map(|(_, weight)| f64::from(*weight)).sum(), exponent);
-            kept.iter_mut().for_each(|(_, weight)| *weight = (f64::from(*weight) * factor) as f32);
-            kept.retain(|(_, weight)| is_usable(*weight));
+            let mass = neighbours.iter().map(|(_, weight)| f64::from(*weight)).sum();
+            scale_weights(&mut neighbours, normalization_factor(mass, exponent));
         }
-        kept
+        neighbours
     }
 
-    /// A sum as far as targets are compared by it: a weight grows with it.
+    /// Returns the weight of an edge, or `None` if the target is unknown or the weight underflows.
+    fn edge_weight(&self, source_damping: f64, target: u32, sum: u64) -> Option<f32> {
+        let [_, target_damping] = self.damping.get(target as usize)?;
+        let cooccurrence = sum as f64 / FIXED_POINT_ONE;
+        let weight = power(cooccurrence / (source_damping * target_damping), f64::from(self.settings.power)) as f32;
+        (weight > 0.0).then_some(weight)
+    }
+
+    /// Returns the sum divided by the target's damping. For a fixed source, the edge weight increases with this
+    /// value.
     fn damped_sum(&self, target: u32, sum: u64) -> Option<f64> {
-        let [_, of_target] = self.damping.get(target as usize)?;
-        Some(sum as f64 / FIXED_POINT_ONE / of_target)
+        let [_, target_damping] = self.damping.get(target as usize)?;
+        Some(sum as f64 / FIXED_POINT_ONE / target_damping)
     }
 
-    /// From which [`Self::damped`] sum on a target can be among the neighbours. Most sources have thousands of targets, and a power takes longer than
-    /// all else that is done for one.
-    fn candidate_threshold(&self, sums: &[(u32, u64)], of_source: f64) -> f64 {
-        let most = self.settings.neighbours as usize;
-        if sums.len() <= most {
+    /// Returns a lower bound on the [`Self::damped_sum`] of a source's neighbours.
+    ///
+    /// Most sources have thousands of targets. The bound avoids calling [`power`], by far the most expensive step, for
+    /// targets that will be pruned.
+    fn candidate_threshold(&self, sums: &[(u32, u64)], source_damping: f64) -> f64 {
+        let limit = self.settings.neighbours as usize;
+        if sums.len() <= limit {
             return 0.0;
         }
         let mut damped: Vec<f64> = sums.iter().filter_map(|(target, sum)| self.damped_sum(*target, *sum)).collect();
-        if damped.len() <= most {
+        if damped.len() <= limit {
             return 0.0;
         }
-        let (_, last, _) = damped.select_nth_unstable_by(most - 1, |a, b| b.total_cmp(a));
+        let (_, weakest, _) = damped.select_nth_unstable_by(limit - 1, |a, b| b.total_cmp(a));
         let exponent = f64::from(self.settings.power);
-        // Of numbers too small for all their bits many are alike.
-        let is_normal = (power(*last / of_source, exponent) as f32).is_normal();
-        if is_normal { *last * (1.0 - TIE_TOLERANCE / exponent.min(1.0)) } else { 0.0 }
+        // Subnormal weights lose precision, so many sums tie and no target can be ruled out early.
+        let is_normal = (power(*weakest / source_damping, exponent) as f32).is_normal();
+        if is_normal { *weakest * (1.0 - TIE_TOLERANCE / exponent.min(1.0)) } else { 0.0 }
     }
 }
 
-/// Scores users by their histories, one after another.
+/// Scores users' histories against the whole graph, reusing its buffers between users.
 #[derive(Debug)]
 pub struct GraphScorer<'a> {
-    /// Rows: sources; entries: targets with weights.
+    /// One row for each source, holding its targets and their weights.
     by_source: &'a AdjacencyMatrix,
     scores: Vec<f32>,
     touched: Vec<u32>,
 }
 
 impl<'a> GraphScorer<'a> {
-    /// Over the neighbours of every source; columns are below `targets`.
+    /// Creates a scorer for a graph with one row for each source and `target_count` columns.
     #[must_use]
-    pub fn new(by_source: &'a AdjacencyMatrix, targets: usize) -> Self {
-        Self { by_source, scores: vec![0.0; targets], touched: Vec::new() }
+    pub fn new(by_source: &'a AdjacencyMatrix, target_count: usize) -> Self {
+        Self { by_source, scores: vec![0.0; target_count], touched: Vec::new() }
     }
 
-    /// The `n` targets with the highest sums over `history` (ascending), best first, ties by lower item; the history itself is left out, and
-    /// what none of it is a neighbour of.
+    /// Returns the `n` highest-scoring targets for a sorted `history`, best first, with ties broken by the lower item
+    /// number. History items and items that are no neighbour of the history are excluded.
     pub fn top(&mut self, history: &[u32], n: usize) -> Vec<(u32, f32)> {
         self.accumulate(history);
         let mut scored: Vec<(u32, f32)> =
             self.touched.drain(..).map(|target| (target, std::mem::take(&mut self.scores[target as usize]))).collect();
         scored.retain(|(target, _)| history.binary_search(target).is_err());
-        let best = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
-        if scored.len() > n {
-            scored.select_nth_unstable_by(n, best);
-            scored.truncate(n);
-        }
-        scored.sort_unstable_by(best);
-        scored
+        top_n(scored, n)
     }
 
-    /// The sums over `history` for `targets`, in their order; 0 for one that none of it is a neighbour of.
+    /// Returns the score of each of `targets`, in order. A target that is no neighbour of the history scores 0.
     pub fn scores(&mut self, history: &[u32], targets: &[u32]) -> Vec<f32> {
         self.accumulate(history);
         let scores = targets.iter().map(|target| self.scores.get(*target as usize).copied().unwrap_or(0.0)).collect();
-        self.touched.drain(..).for_each(|target| self.scores[target as usize] = 0.0);
+        for target in self.touched.drain(..) {
+            self.scores[target as usize] = 0.0;
+        }
         scores
     }
 
@@ -434,23 +469,23 @@ mod tests {
         rows
     }
 
-    fn units_of(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
+    fn user_weights(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
         histories.iter().map(|items| settings.user_pair_weight(items.len(), ITEMS as usize)).collect()
     }
 
     /// The summed pair weights of each item's users.
-    fn item_units(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
-        let units = units_of(settings, histories);
-        let of =
+    fn item_weight_sums(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
+        let units = user_weights(settings, histories);
+        let sum_for_item =
             |item| histories.iter().zip(&units).filter(|(items, _)| items.contains(&item)).map(|(_, unit)| unit).sum();
-        (0..ITEMS).map(of).collect()
+        (0..ITEMS).map(sum_for_item).collect()
     }
 
-    /// The sums of every item over some of the users.
+    /// Returns the co-occurrence sums of every item over these users.
     fn sums(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<Vec<(u32, u64)>> {
         let users = adjacency(histories);
         let by_item = users.transposed(ITEMS as usize);
-        let units: Vec<u64> = units_of(settings, histories);
+        let units: Vec<u64> = user_weights(settings, histories);
         let mut counter = CooccurrenceCounter::new(ITEMS as usize);
         (0..ITEMS).map(|item| counter.count(item, by_item.row(item as usize).0, &users, &units)).collect()
     }
@@ -465,21 +500,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_split_over_hosts_gives_the_same_sums(histories in histories(), owners in prop::collection::vec(0usize..3, 15)) {
+        fn any_split_over_workers_gives_the_same_sums(histories in histories(), owners in prop::collection::vec(0usize..3, 15)) {
             let settings = GraphFilterSettings::default();
-            let whole = sums(&settings, &histories);
-            let of_host = |host: usize| -> Histories {
-                let own = histories.iter().zip(&owners).filter(|(_, owner)| **owner == host);
-                own.map(|(items, _)| items.clone()).collect()
+            let expected_sums = sums(&settings, &histories);
+            let histories_of_worker = |worker: usize| -> Histories {
+                let assigned = histories.iter().zip(&owners).filter(|(_, owner)| **owner == worker);
+                assigned.map(|(items, _)| items.clone()).collect()
             };
-            let hosts: Vec<_> = [2, 0, 1].map(|host| sums(&settings, &of_host(host))).into();
+            let workers: Vec<_> = [2, 0, 1].map(|worker| sums(&settings, &histories_of_worker(worker))).into();
             for item in 0..ITEMS as usize {
-                let lists: Vec<_> = hosts.iter().map(|host| host[item].clone()).collect();
-                prop_assert_eq!(&CooccurrenceCounter::new(ITEMS as usize).merge(&lists), &whole[item]);
+                let lists: Vec<_> = workers.iter().map(|worker| worker[item].clone()).collect();
+                prop_assert_eq!(&CooccurrenceCounter::new(ITEMS as usize).merge(&lists), &expected_sums[item]);
             }
         }
 
-        /// Sums of few values, and some so small that their weights are hardly numbers.
+        /// The sums have many ties, and some are so small that their weights are subnormal.
         #[test]
         fn neighbours_are_the_strongest_of_all(
             sums in prop::collection::btree_map(0u32..300, prop_oneof![1u64..4, Just(FIXED_POINT_ONE as u64), Just(FIXED_POINT_ONE as u64 + 1)], 0..300),
@@ -495,12 +530,12 @@ mod tests {
         }
 
         #[test]
-        fn marks_come_in_order(numbers in prop::collection::btree_set(0usize..20_000, 0..50)) {
-            let mut marks = TwoLevelBitset::new(20_000);
+        fn the_bitset_drains_in_ascending_order(numbers in prop::collection::btree_set(0usize..20_000, 0..50)) {
+            let mut bitset = TwoLevelBitset::new(20_000);
             for _ in 0..2 {
-                numbers.iter().rev().for_each(|number| marks.set(*number));
+                numbers.iter().rev().for_each(|number| bitset.set(*number));
                 let mut drained = Vec::new();
-                marks.drain(|number| drained.push(number));
+                bitset.drain(|number| drained.push(number));
                 prop_assert_eq!(&drained, &numbers.iter().copied().collect::<Vec<_>>());
             }
         }
@@ -543,7 +578,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn masses_are_those_of_the_lists(histories in histories(), e in 0u8..3, f in 0u8..3, neighbours in 2..ITEMS) {
+        fn mass_normalization_follows_the_formula(histories in histories(), e in 0u8..3, f in 0u8..3, neighbours in 2..ITEMS) {
             let plain = GraphFilterSettings { neighbours, ..GraphFilterSettings::default() };
             let half = |x: u8| f32::from(x) / 2.0;
             let settings = GraphFilterSettings { source_mass_exponent: half(e), target_mass_exponent: half(f), ..plain };
@@ -564,20 +599,21 @@ mod tests {
             let after = rows(&settings);
             for (i, row) in expected.iter().enumerate() {
                 let (targets, weights) = after.row(i);
-                prop_assert_eq!(targets, before.row(i).0, "masses choose no neighbours");
+                prop_assert_eq!(targets, before.row(i).0, "normalization must not change the choice of neighbours");
                 for (j, weight) in targets.iter().zip(weights) {
                     let expected = row[*j as usize] * columns[*j as usize].powf(-f64::from(half(f)));
                     prop_assert!((f64::from(*weight) - expected).abs() < 1e-4 * expected, "{} {}", weight, expected);
                 }
             }
             if e + f == 0 {
-                prop_assert_eq!(after, before, "no exponent, no other bit");
+                prop_assert_eq!(after, before, "exponents of 0 must leave the weights unchanged");
             }
         }
     }
 
     proptest! {
-        /// Against vectors of the items, an entry a user: TF-IDF is the cosine of two, BM25 their product.
+        /// With each item as a vector over users, TF-IDF is the cosine of two vectors and BM25 their normalized
+        /// product.
         #[test]
         fn inverse_frequencies_make_tf_idf_and_bm25(histories in histories(), share in 0.0f32..=1.0) {
             let idf = |items: &BTreeSet<u32>| (1.0 - (1.0 + items.len() as f64).ln() / f64::from(ITEMS).ln()).max(0.0);
@@ -591,7 +627,7 @@ mod tests {
             let tf_idf = GraphFilterSettings { source_exponent: 0.5, target_exponent: 0.5, item_norm: ItemNorm::Weights, ..knn };
             let bm25 = GraphFilterSettings { source_exponent: 1.0, target_exponent: 1.0, item_norm: ItemNorm::Length { share }, ..knn };
             for settings in [tf_idf, bm25] {
-                let (sums, units) = (sums(&settings, &histories), item_units(&settings, &histories));
+                let (sums, units) = (sums(&settings, &histories), item_weight_sums(&settings, &histories));
                 let weights = EdgeWeighting::new(&settings, &degrees, &units);
                 for i in 0..ITEMS {
                     for (j, weight) in weights.neighbours(i, &sums[i as usize]) {
@@ -602,9 +638,9 @@ mod tests {
                             _ => dot(&vector(item), &vector(item)).sqrt(),
                         };
                         let expected = dot(&vector(i), &vector(j)) / (norm(i) * norm(j));
-                        // A user who has nearly all items adds one unit, not nothing.
-                        let is_told = dot(&vector(i), &vector(j)) > 1e-4;
-                        prop_assert!(!is_told || (f64::from(weight) - expected).abs() < 1e-4 * expected, "{weight} {expected}");
+                        // A user who has nearly all items adds the minimum weight of one unit instead of 0.
+                        let is_measurable = dot(&vector(i), &vector(j)) > 1e-4;
+                        prop_assert!(!is_measurable || (f64::from(weight) - expected).abs() < 1e-4 * expected, "{weight} {expected}");
                     }
                 }
             }
@@ -633,7 +669,7 @@ mod tests {
         let weights = EdgeWeighting::new(&settings, &[1; 8], &[]);
         assert_eq!(weights.neighbours(0, &sums), [(1, 5.0), (4, 9.0)]);
         assert_eq!(weights.neighbours(0, &[]), []);
-        assert_eq!(weights.neighbours(8, &sums), [], "an item that there is not");
+        assert_eq!(weights.neighbours(8, &sums), [], "an unknown item has no neighbours");
     }
 
     #[test]

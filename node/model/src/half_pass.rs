@@ -1,16 +1,21 @@
-//! Half a pass of iALS: with one side fixed, every row of the other is a least squares problem of its own. Training moves rows towards
-//! their optimum ([`HalfPass::refine`]); what reads a finished model solves exactly ([`HalfPass::solve`]).
+//! One half pass of iALS: with one side's factors fixed, each row of the other side is an independent least-squares
+//! problem.
+//!
+//! Training moves rows towards their optimum with a few conjugate gradient steps ([`HalfPass::refine`]). Evaluation of
+//! a finished model solves them exactly ([`HalfPass::solve`]).
 pub use crate::kernel::{FactorTable, RowObjective};
 use crate::kernel::{NormalEquations, SolveRowsTask, SolverTile};
 use crate::{AdjacencyMatrix, IalsHyperparameters, ModelError, TrainingKernel, check_shape, gramian, parallel};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The fixed side of half a pass.
+/// A half pass, prepared for one fixed side (all users or all items).
 pub struct HalfPass<'a> {
     settings: &'a IalsHyperparameters,
     kernel: TrainingKernel,
     threads: usize,
+    /// `alpha0` times the fixed side's Gramian.
     base: Vec<f32>,
+    /// The same matrix in the layout of the conjugate gradient kernel.
     strips: Vec<f32>,
     table: FactorTable<'a>,
     fixed_side_weight: f64,
@@ -19,54 +24,49 @@ pub struct HalfPass<'a> {
 }
 
 impl<'a> HalfPass<'a> {
-    /// Prepares half a pass against `table` (the rows that the caller's adjacency names), the fixed
-    /// side's whole Gramian (packed, see [`gramian`]) and what its rows in the cluster weigh together, `others`: their number, where each weighs 1.
-    /// `stop` ends it early.
+    /// Prepares a half pass.
+    ///
+    /// - `gramian` is the [packed Gramian](gramian) of the entire fixed side, across all workers.
+    /// - `table` holds the fixed side's rows to which the columns of the caller's adjacency matrices refer.
+    /// - `fixed_side_weight` is the total weight of the fixed side's rows, which is their number if unweighted.
+    /// - Setting `stop` cancels the half pass.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`], [`ModelError::ShapeMismatch`].
+    /// Fails if a setting is out of range, if the table or the Gramian has the wrong length, or if the Gramian is not
+    /// finite.
     pub fn new(
         settings: &'a IalsHyperparameters,
         kernel: TrainingKernel,
         threads: usize,
         gramian: &[f64],
         table: FactorTable<'a>,
-        others: f64,
+        fixed_side_weight: f64,
         stop: &'a AtomicBool,
     ) -> Result<Self, ModelError> {
         settings.validate()?;
         let dim = usize::from(settings.dim);
-        let (len, of_row) = table.lengths(dim);
-        check_shape("table", len / of_row * of_row, len)?;
+        let (table_len, row_len) = table.lengths(dim);
+        check_shape("table", table_len / row_len * row_len, table_len)?;
         let base = gramian::unpack_scaled(dim, gramian, settings.alpha0)?;
         let strips = kernel.strips(dim, &base);
-        Ok(Self {
-            settings,
-            kernel,
-            threads,
-            base,
-            strips,
-            table,
-            fixed_side_weight: others,
-            popularity_exponent: 0.0,
-            stop,
-        })
+        Ok(Self { settings, kernel, threads, base, strips, table, fixed_side_weight, popularity_exponent: 0.0, stop })
     }
 
-    /// The rows that are solved are items, whose pairs weigh by popularity ([`crate::settings::popularity_weight`]).
+    /// Weights the unobserved pairs of each solved row by its popularity. Use this when the solved rows are items; see
+    /// [`crate::settings::popularity_weight`].
     #[must_use]
     pub fn with_popularity_exponent(self, exponent: f32) -> Self {
         Self { popularity_exponent: exponent, ..self }
     }
 
-    fn task<'t>(&'t self, adjacency: &'t AdjacencyMatrix, first: usize) -> SolveRowsTask<'t> {
+    fn task<'t>(&'t self, adjacency: &'t AdjacencyMatrix, first_row: usize) -> SolveRowsTask<'t> {
         SolveRowsTask {
             dim: usize::from(self.settings.dim),
             base: &self.base,
             strips: &self.strips,
             table: self.table,
             adjacency,
-            first_row: first,
+            first_row,
             settings: self.settings,
             fixed_side_weight: self.fixed_side_weight,
             popularity_exponent: self.popularity_exponent,
@@ -74,12 +74,14 @@ impl<'a> HalfPass<'a> {
         }
     }
 
-    /// Moves every row of `adjacency` from its value in `rows` (rows x dim values) towards its optimum: what training does, several
-    /// times faster than [`Self::solve`] and no worse a model (decision 0017). Gives what each adds to the objective, which never rises. A row's
-    /// result depends on its own positives and value, on the table and the settings, on nothing else.
+    /// Moves every row towards its optimum, starting from its value in `rows` (`dim` values for each row of
+    /// `adjacency`). Returns each row's term of the objective, which never increases.
+    ///
+    /// This is several times faster than [`Self::solve`] and trains an equally good model (decision 0017). A row's
+    /// result does not depend on the other rows being refined.
     ///
     /// # Errors
-    /// As [`Self::solve`].
+    /// Fails in the same cases as [`Self::solve`].
     pub fn refine(&self, adjacency: &AdjacencyMatrix, rows: &mut [f32]) -> Result<Vec<RowObjective>, ModelError> {
         let dim = usize::from(self.settings.dim);
         let mut objectives = vec![RowObjective::default(); adjacency.row_count()];
@@ -90,39 +92,40 @@ impl<'a> HalfPass<'a> {
         Ok(objectives)
     }
 
-    /// Solves every row of `adjacency` into `out` (rows x dim values), exactly: what reads a finished model does.
+    /// Solves every row of `adjacency` exactly and writes `dim` values for each to `out`.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for input that does not fit, [`ModelError::Stopped`].
+    /// Returns [`ModelError::ShapeMismatch`] if `out` has the wrong length, [`ModelError::InvalidValue`] if a column
+    /// has no row in the table, and [`ModelError::Stopped`] if the half pass was cancelled.
     pub fn solve(&self, adjacency: &AdjacencyMatrix, out: &mut [f32]) -> Result<(), ModelError> {
         let dim = usize::from(self.settings.dim);
         let scratch = || NormalEquations::new(dim);
-        let nothing = &mut vec![(); adjacency.row_count()];
-        self.for_each_chunk(adjacency, out, nothing, scratch, |normal, task, out, _| {
-            self.kernel.solve_rows(normal, task, out)
+        let no_outputs = &mut vec![(); adjacency.row_count()];
+        self.for_each_chunk(adjacency, out, no_outputs, scratch, |equations, task, out, _| {
+            self.kernel.solve_rows(equations, task, out)
         })
     }
 
-    /// Runs `work` on all rows and what else there is of each, a run of them at a time.
+    /// Runs `work` in parallel on chunks of consecutive rows. `outputs` has one entry for each row.
     fn for_each_chunk<S, T: Send>(
         &self,
         adjacency: &AdjacencyMatrix,
         rows: &mut [f32],
-        others: &mut [T],
+        outputs: &mut [T],
         scratch: impl Fn() -> S + Sync,
         work: impl Fn(&mut S, &SolveRowsTask<'_>, &mut [f32], &mut [T]) + Sync,
     ) -> Result<(), ModelError> {
-        // Small tasks even out rows of very different length; a row is never split, so results do not depend on this.
-        const ROWS_OF_TASK: usize = 48;
+        // Small tasks balance rows of very different lengths. A row is never split, so the size affects no result.
+        const ROWS_PER_TASK: usize = 48;
         let dim = usize::from(self.settings.dim);
-        let (len, of_row) = self.table.lengths(dim);
+        let (table_len, row_len) = self.table.lengths(dim);
         check_shape("solved rows", adjacency.row_count() * dim, rows.len())?;
-        if adjacency.max_column().is_some_and(|column| column as usize >= len / of_row) {
+        if adjacency.max_column().is_some_and(|column| column as usize >= table_len / row_len) {
             return Err(ModelError::InvalidValue { subject: "columns" });
         }
-        let tasks = rows.chunks_mut(ROWS_OF_TASK * dim).zip(others.chunks_mut(ROWS_OF_TASK)).enumerate().collect();
-        parallel::for_each(self.threads, tasks, scratch, |own, (at, (rows, others))| {
-            work(own, &self.task(adjacency, at * ROWS_OF_TASK), rows, others);
+        let tasks = rows.chunks_mut(ROWS_PER_TASK * dim).zip(outputs.chunks_mut(ROWS_PER_TASK)).enumerate().collect();
+        parallel::for_each(self.threads, tasks, scratch, |buffers, (task_index, (rows, outputs))| {
+            work(buffers, &self.task(adjacency, task_index * ROWS_PER_TASK), rows, outputs);
         });
         if self.stop.load(Ordering::Relaxed) { Err(ModelError::Stopped) } else { Ok(()) }
     }
@@ -134,12 +137,12 @@ mod tests {
     use crate::bf16;
     use proptest::prelude::*;
 
-    /// Gaussian elimination in f64 on the equation as the documentation states it.
+    /// Solves the equation documented on [`IalsHyperparameters`] by Gaussian elimination in `f64`.
     fn naive(
         settings: &IalsHyperparameters,
         table: &[f32],
         positives: &[(u32, f32)],
-        others: f64,
+        item_count: f64,
         popularity: f32,
     ) -> Vec<f64> {
         let weight = (positives.len().max(1) as f64).powf(f64::from(popularity));
@@ -148,11 +151,12 @@ mod tests {
         let mut a = vec![vec![0.0; d + 1]; d];
         for (r, row) in a.iter_mut().enumerate() {
             for (c, value) in row.iter_mut().enumerate().take(d) {
-                let all: f64 = (0..table.len() / d).map(|i| y(i, r) * y(i, c)).sum();
-                let own: f64 = positives.iter().map(|&(i, w)| f64::from(w) * y(i as usize, r) * y(i as usize, c)).sum();
-                *value = f64::from(settings.alpha0) * weight * all + own;
+                let unobserved: f64 = (0..table.len() / d).map(|i| y(i, r) * y(i, c)).sum();
+                let observed: f64 =
+                    positives.iter().map(|&(i, w)| f64::from(w) * y(i as usize, r) * y(i as usize, c)).sum();
+                *value = f64::from(settings.alpha0) * weight * unobserved + observed;
             }
-            row[r] += f64::from(settings.row_regularization(positives.len(), weight * others));
+            row[r] += f64::from(settings.row_regularization(positives.len(), weight * item_count));
             row[d] = positives.iter().map(|&(i, w)| f64::from(w) * y(i as usize, r)).sum();
         }
         for k in 0..d {
@@ -191,14 +195,14 @@ mod tests {
             pass.with_popularity_exponent(popularity).solve(&adjacency, &mut out).unwrap();
             for (user, row) in users.iter().zip(out.chunks(usize::from(dim))) {
                 let positives: Vec<_> = user.iter().map(|(&i, &c)| (i, c)).collect();
-                for (ours, theirs) in row.iter().zip(naive(&settings, &table, &positives, 30.0, popularity)) {
-                    prop_assert!((f64::from(*ours) - theirs).abs() < 1e-3 * (1.0 + theirs.abs()), "{} {}", ours, theirs);
+                for (actual, expected) in row.iter().zip(naive(&settings, &table, &positives, 30.0, popularity)) {
+                    prop_assert!((f64::from(*actual) - expected).abs() < 1e-3 * (1.0 + expected.abs()), "{} {}", actual, expected);
                 }
             }
         }
     }
 
-    /// A table of 50 rows, and 200 rows of it: some without positives, some with many.
+    /// Returns a table of 50 rows, its Gramian, and 200 rows to solve, which have from no positives to many.
     fn example(dim: usize) -> (Vec<f32>, Vec<f64>, AdjacencyMatrix) {
         let table = table(dim, 50);
         let mut adjacency = AdjacencyMatrix::new();
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_threads_nor_instruction_sets_nor_how_a_table_is_kept_change_a_bit() {
+    fn results_are_identical_for_all_thread_counts_instruction_sets_and_table_formats() {
         for dim in [1u16, 5, 16, 24, 33, 100] {
             let settings = IalsHyperparameters { dim, ..IalsHyperparameters::default() };
             let (mut table, gramian, adjacency) = example(usize::from(dim));
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refined_row_does_not_depend_on_the_rows_beside_it() {
+    fn a_refined_row_does_not_depend_on_other_rows() {
         let settings = IalsHyperparameters { dim: 24, ..IalsHyperparameters::default() };
         let ((table, gramian, adjacency), stop) = (example(24), AtomicBool::new(false));
         let pass =
@@ -271,33 +275,33 @@ mod tests {
         pass.solve(&adjacency, &mut exact).unwrap();
         let mut rows = vec![0.0; 200 * 24];
         crate::init::fill_initial_row(9, "start", 20.0, &mut rows);
-        // As it is written, in f64.
-        let of_row = |row: usize, x: &[f32]| {
+        // The objective of a row and its penalty term, computed directly from the definition in f64.
+        let objective = |row: usize, x: &[f32]| {
             let score = |item: usize| x.iter().zip(&table[item * 24..]).map(|(x, y)| f64::from(x * y)).sum::<f64>();
             let (columns, confidences) = adjacency.row(row);
             let error =
                 columns.iter().zip(confidences).map(|(i, c)| f64::from(*c) * (1.0 - score(*i as usize)).powi(2));
-            let everywhere: f64 = (0..50).map(|item| score(item).powi(2)).sum();
+            let unobserved: f64 = (0..50).map(|item| score(item).powi(2)).sum();
             let squares: f64 = x.iter().map(|x| f64::from(x * x)).sum();
             let penalty = f64::from(settings.row_regularization(columns.len(), 50.0)) * squares;
-            (error.sum::<f64>() + f64::from(settings.alpha0) * everywhere + penalty, penalty)
+            (error.sum::<f64>() + f64::from(settings.alpha0) * unobserved + penalty, penalty)
         };
-        let optimum: f64 = exact.chunks(24).enumerate().map(|(row, x)| of_row(row, x).0).sum();
-        let mut last = f64::INFINITY;
+        let optimum: f64 = exact.chunks(24).enumerate().map(|(row, x)| objective(row, x).0).sum();
+        let mut previous = f64::INFINITY;
         for _ in 0..20 {
             let objectives = pass.refine(&adjacency, &mut rows).unwrap();
-            let mut now = 0.0;
-            for ((row, x), found) in rows.chunks(24).enumerate().zip(&objectives) {
-                let (whole, penalty) = of_row(row, x);
-                assert!((found.total - whole).abs() <= 1e-4 * whole, "row {row}: {found:?}, not {whole}");
-                assert!((found.penalty - penalty).abs() <= 1e-5 * penalty, "row {row}: {found:?}, not {penalty}");
-                now += whole;
+            let mut current = 0.0;
+            for ((row, x), reported) in rows.chunks(24).enumerate().zip(&objectives) {
+                let (total, penalty) = objective(row, x);
+                assert!((reported.total - total).abs() <= 1e-4 * total, "row {row}: {reported:?}, not {total}");
+                assert!((reported.penalty - penalty).abs() <= 1e-5 * penalty, "row {row}: {reported:?}, not {penalty}");
+                current += total;
             }
             assert!(
-                now <= last + 1e-6 * optimum && now >= optimum - 1e-6 * optimum,
-                "{now} after {last}, at best {optimum}"
+                current <= previous + 1e-6 * optimum && current >= optimum - 1e-6 * optimum,
+                "{current} after {previous}, at best {optimum}"
             );
-            last = now;
+            previous = current;
         }
         for (refined, exact) in rows.iter().zip(&exact) {
             assert!((refined - exact).abs() < 1e-4, "{refined} {exact}");
@@ -320,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_raised_flag_stops_the_pass() {
+    fn the_stop_flag_cancels_the_half_pass() {
         let settings = IalsHyperparameters { dim: 2, ..IalsHyperparameters::default() };
         let stop = AtomicBool::new(true);
         let pass = HalfPass::new(

@@ -1,9 +1,9 @@
-//! First rows of items.
+//! Random initial rows for items.
 //!
-//! The row is a function of (seed, item id) alone, so an item that is there or not never shifts another's row, and any
-//! host can make it. blake3 of the id, with a key of the seed, starts a stream of random numbers (xoshiro256++). An element is the sum
-//! of four 16-bit uniform numbers (Irwin-Hall, close to a normal distribution), which needs no logarithm or cosine:
-//! those differ between C libraries in the last bit.
+//! A row depends only on the seed and the item's id, so any worker can compute it, and adding or removing an item
+//! changes no other row. The BLAKE3 hash of the id, keyed with the seed, seeds a xoshiro256++ generator. Each element
+//! is the sum of four uniform 16-bit numbers (the Irwin-Hall approximation of a normal distribution). This avoids
+//! logarithms and cosines, whose last bits differ between C libraries.
 use rand_xoshiro::{
     Xoshiro256PlusPlus,
     rand_core::{Rng, SeedableRng},
@@ -13,15 +13,15 @@ use rand_xoshiro::{
 const SUM_DEVIATION: f64 = 37_837.226_6;
 const SUM_MEAN: f64 = 4.0 * 65_535.0 / 2.0;
 
-/// Fills `row` for item `id`: elements of mean 0 and standard deviation `deviation / sqrt(row.len())`.
+/// Fills `row` for the item `id` with random values of mean 0 and standard deviation `deviation / sqrt(row.len())`.
 pub fn fill_initial_row(seed: u64, id: &str, deviation: f32, row: &mut [f32]) {
     let mut key = *b"........docent first item row v2";
     key[..8].copy_from_slice(&seed.to_le_bytes());
-    let mut random = Xoshiro256PlusPlus::from_seed(blake3::keyed_hash(&key, id.as_bytes()).into());
+    let mut rng = Xoshiro256PlusPlus::from_seed(blake3::keyed_hash(&key, id.as_bytes()).into());
     let scale = f64::from(deviation) / (row.len().max(1) as f64).sqrt() / SUM_DEVIATION;
     for element in row {
-        let bits = random.next_u64();
-        let sum: u64 = [0, 16, 32, 48].map(|at| bits >> at & 0xffff).iter().sum();
+        let bits = rng.next_u64();
+        let sum: u64 = [0, 16, 32, 48].map(|shift| bits >> shift & 0xffff).iter().sum();
         *element = ((sum as f64 - SUM_MEAN) * scale) as f32;
     }
 }
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_row_is_frozen() {
+    fn initial_rows_keep_their_bits() {
         let mut row = [0.0; 3];
         fill_initial_row(1, "42", 0.1, &mut row);
         assert_eq!(row.map(f32::to_bits), FROZEN, "{:?}", row.map(f32::to_bits));

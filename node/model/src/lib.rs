@@ -1,28 +1,29 @@
-//! Recommendation algorithms as pure functions: iALS, the graph filter, sampled softmax, two towers, their blend, fold-in with reasons, popularity, ranking metrics.
+//! Recommendation algorithms as pure functions: iALS, the graph filter, sampled softmax, two towers, blending, learning
+//! to rank, and ranking metrics.
 //!
-//! Nothing here reads a clock, a file, a socket or ambient randomness, and no result depends on the number of threads,
-//! on the instruction set or on which host computed which part: see [`kernel`] (one order of every f32 sum) and
-//! [`tree`] (one order of every f64 sum across hosts).
+//! Nothing here reads a clock, a file, a socket or system randomness. No result depends on the number of threads, on
+//! the instruction set or on which worker computed which portion: [`kernel`] fixes the order of every `f32` sum, and
+//! [`reduction_tree`] fixes the order of every `f64` sum across workers.
 //!
-//! | module | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`settings`] | the numbers of an iALS model and their ranges |
-//! | [`kernel`] | tiles, dot products, the Cholesky solve and conjugate gradients, dispatched at run time |
-//! | [`rows`], [`halves`] | half a pass: refine or solve many rows against a fixed table, in f32 or in bfloat16 |
-//! | [`gramian`], [`tree`] | Gramians and sums in f64, reduced over a fixed binary tree |
-//! | [`graph`] | the item-item graph filter: counting, weights, scores |
-//! | [`softmax`] | sampled softmax over bags of history: the core of the parameter server |
-//! | [`tower`] | two towers over the same: hidden layers for items, their features and users |
-//! | [`blend`] | one ranking from the scores of several models, and its weights |
-//! | [`content`] | TF-IDF vectors, and their projection into the space of a model's rows |
-//! | [`embedding`] | a team's own vectors as terms |
-//! | [`priors`] | the lift of items under a user's attributes or a request's context |
-//! | [`ranker`] | learning to rank: the listwise loss, linear weights, trees |
-//! | [`init`] | first rows from (seed, id) |
-//! | [`fold_in`] | one user's vector at read time, and what contributed to a score |
-//! | [`rank`], [`metrics`] | full ranking and Recall, NDCG, HR, MRR, MAP |
-//! | [`evaluation`] | what a measurement says beside the means: intervals, strata, use of the catalogue |
-//! | [`popularity`], [`mean`] | the baseline, category means |
+//! | [`settings`] | the hyperparameters of iALS and their ranges |
+//! | [`half_pass`] | one half pass of iALS: refines or solves many rows against a fixed table |
+//! | [`fold_in`] | a user's iALS vector at query time, and the contributions to a score |
+//! | [`gramian`], [`init`] | Gramians and random initial rows |
+//! | [`graph`] | the item-item graph filter: co-occurrence counts, edge weights and scores |
+//! | [`softmax`] | sampled softmax over users' histories, trained on a parameter server |
+//! | [`tower`] | two towers: hidden layers for items and users on top of sampled softmax |
+//! | [`content`], [`embedding`] | TF-IDF vectors, and external embeddings as terms |
+//! | [`category_means`] | mean rows of categories, for items added after training |
+//! | [`priors`] | the lift of items given a user's attributes or a request's context |
+//! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
+//! | [`ranker`] | learning to rank with a listwise loss: linear weights and boosted trees |
+//! | [`full_ranking`], [`metrics`] | ranking all items, and recall, NDCG, hit rate, MRR and MAP |
+//! | [`evaluation`] | confidence intervals, breakdowns by popularity, and catalog coverage |
+//! | [`kernel`] | SIMD kernels, selected at run time: matrix products, Cholesky and conjugate gradients |
+//! | [`adjacency`], [`bf16`] | sparse matrices, and rows stored as bfloat16 |
+//! | [`arithmetic`], [`reduction_tree`], [`parallel`] | reproducible arithmetic, sums across workers, and threads |
 
 pub mod adjacency;
 pub mod arithmetic;
@@ -41,7 +42,6 @@ pub mod init;
 pub mod kernel;
 pub mod metrics;
 pub mod parallel;
-pub mod popularity;
 pub mod priors;
 pub mod ranker;
 pub mod reduction_tree;
@@ -73,6 +73,7 @@ pub enum ModelError {
         subject: &'static str,
         /// Its length as the other inputs imply it.
         expected: usize,
+        /// Its actual length.
         found: usize,
     },
     /// A value is NaN or infinite, or a weight is not positive.
@@ -84,15 +85,15 @@ pub enum ModelError {
     /// The computation was stopped by its caller's flag.
     #[error("stopped by its caller")]
     Stopped,
-    /// A reduction tree lacks leaves or has some twice.
+    /// Some leaves of a reduction tree are missing or duplicated.
     #[error("reduction over {leaves} leaves is incomplete or has overlapping parts")]
     IncompleteReduction {
-        /// Leaves the tree should have.
+        /// The expected number of leaves.
         leaves: u16,
     },
 }
 
-/// Checks that `found` values are `expected`.
-pub(crate) fn check_shape(what: &'static str, expected: usize, found: usize) -> Result<(), ModelError> {
-    if expected == found { Ok(()) } else { Err(ModelError::ShapeMismatch { subject: what, expected, found }) }
+/// Returns [`ModelError::ShapeMismatch`] unless the input named `subject` has the expected length.
+pub(crate) fn check_shape(subject: &'static str, expected: usize, found: usize) -> Result<(), ModelError> {
+    if expected == found { Ok(()) } else { Err(ModelError::ShapeMismatch { subject, expected, found }) }
 }

@@ -1,15 +1,16 @@
-//! Independent tasks on a given number of threads.
+//! Runs independent tasks on a given number of threads.
 use crossbeam::{channel, queue::ArrayQueue};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// See [`set_yielding`].
 static IS_YIELDING: AtomicBool = AtomicBool::new(false);
 
-/// Runs `work` on every task, on up to `threads` threads, each with scratch memory of its own. Which thread takes which task is
-/// left to chance, so `work` must write only to its task.
+/// Runs `work` on every task, on up to `threads` threads. Each thread calls `scratch` once to create its own buffers.
+///
+/// The assignment of tasks to threads is not deterministic, so a result must depend only on its task.
 ///
 /// # Panics
-/// When `work` panics, with its panic.
+/// Propagates a panic of `work`.
 pub fn for_each<T: Send, S>(
     threads: usize,
     tasks: Vec<T>,
@@ -18,22 +19,22 @@ pub fn for_each<T: Send, S>(
 ) {
     let threads = threads.clamp(1, tasks.len().max(1));
     if threads == 1 {
-        let mut own = scratch();
+        let mut buffers = scratch();
         for task in tasks {
-            work(&mut own, task);
+            work(&mut buffers, task);
             yield_if_enabled();
         }
         return;
     }
     let queue = ArrayQueue::new(tasks.len());
     for task in tasks {
-        // The queue holds exactly as many as there are tasks.
+        // This cannot fail, because the queue has capacity for every task.
         let _ = queue.push(task);
     }
     let drain = || {
-        let mut own = scratch();
+        let mut buffers = scratch();
         while let Some(task) = queue.pop() {
-            work(&mut own, task);
+            work(&mut buffers, task);
             yield_if_enabled();
         }
     };
@@ -48,11 +49,11 @@ pub fn for_each<T: Send, S>(
     }
 }
 
-/// Sets whether the threads of this process yield their processor after each task; at first they do not. It changes no
+/// Sets whether this process's training threads yield the CPU after each task. It is off by default and affects no
 /// result.
 ///
-/// A yield lets a waiting query run now and not at the end of the time slice. Beside a busy process it costs nearly all
-/// of the thread's time, so the node allows it only while training has its guaranteed share (decision 0057).
+/// Yielding lets a waiting query run immediately instead of at the end of the time slice. On a busy machine it can
+/// starve training, so the node enables it only while training gets its guaranteed share of the CPU (decision 0057).
 pub fn set_yielding(is_yielding: bool) {
     IS_YIELDING.store(is_yielding, Ordering::Relaxed);
 }
@@ -66,41 +67,46 @@ fn yield_if_enabled() {
 /// Applies `work` to every task and returns the results in task order; see [`for_each`].
 ///
 /// # Panics
-/// As [`for_each`].
+/// Propagates a panic of `work`.
 pub fn map<T: Send, R: Send>(threads: usize, tasks: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
-    let mut done: Vec<Option<R>> = tasks.iter().map(|_| None).collect();
-    let both = tasks.into_iter().zip(&mut done).collect();
-    for_each(threads, both, || (), |(), (task, place)| *place = Some(work(task)));
+    let mut results: Vec<Option<R>> = tasks.iter().map(|_| None).collect();
+    let tasks_with_results = tasks.into_iter().zip(&mut results).collect();
+    for_each(threads, tasks_with_results, || (), |(), (task, result)| *result = Some(work(task)));
     // Every task is done once `for_each` returns.
-    done.into_iter().flatten().collect()
+    results.into_iter().flatten().collect()
 }
 
-/// Gives `take` what `work` makes of every task, as it comes: on up to `takers` threads more, so that who computes does not wait for a disk. With
-/// one thread each task is done when it is taken, by one taker.
+/// Maps the tasks with `work` and streams the results, in no fixed order, to `consumer_count` additional threads that
+/// each run `consume`. Returns the consumers' outputs.
+///
+/// This keeps the computing threads from waiting for a disk. If `threads` is 1, a single consumer runs on the calling
+/// thread and computes each result as it needs it.
 ///
 /// # Panics
-/// As [`for_each`].
+/// Propagates a panic of `work` or `consume`.
 pub fn map_and_consume<T: Send, R: Send, O: Send>(
     threads: usize,
-    takers: usize,
+    consumer_count: usize,
     tasks: Vec<T>,
     work: impl Fn(T) -> R + Sync,
-    take: impl Fn(&mut dyn Iterator<Item = R>) -> O + Sync,
+    consume: impl Fn(&mut dyn Iterator<Item = R>) -> O + Sync,
 ) -> Vec<O> {
     if threads <= 1 {
-        return vec![take(&mut tasks.into_iter().map(work))];
+        return vec![consume(&mut tasks.into_iter().map(work))];
     }
-    let (made, ready) = channel::bounded(threads);
-    let take = &take;
+    let (sender, receiver) = channel::bounded(threads);
+    let consume = &consume;
     let outcome = crossbeam::thread::scope(|scope| {
-        let taker = |ready: channel::Receiver<R>| scope.spawn(move |_| take(&mut ready.into_iter()));
-        let taking: Vec<_> = vec![ready; takers].into_iter().map(taker).collect();
-        // Nobody receives it once all have stopped taking.
-        for_each(threads, tasks, || (), |(), task| drop(made.send(work(task))));
-        drop(made);
-        taking.into_iter().map(|taker| taker.join()).collect()
+        let consumers: Vec<_> = vec![receiver; consumer_count]
+            .into_iter()
+            .map(|receiver| scope.spawn(move |_| consume(&mut receiver.into_iter())))
+            .collect();
+        // Sending fails only after all consumers have stopped, and then the result is not needed.
+        for_each(threads, tasks, || (), |(), task| drop(sender.send(work(task))));
+        drop(sender);
+        consumers.into_iter().map(|consumer| consumer.join()).collect()
     });
-    outcome.and_then(|taken| taken).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    outcome.and_then(|outputs| outputs).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 #[cfg(test)]
@@ -115,10 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_taken_as_far_as_it_is_wanted() {
+    fn consumers_receive_all_results_and_may_stop_early() {
         for threads in [1, 3] {
             let take = |wanted: usize| {
-                let take = |made: &mut dyn Iterator<Item = u32>| made.take(wanted).collect::<Vec<_>>();
+                let take = |results: &mut dyn Iterator<Item = u32>| results.take(wanted).collect::<Vec<_>>();
                 let mut taken = map_and_consume(threads, 2, (0..50).collect(), |task: u32| task * 2, take).concat();
                 taken.sort_unstable();
                 taken
@@ -132,8 +138,8 @@ mod tests {
     fn every_task_is_done_once_on_any_number_of_threads() {
         for threads in [0, 1, 2, 7] {
             let mut out = vec![0u32; 100];
-            for_each(threads, out.iter_mut().enumerate().collect(), || (), |(), (at, slot)| *slot += at as u32);
-            assert!(out.iter().enumerate().all(|(at, v)| at as u32 == *v));
+            for_each(threads, out.iter_mut().enumerate().collect(), || (), |(), (index, slot)| *slot += index as u32);
+            assert!(out.iter().enumerate().all(|(index, v)| index as u32 == *v));
         }
     }
 }

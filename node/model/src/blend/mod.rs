@@ -1,22 +1,23 @@
-//! One ranking from the scores of several models.
+//! Combines the scores of several models, called channels, into one ranking.
 //!
-//! What models score by are different quantities: a cosine, a sum of neighbours' weights, an estimated preference, a number of positives. A blend adds
-//! up what each says *in nats*:
+//! Channels score in different units: a cosine, a sum of edge weights, an estimated preference, a number of positives.
+//! A blend converts each score to a log-probability in nats and takes a weighted sum:
 //!
-//! `score(u, j) = sum_m (w_m + v_m L_u) f_m(s_m(u, j))`, `L_u = ln(h_u / 20)` for a user with h_u entries of history
+//! `score(u, j) = sum_m (w_m + v_m L_u) f_m(s_m(u, j))`, where `L_u = ln(h_u / 20)` and `h_u` is the history's length
 //!
-//! - `f(s) = s / unit` for a score that is a logarithm already: softmax trains `cosine / temperature` to be one ([`ScoreTransform::Linear`]).
-//! - `f(s) = ln(1 + s / unit)` for a score that is proportional to a probability ([`ScoreTransform::Logarithm`]); scores below 0 count as 0, which says
-//!   nothing. A sum over the history is divided by its length first ([`BlendChannel::is_sum`]), so that a unit is the same for everybody.
+//! - `f(s) = s / unit` for a score that is already a logarithm, such as softmax's `cosine / temperature`
+//!   ([`ScoreTransform::Linear`]).
+//! - `f(s) = ln(1 + s / unit)` for a score that is proportional to a probability ([`ScoreTransform::Logarithm`]).
+//!   Negative scores count as 0. A sum over the history is first divided by the history's length
+//!   ([`BlendChannel::is_sum`]), so that one unit suits all users.
 //!
-//! This is a logarithmic opinion pool (Genest and Zidek, *Combining probability distributions*, Statistical Science 1986): a user's
-//! own factor on a model's scores is one more summand for all items and changes no order. So nothing has to be calibrated for a user: every number
-//! above is a constant of the version or known where the query is made, an item's score needs no other item, and **any split of the items over shards
-//! gives the same ranking**. A shard scans once, with a vector and a history, and answers with its best; the gateway merges by score as ever.
+//! This is a logarithmic opinion pool (Genest and Zidek, *Combining probability distributions*, Statistical Science
+//! 1986). A user-specific factor on a channel's scores only adds a constant to all items, so no calibration per user is
+//! needed. An item's score depends on no other item, and therefore **any split of the items over shards gives the same
+//! ranking**: each shard returns its best items, and the gateway merges them by score.
 //!
-//! The slopes v are there because long histories want other models and fewer popular items than short ones.
-//!
-//! [`search`] finds the weights on held-out data.
+//! The slopes v let users with long histories rely on other channels, and less on popularity, than users with short
+//! ones. [`search`] fits the weights on held-out data.
 pub mod search;
 
 use crate::{
@@ -27,11 +28,11 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Most channels of a blend.
+/// The maximum number of channels in a blend.
 pub const MAX_CHANNELS: usize = 16;
-/// Largest weight and slope, either sign.
+/// The largest absolute value of a weight or a slope.
 pub const MAX_WEIGHT: f32 = 4.0;
-/// The length of history that slopes do not move.
+/// The history length at which slopes have no effect.
 const REFERENCE_HISTORY_LEN: f64 = 20.0;
 
 /// The conversion of a score to nats.
@@ -44,16 +45,17 @@ pub enum ScoreTransform {
     Logarithm,
 }
 
-/// One model of a blend.
+/// How one model's scores enter a blend.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BlendChannel {
     pub scale: ScoreTransform,
-    /// Unit of its score, finite and above 0. For softmax its temperature; for a sum of weights see [`TopScoreStats`].
+    /// The unit of the score, positive and finite. For softmax it is the temperature; for a sum of edge weights see
+    /// [`TopScoreStats`].
     pub unit: f32,
     /// Whether its score is a sum over the entries of the history.
     pub is_sum: bool,
-    /// Weight w and slope v, -4 to 4 each.
+    /// The weight w and the slope v, each from -4 to 4.
     pub weights: ChannelWeights,
 }
 
@@ -61,25 +63,25 @@ pub struct BlendChannel {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChannelWeights {
-    /// For a history of 20 entries.
+    /// The weight for a history of 20 entries.
     pub base: f32,
-    /// More for each factor e in its length.
+    /// The increase of the weight when the history grows by a factor of e.
     pub slope: f32,
 }
 
-/// A blend of models: constants of a version.
+/// The blend of a model version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Blend {
-    /// 1..=16 of them; scores come in this order.
+    /// From 1 to 16 channels. Scores are passed in the same order.
     pub channels: Vec<BlendChannel>,
 }
 
 impl Blend {
-    /// Checks every range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    /// Returns [`ModelError::InvalidSetting`] for the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ModelError> {
         if !(1..=MAX_CHANNELS).contains(&self.channels.len()) {
             return Err(ModelError::InvalidSetting { name: "channels", reason: "1 to 16" });
@@ -96,31 +98,31 @@ impl Blend {
         Ok(())
     }
 
-    /// The scorer for a user with `entries` history entries (positives given to the models, not events).
+    /// Returns the scorer for a user. `history_len` counts the positives given to the models, not events.
     #[must_use]
-    pub fn for_user(&self, entries: usize) -> UserBlend<'_> {
-        let log_entries = log_history_ratio(entries);
-        let weight = |channel: &BlendChannel| channel.weights.for_history(log_entries);
-        UserBlend { blend: self, history_len: entries, weights: self.channels.iter().map(weight).collect() }
+    pub fn for_user(&self, history_len: usize) -> UserBlend<'_> {
+        let log_ratio = log_history_ratio(history_len);
+        let weight = |channel: &BlendChannel| channel.weights.for_history(log_ratio);
+        UserBlend { blend: self, history_len, weights: self.channels.iter().map(weight).collect() }
     }
 }
 
 impl ChannelWeights {
-    /// For a user of this [`log_entries`].
-    fn for_history(self, log_entries: f64) -> f64 {
-        f64::from(self.base) + f64::from(self.slope) * log_entries
+    /// Returns the weight for a user with this [`log_history_ratio`].
+    fn for_history(self, log_ratio: f64) -> f64 {
+        f64::from(self.base) + f64::from(self.slope) * log_ratio
     }
 }
 
 impl BlendChannel {
-    /// A score in nats. One that is no finite number says nothing: 0.
+    /// Converts a score to nats. A score that is not finite gives 0.
     #[must_use]
-    pub fn to_nats(&self, score: f32, entries: usize) -> f64 {
+    pub fn to_nats(&self, score: f32, history_len: usize) -> f64 {
         if !score.is_finite() {
             return 0.0;
         }
-        let share = if self.is_sum { entries.max(1) as f64 } else { 1.0 };
-        let units = f64::from(score) / (share * f64::from(self.unit));
+        let divisor = if self.is_sum { history_len.max(1) as f64 } else { 1.0 };
+        let units = f64::from(score) / (divisor * f64::from(self.unit));
         match self.scale {
             ScoreTransform::Linear => units,
             ScoreTransform::Logarithm => ln(1.0 + units.max(0.0)),
@@ -128,9 +130,9 @@ impl BlendChannel {
     }
 }
 
-/// `ln(h / 20)`; no history counts as one entry.
-fn log_history_ratio(entries: usize) -> f64 {
-    ln(entries.max(1) as f64 / REFERENCE_HISTORY_LEN)
+/// Returns `ln(history_len / 20)`. An empty history counts as one entry.
+fn log_history_ratio(history_len: usize) -> f64 {
+    ln(history_len.max(1) as f64 / REFERENCE_HISTORY_LEN)
 }
 
 /// A blend with one user's weights.
@@ -142,30 +144,31 @@ pub struct UserBlend<'a> {
 }
 
 impl UserBlend<'_> {
-    /// One item's score from those of the channels, in their order.
+    /// Blends one item's scores, which are given in the order of the channels.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] when there are not as many scores as channels.
+    /// Returns [`ModelError::ShapeMismatch`] unless there is one score for each channel.
     pub fn score(&self, scores: &[f32]) -> Result<f32, ModelError> {
         Ok(self.contributions(scores)?.iter().sum::<f64>() as f32)
     }
 
-    /// Each channel's contribution to the score, in nats, for explanations.
+    /// Returns each channel's contribution to the score in nats, for explanations.
     ///
     /// # Errors
-    /// As [`Self::score`].
+    /// Fails in the same case as [`Self::score`].
     pub fn contributions(&self, scores: &[f32]) -> Result<Vec<f64>, ModelError> {
         check_shape("scores of channels", self.weights.len(), scores.len())?;
-        let part = |((channel, weight), score): ((&BlendChannel, &f64), &f32)| {
-            weight * channel.to_nats(*score, self.history_len)
-        };
-        Ok(self.blend.channels.iter().zip(&self.weights).zip(scores).map(part).collect())
+        let weighted_channels = self.blend.channels.iter().zip(&self.weights);
+        let contributions = weighted_channels
+            .zip(scores)
+            .map(|((channel, weight), score)| weight * channel.to_nats(*score, self.history_len));
+        Ok(contributions.collect())
     }
 
-    /// The `n` best of `items`, best first, ties by lower item: of each its scores by the channels.
+    /// Blends each item's channel scores and returns the `n` best items, as [`top_n`] does.
     ///
     /// # Errors
-    /// As [`Self::score`].
+    /// Fails in the same case as [`Self::score`].
     pub fn top<'a>(
         &self,
         items: impl IntoIterator<Item = (u32, &'a [f32])>,
@@ -176,19 +179,20 @@ impl UserBlend<'_> {
     }
 }
 
-/// The `n` best of all shards' best, best first, ties by lower item.
+/// Returns the `n` highest-scoring (item, score) pairs, best first, with ties broken by the lower item number.
 #[must_use]
 pub fn top_n(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
-    let best = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
+    let best_first = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
     if scored.len() > n {
-        scored.select_nth_unstable_by(n, best);
+        scored.select_nth_unstable_by(n, best_first);
         scored.truncate(n);
     }
-    scored.sort_unstable_by(best);
+    scored.sort_unstable_by(best_first);
     scored
 }
 
-/// Statistics of users' top scores, used to choose a channel's unit. Summed over users along [`crate::tree`].
+/// Statistics of users' top scores, used to choose a channel's unit. They are summed over the
+/// [`crate::reduction_tree`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct TopScoreStats {
     user_count: f64,
@@ -196,35 +200,38 @@ pub struct TopScoreStats {
 }
 
 impl TopScoreStats {
-    /// Adds a user's best score; one of no positive number is not counted.
-    pub fn add(&mut self, best: f32, entries: usize) {
-        if best.is_normal() && best > 0.0 {
+    /// Adds a user's top score. Scores that are not positive and finite are ignored.
+    pub fn add(&mut self, top_score: f32, history_len: usize) {
+        if top_score.is_normal() && top_score > 0.0 {
             self.user_count += 1.0;
-            self.log_sum += ln(f64::from(best) / entries.max(1) as f64);
+            self.log_sum += ln(f64::from(top_score) / history_len.max(1) as f64);
         }
     }
 
-    /// To be sent: users, and the sum of logarithms.
+    /// Returns the user count and the sum of logarithms, for sending to the driver.
     #[must_use]
     pub fn to_array(self) -> [f64; 2] {
         [self.user_count, self.log_sum]
     }
 
-    /// The inverse of [`Self::to_array`].
+    /// Reverses [`Self::to_array`].
     #[must_use]
-    pub fn from_array([users, logarithms]: [f64; 2]) -> Self {
-        Self { user_count: users, log_sum: logarithms }
+    pub fn from_array([user_count, log_sum]: [f64; 2]) -> Self {
+        Self { user_count, log_sum }
     }
 
-    /// The unit of a channel that [is a sum](Channel::is_sum): the power of two nearest to a thousandth of the geometric mean of best scores
-    /// per entry. It only has to lie far below what is shown: anything between a hundredth and a millionth is as good (decision 0020).
+    /// Returns the unit for a channel that [is a sum](BlendChannel::is_sum): the power of two nearest to a thousandth
+    /// of the geometric mean of the top scores per history entry.
+    ///
+    /// The unit only has to be far below the scores of recommended items. Any factor between a hundredth and a
+    /// millionth works equally well (decision 0020).
     #[must_use]
     pub fn unit(&self) -> f32 {
-        let mean = self.log_sum / self.user_count.max(1.0) - ln(1000.0);
-        // Within what a normal f32 holds, whatever the scores were.
-        let exponent = (mean / std::f64::consts::LN_2).round().clamp(-120.0, 120.0);
-        let size = power(2.0, exponent.abs());
-        (if exponent < 0.0 { 1.0 / size } else { size }) as f32
+        let log_unit = self.log_sum / self.user_count.max(1.0) - ln(1000.0);
+        // The clamp keeps the unit a normal f32 for any scores.
+        let exponent = (log_unit / std::f64::consts::LN_2).round().clamp(-120.0, 120.0);
+        let magnitude = power(2.0, exponent.abs());
+        (if exponent < 0.0 { 1.0 / magnitude } else { magnitude }) as f32
     }
 }
 
@@ -267,44 +274,44 @@ mod tests {
     proptest! {
         #[test]
         fn any_split_over_shards_gives_the_same_ranking(
-            items in items(), shards in prop::collection::vec(0usize..4, 60), entries in 0usize..300, n in 1usize..25,
+            items in items(), shards in prop::collection::vec(0usize..4, 60), history_len in 0usize..300, n in 1usize..25,
         ) {
             let blend = blend();
-            let user = blend.for_user(entries);
+            let user = blend.for_user(history_len);
             let all = || (0u32..).zip(items.iter().map(|scores| &scores[..]));
-            let whole = user.top(all(), n).unwrap();
-            let mut of_shards = Vec::new();
+            let unsharded = user.top(all(), n).unwrap();
+            let mut shard_results = Vec::new();
             for shard in [2, 0, 3, 1] {
-                of_shards.extend(user.top(all().filter(|(item, _)| shards[*item as usize] == shard), n).unwrap());
+                shard_results.extend(user.top(all().filter(|(item, _)| shards[*item as usize] == shard), n).unwrap());
             }
-            prop_assert_eq!(top_n(of_shards, n), whole);
+            prop_assert_eq!(top_n(shard_results, n), unsharded);
         }
 
         #[test]
-        fn a_score_is_that_of_the_formula(items in items(), entries in 1usize..300) {
+        fn a_score_is_that_of_the_formula(items in items(), history_len in 1usize..300) {
             let blend = blend();
-            let long = (entries as f64 / 20.0).ln();
+            let log_ratio = (history_len as f64 / 20.0).ln();
             for [a, b, c] in items {
-                let expected = (1.0 + f64::from(a) / (entries as f64 * 1e-5)).ln()
-                    + (0.5 + 0.125 * long) * f64::from(b) / 0.07 - 0.125 * long * (1.0 + f64::from(c)).ln();
-                let score = blend.for_user(entries).score(&[a, b, c]).unwrap();
+                let expected = (1.0 + f64::from(a) / (history_len as f64 * 1e-5)).ln()
+                    + (0.5 + 0.125 * log_ratio) * f64::from(b) / 0.07 - 0.125 * log_ratio * (1.0 + f64::from(c)).ln();
+                let score = blend.for_user(history_len).score(&[a, b, c]).unwrap();
                 prop_assert!((f64::from(score) - expected).abs() < 1e-5 * (1.0 + expected.abs()), "{} {}", score, expected);
             }
         }
 
         #[test]
         fn a_users_own_factor_changes_no_order(items in items(), factor in 1u8..100) {
-            // Far above the unit, where the logarithm is one.
+            // Scores are then far above the unit, where ln(1 + s / unit) equals ln(s / unit).
             let mut blend = blend();
             blend.channels[0].unit = 1e-30;
             let user = blend.for_user(20);
             let scores = |factor: f32| -> Vec<f32> {
                 items.iter().map(|[a, b, c]| user.score(&[factor * (a + 0.5), *b, *c]).unwrap()).collect()
             };
-            let (own, scaled) = (scores(1.0), scores(f32::from(factor)));
+            let (unscaled, scaled) = (scores(1.0), scores(f32::from(factor)));
             for (left, right) in (0..items.len()).flat_map(|left| (0..items.len()).map(move |right| (left, right))) {
-                // Beyond rounding.
-                if own[left] > own[right] + 1e-4 {
+                // Ignore differences that may be rounding.
+                if unscaled[left] > unscaled[right] + 1e-4 {
                     prop_assert!(scaled[left] > scaled[right]);
                 }
             }
@@ -312,12 +319,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_says_nothing() {
+    fn scores_that_are_not_finite_contribute_nothing() {
         let blend = blend();
         let user = blend.for_user(0);
-        let nothing = user.score(&[0.0, 0.0, 0.0]).unwrap();
-        assert_eq!(user.score(&[f32::NAN, f32::INFINITY, -1.0]).unwrap(), nothing);
-        assert_eq!(nothing, 0.0);
+        let neutral = user.score(&[0.0, 0.0, 0.0]).unwrap();
+        assert_eq!(user.score(&[f32::NAN, f32::INFINITY, -1.0]).unwrap(), neutral);
+        assert_eq!(neutral, 0.0);
         assert!(matches!(user.score(&[1.0]), Err(ModelError::ShapeMismatch { .. })));
         assert_eq!(user.contributions(&[0.0, 0.14, 0.0]).unwrap().len(), 3);
     }
@@ -338,13 +345,13 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_lies_a_thousandth_below_the_best_scores_of_an_entry() {
+    fn the_unit_is_a_thousandth_of_the_top_score_per_history_entry() {
         let (mut left, mut right) = (TopScoreStats::default(), TopScoreStats::default());
         left.add(8.0, 2);
         left.add(0.0, 7);
         right.add(9.0, 1);
         TreeSum::add(&mut left, right);
-        assert_eq!(left.unit(), 1.0 / 128.0, "of .006");
+        assert_eq!(left.unit(), 1.0 / 128.0, "the power of two nearest to 0.006");
         assert!(TopScoreStats::default().unit().is_normal());
     }
 }

@@ -1,9 +1,12 @@
-//! AVX-512: a vector is one register. All intrinsics of training but the one that asks for memory ahead.
+//! The AVX-512 implementation of [`InstructionSet`], in which a vector of 16 values is one register.
+//!
+//! Apart from the prefetch instruction, this file holds all the intrinsics that training uses.
 #![allow(unsafe_code, reason = "intrinsics of an instruction set that was detected")]
 use super::lanes::{InstructionSet, LANES};
 use std::arch::x86_64::*;
 
-/// Proof that this processor and its operating system have AVX-512F: the field is private, and `detect` the only way to a value.
+/// A token that proves that the processor and the operating system support AVX-512F. The field is private, so
+/// [`Self::detect`] is the only way to get one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Avx512(());
 
@@ -13,11 +16,11 @@ impl Avx512 {
     }
 }
 
-/// An intrinsic that touches no memory.
+/// Calls an intrinsic that does not access memory.
 macro_rules! detected {
     ($call:expr) => {
-        // SAFETY: every use is in a method of `Avx512`, of which there is a value only where avx512f was detected; the intrinsics ask for
-        // nothing else.
+        // SAFETY: This macro is used only in methods of `Avx512`, which can exist only if avx512f was detected. These
+        // intrinsics have no other requirement.
         unsafe { $call }
     };
 }
@@ -31,22 +34,23 @@ impl InstructionSet for Avx512 {
     }
     #[inline(always)]
     fn load(self, from: &[f32; LANES]) -> __m512 {
-        // SAFETY: avx512f as in `detected`; reads the 16 values of `from`, at any alignment.
+        // SAFETY: `self` proves that avx512f is available. The unaligned load reads exactly the 16 values of `from`.
         unsafe { _mm512_loadu_ps(from.as_ptr()) }
     }
     #[inline(always)]
     fn load_bf16(self, from: &[u32; LANES / 2]) -> __m512 {
-        // SAFETY: avx512f, and what that implies, as in `detected`; reads the 8 words of `from`, at any alignment.
-        let twice = unsafe { _mm512_broadcast_i64x4(_mm256_loadu_si256(from.as_ptr().cast())) };
+        // SAFETY: `self` proves that avx512f, and therefore AVX, is available. The unaligned load reads exactly the 8
+        // words of `from`.
+        let words_twice = unsafe { _mm512_broadcast_i64x4(_mm256_loadu_si256(from.as_ptr().cast())) };
         detected!({
-            let low_first = _mm512_setr_epi32(16, 16, 16, 16, 16, 16, 16, 16, 0, 0, 0, 0, 0, 0, 0, 0);
-            let upper = _mm512_set1_epi32(0xffff_0000_u32.cast_signed());
-            _mm512_castsi512_ps(_mm512_and_si512(_mm512_sllv_epi32(twice, low_first), upper))
+            let shifts = _mm512_setr_epi32(16, 16, 16, 16, 16, 16, 16, 16, 0, 0, 0, 0, 0, 0, 0, 0);
+            let upper_half_mask = _mm512_set1_epi32(0xffff_0000_u32.cast_signed());
+            _mm512_castsi512_ps(_mm512_and_si512(_mm512_sllv_epi32(words_twice, shifts), upper_half_mask))
         })
     }
     #[inline(always)]
     fn store(self, lanes: __m512, to: &mut [f32; LANES]) {
-        // SAFETY: avx512f as in `detected`; writes the 16 values of `to`, at any alignment.
+        // SAFETY: `self` proves that avx512f is available. The unaligned store writes exactly the 16 values of `to`.
         unsafe { _mm512_storeu_ps(to.as_mut_ptr(), lanes) }
     }
     #[inline(always)]

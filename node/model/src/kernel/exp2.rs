@@ -1,30 +1,33 @@
-//! Powers of two by multiply-adds and bits, in one order: the same on every machine.
+//! A SIMD `2^x` built from multiply-adds and bit operations, so that it gives the same bits on every machine.
 use super::lanes::{InstructionSet, LANES};
 
-/// `2^x` for x in [-126, 127] (others are moved there), within 3 units of the last place: `2^n 2^f` with |f| <= 1/2 and a polynomial.
+/// Returns `2^x` within 3 ULP, after clamping x to [-126, 127].
+///
+/// The argument is split into an integer n and a fraction f with |f| <= 1/2, and `2^f` is approximated by a polynomial.
 #[inline(always)]
-pub(super) fn exp2_lanes<S: InstructionSet>(set: S, x: S::Lanes) -> S::Lanes {
-    /// 1.5 x 2^23: adding it leaves the nearest whole number in the low bits.
+pub(super) fn exp2_lanes<S: InstructionSet>(simd: S, x: S::Lanes) -> S::Lanes {
+    /// 1.5 * 2^23. Adding it to a number leaves the nearest integer in the low bits of the sum.
     const ROUND: f32 = 12_582_912.0;
-    /// By falling power: the polynomial with 1 at 0 whose largest relative error on [-1/2, 1/2] is the least, 9e-8 (Remez).
-    #[allow(clippy::approx_constant, reason = "near ln 2, and better than it where the polynomial ends here")]
+    /// The coefficients, highest power first, of the minimax polynomial on [-1/2, 1/2] that is exact at 0 (Remez
+    /// algorithm). Its relative error is at most 9e-8.
+    #[allow(clippy::approx_constant, reason = "the fitted coefficient is close to ln 2 but deliberately not equal")]
     const POLYNOMIAL: [f32; 6] = [1.326_472_7e-3, 9.671_513e-3, 5.550_733_6e-2, 2.402_224_2e-1, 6.931_47e-1, 1.0];
-    let x = set.min(set.splat(127.0), set.max(set.splat(-126.0), x));
-    let shifted = set.add(x, set.splat(ROUND));
-    let f = set.add(x, set.subtract(set.splat(ROUND), shifted));
-    let mut p = set.splat(POLYNOMIAL[0]);
-    for &factor in &POLYNOMIAL[1..] {
-        p = set.mul_add(p, f, set.splat(factor));
+    let x = simd.min(simd.splat(127.0), simd.max(simd.splat(-126.0), x));
+    let shifted = simd.add(x, simd.splat(ROUND));
+    let fraction = simd.add(x, simd.subtract(simd.splat(ROUND), shifted));
+    let mut polynomial = simd.splat(POLYNOMIAL[0]);
+    for &coefficient in &POLYNOMIAL[1..] {
+        polynomial = simd.mul_add(polynomial, fraction, simd.splat(coefficient));
     }
-    // The low bits of `shifted` are n; the exponent of the power of two stays within 1..=254.
-    set.multiply(p, set.power_of_two(shifted))
+    // The low bits of `shifted` hold n. After the clamp, the biased exponent of 2^n is within 1..=254.
+    simd.multiply(polynomial, simd.power_of_two(shifted))
 }
 
-/// `2^x`, as shares have it.
+/// Returns `2^x` for one value, with the same bits as [`exp2_lanes`].
 #[inline(always)]
-pub(super) fn exp2<S: InstructionSet>(set: S, x: f32) -> f32 {
+pub(super) fn exp2<S: InstructionSet>(simd: S, x: f32) -> f32 {
     let mut lanes = [0.0; LANES];
-    set.store(exp2_lanes(set, set.splat(x)), &mut lanes);
+    simd.store(exp2_lanes(simd, simd.splat(x)), &mut lanes);
     lanes[0]
 }
 

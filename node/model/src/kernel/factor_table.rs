@@ -1,18 +1,18 @@
-//! The fixed side's rows, as half a pass reads them: in f32 or in bfloat16.
+//! The table of the fixed side's rows that a half pass reads, stored as `f32` or bfloat16.
 use super::lanes::{InstructionSet, LANES};
 use crate::bf16;
 
-/// The rows of the side that half a pass leaves as it is.
+/// The rows of the side that stays fixed during a half pass.
 #[derive(Debug, Clone, Copy)]
 pub enum FactorTable<'a> {
-    /// `dim` values each.
+    /// Each row takes `dim` values.
     F32(&'a [f32]),
-    /// Each row takes [`halves::words`] words.
+    /// Each row takes [`bf16::words_per_row`] words.
     Bf16(&'a [u32]),
 }
 
 impl FactorTable<'_> {
-    /// Its length, and that of a row of `dim` values.
+    /// Returns the length of the table and the length of one row, both in storage elements.
     pub(crate) fn lengths(self, dim: usize) -> (usize, usize) {
         match self {
             FactorTable::F32(words) => (words.len(), f32::words_per_row(dim)),
@@ -23,15 +23,16 @@ impl FactorTable<'_> {
 
 /// The storage element of a table.
 pub(super) trait TableElement: Copy {
-    /// Those of [`LANES`] values.
+    /// The storage of [`LANES`] values.
     type Chunk;
 
-    /// Number of words in a row of `dim` values.
+    /// Returns the number of elements in a row of `dim` values.
     fn words_per_row(dim: usize) -> usize;
-    /// The whole chunks of a row.
+    /// Returns the complete chunks of a row.
     fn chunks(row: &[Self]) -> &[Self::Chunk];
-    fn load<S: InstructionSet>(set: S, chunk: &Self::Chunk) -> S::Lanes;
-    /// The values behind the whole chunks, and zeros.
+    /// Expands a chunk into a vector of `f32`.
+    fn load<S: InstructionSet>(simd: S, chunk: &Self::Chunk) -> S::Lanes;
+    /// Returns the values after the last complete chunk, padded with zeros.
     fn tail(row: &[Self]) -> [f32; LANES];
 }
 
@@ -47,19 +48,19 @@ impl TableElement for f32 {
         row.as_chunks().0
     }
     #[inline(always)]
-    fn load<S: InstructionSet>(set: S, chunk: &[f32; LANES]) -> S::Lanes {
-        set.load(chunk)
+    fn load<S: InstructionSet>(simd: S, chunk: &[f32; LANES]) -> S::Lanes {
+        simd.load(chunk)
     }
     #[inline(always)]
     fn tail(row: &[f32]) -> [f32; LANES] {
         let mut chunk = [0f32; LANES];
-        let rest = row.as_chunks::<LANES>().1;
-        chunk[..rest.len()].copy_from_slice(rest);
+        let tail = row.as_chunks::<LANES>().1;
+        chunk[..tail.len()].copy_from_slice(tail);
         chunk
     }
 }
 
-/// Two values of bfloat16.
+/// A word holds two bfloat16 values.
 impl TableElement for u32 {
     type Chunk = [u32; LANES / 2];
 
@@ -72,17 +73,17 @@ impl TableElement for u32 {
         row.as_chunks().0
     }
     #[inline(always)]
-    fn load<S: InstructionSet>(set: S, chunk: &[u32; LANES / 2]) -> S::Lanes {
-        set.load_bf16(chunk)
+    fn load<S: InstructionSet>(simd: S, chunk: &[u32; LANES / 2]) -> S::Lanes {
+        simd.load_bf16(chunk)
     }
-    /// Rows are filled up: there are none.
+    /// Packed rows are padded to complete chunks, so they have no tail.
     #[inline(always)]
     fn tail(_: &[u32]) -> [f32; LANES] {
         [0.0; LANES]
     }
 }
 
-/// A table of which it is known what it is made of.
+/// A [`FactorTable`] with its element type as a type parameter, so that inner loops need not branch on it.
 #[derive(Clone, Copy)]
 pub(super) struct TypedFactorTable<'a, W> {
     words: &'a [W],
@@ -96,7 +97,7 @@ impl<'a, W: TableElement> TypedFactorTable<'a, W> {
     }
 
     #[inline(always)]
-    pub(super) fn row(self, at: u32) -> &'a [W] {
-        &self.words[at as usize * self.words_per_row..][..self.words_per_row]
+    pub(super) fn row(self, index: u32) -> &'a [W] {
+        &self.words[index as usize * self.words_per_row..][..self.words_per_row]
     }
 }

@@ -1,53 +1,63 @@
-//! The three products of a sampled-softmax step.
+//! The three matrix products of a sampled-softmax step. All padding is zero.
 //!
-//! Shapes: `rows` are `[n][stride]`, n a multiple of [`ROW_ALIGNMENT`]; negatives are `[width][stride]`, and once more in blocks of 16,
-//! `[block][stride][16]`, width a multiple of 16; shares are in such blocks as well, `[block][n][16]`, so that every product reads them in the
-//! order of memory (a row of all negatives is pages long). Padding is zero.
-//! The layers of a tower are products of the same two kinds (`crate::tower`): inputs take the place of shares, weights that of negatives.
+//! | operand | layout |
+//! |---|---|
+//! | rows (user vectors) | `[n][stride]`, with n a multiple of [`ROW_ALIGNMENT`] |
+//! | negatives | `[width][stride]`, and again as `[block][stride][16]`, with width a multiple of 16 |
+//! | exp-scores (the unnormalized probabilities of the negatives) | `[block][n][16]` |
+//!
+//! The blocked layout lets every product read the exp-scores sequentially, whereas one row of all negatives would span
+//! several pages. The layers of [`crate::tower`] reuse two of the products, with inputs in place of exp-scores and
+//! weights in place of negatives.
 use super::{
     exp2::exp2_lanes,
     lanes::{InstructionSet, LANES},
     tile::{RegisterTile, TileColumns, multiply, pack_strips},
 };
 
-/// Rows come in multiples of this: those for which no tile of full height is left are taken by so many.
+/// The number of rows must be a multiple of this. It is the tile height for the rows that do not fill a full-height
+/// tile.
 pub(crate) const ROW_ALIGNMENT: usize = 2;
 
-/// Negatives that the widest register tile takes: where their number is no multiple of it, some are multiplied more than once.
+/// The number of negatives in the widest register tile. If a panel is not a multiple of it, some are multiplied twice.
 pub(crate) const COLUMN_ALIGNMENT: usize = 4 * LANES;
 
-/// Blocks of negatives that are taken at a time: what a tile needs of them, up to four vectors of each, is half of a first-level cache.
+/// The number of blocks of negatives in a panel. A tile reads up to four vectors of each negative, which then fills
+/// half of the L1 cache.
 const PANEL_BLOCKS: usize = 4;
 
-/// Negatives of a block for which no tile of full height is left are taken by so many.
+/// The tile height for the negatives of a block that do not fill a full-height tile.
 const REMAINDER_TILE_ROWS: usize = 4;
 
-/// Inputs for converting scores into softmax shares.
+/// The inputs of [`exp_scores`].
 pub(crate) struct ExpScoresTask<'a> {
     pub(crate) stride: usize,
-    /// As [`side_by_side`] gives them.
+    /// The rows, in the layout of [`interleave_rows`].
     pub(crate) rows: &'a [f32],
-    /// Negatives in blocks of 16.
+    /// The negatives, in blocks of 16.
     pub(crate) blocks: &'a [f32],
     /// A factor for each negative; 0 for padding.
     pub(crate) weights: &'a [f32],
-    /// A share is `weight 2^(scale score - shift)`.
+    /// An exp-score is `weight * 2^(scale * score - shift)`.
     pub(crate) scale: f32,
     pub(crate) shift: f32,
 }
 
-/// Shares of every row with every negative.
+/// Writes the exp-score of every row with every negative to `out`.
 #[inline(always)]
-pub(super) fn shares<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+pub(super) fn exp_scores<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
     task: &ExpScoresTask<'_>,
     out: &mut [f32],
 ) {
-    let (stride, n) = (task.stride, task.rows.len() / task.stride);
-    let whole = n / R * R;
-    let (groups, rest) = task.rows.split_at(whole * stride);
-    let (groups, rest) = (groups.as_chunks::<R>().0, rest.as_chunks::<ROW_ALIGNMENT>().0);
-    let (blocks, weights) = (task.blocks.as_chunks::<LANES>().0, task.weights.as_chunks::<LANES>().0);
+    let stride = task.stride;
+    let n = task.rows.len() / stride;
+    let full_tile_rows = n / R * R;
+    let (groups, remainder) = task.rows.split_at(full_tile_rows * stride);
+    let groups = groups.as_chunks::<R>().0;
+    let remainder = remainder.as_chunks::<ROW_ALIGNMENT>().0;
+    let blocks = task.blocks.as_chunks::<LANES>().0;
+    let weights = task.weights.as_chunks::<LANES>().0;
     let mut strip = vec![[[0.0; LANES]; C]; stride];
     let panels = blocks.chunks(C * stride).zip(weights.chunks(C)).zip(out.as_chunks_mut::<LANES>().0.chunks_mut(C * n));
     for ((blocks, weights), out) in panels {
@@ -55,59 +65,59 @@ pub(super) fn shares<S: InstructionSet, const R: usize, const C: usize>(
             let block = &blocks[c.min(weights.len() - 1) * stride..][..stride];
             strip.iter_mut().zip(block).for_each(|(strip, line)| strip[c] = *line);
         }
-        for (at, rows) in groups.chunks_exact(stride).enumerate() {
-            exp_scores_tile::<S, R, C>(set, (task, weights), (rows, at * R), &strip, (n, out));
+        for (group, rows) in groups.chunks_exact(stride).enumerate() {
+            exp_scores_tile::<S, R, C>(simd, task, weights, rows, group * R, &strip, (n, out));
         }
-        for (at, rows) in rest.chunks_exact(stride).enumerate() {
-            exp_scores_tile::<S, ROW_ALIGNMENT, C>(
-                set,
-                (task, weights),
-                (rows, whole + at * ROW_ALIGNMENT),
-                &strip,
-                (n, out),
-            );
+        for (group, rows) in remainder.chunks_exact(stride).enumerate() {
+            let first_row = full_tile_rows + group * ROW_ALIGNMENT;
+            exp_scores_tile::<S, ROW_ALIGNMENT, C>(simd, task, weights, rows, first_row, &strip, (n, out));
         }
     }
 }
 
-/// Shares of the rows from `first` on with up to `C` blocks of negatives; the last stands in for those that are not there.
+/// Writes the exp-scores of `R` rows with up to `C` blocks of negatives. If there are fewer blocks, the last one is
+/// repeated. `out` holds `n` rows for each block.
 #[inline(always)]
 fn exp_scores_tile<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
-    (task, weights): (&ExpScoresTask<'_>, &[[f32; LANES]]),
-    (rows, first): (&[[f32; R]], usize),
+    simd: S,
+    task: &ExpScoresTask<'_>,
+    weights: &[[f32; LANES]],
+    rows: &[[f32; R]],
+    first_row: usize,
     strip: &[[[f32; LANES]; C]],
     (n, out): (usize, &mut [[f32; LANES]]),
 ) {
-    let mut tile = [[set.splat(0.0); C]; R];
+    let mut tile = [[simd.splat(0.0); C]; R];
     for (left, right) in rows.iter().zip(strip) {
-        multiply(set, left, right, &mut tile);
+        multiply(simd, left, right, &mut tile);
     }
-    // Scores go through memory, as exponentials need the registers; by a loop of their own, or the whole tile would always be there.
+    // The exponentials need the registers, so the scores go to memory first. This must be a separate loop, or the
+    // compiler would keep the tile in memory throughout.
     for c in 0..C {
-        let out = &mut out[c.min(weights.len() - 1) * n + first..][..R];
+        let out = &mut out[c.min(weights.len() - 1) * n + first_row..][..R];
         for r in 0..R {
-            set.store(tile[r][c], &mut out[r]);
+            simd.store(tile[r][c], &mut out[r]);
         }
     }
     for (weights, out) in weights.iter().zip(out.chunks_exact_mut(n)) {
-        for share in &mut out[first..][..R] {
-            let x = set.mul_add(set.splat(task.scale), set.load(share), set.splat(-task.shift));
-            set.store(set.multiply(set.load(weights), exp2_lanes(set, x)), share);
+        for exp_score in &mut out[first_row..][..R] {
+            let x = simd.mul_add(simd.splat(task.scale), simd.load(exp_score), simd.splat(-task.shift));
+            simd.store(simd.multiply(simd.load(weights), exp2_lanes(simd, x)), exp_score);
         }
     }
 }
 
-/// Rows as [`shares`] takes them: as many side by side as a tile is high, `[group][stride][R]`, so that a step of its inner loop reads neighbours.
+/// Interleaves groups of `R` rows as `[group][stride][R]`, so that the inner loop of [`exp_scores`] reads consecutive
+/// memory.
 #[inline(always)]
-pub(super) fn side_by_side<S: InstructionSet, const R: usize, const C: usize>(
+pub(super) fn interleave_rows<S: InstructionSet, const R: usize, const C: usize>(
     _: S,
     stride: usize,
     rows: &[f32],
 ) -> Vec<f32> {
-    let whole = rows.len() / (R * stride) * (R * stride);
+    let full_tiles_len = rows.len() / (R * stride) * (R * stride);
     let mut out = Vec::with_capacity(rows.len());
-    for (rows, height) in [(&rows[..whole], R), (&rows[whole..], ROW_ALIGNMENT)] {
+    for (rows, height) in [(&rows[..full_tiles_len], R), (&rows[full_tiles_len..], ROW_ALIGNMENT)] {
         for group in rows.chunks_exact(height * stride) {
             (0..stride).for_each(|k| out.extend(group[k..].iter().step_by(stride)));
         }
@@ -115,7 +125,8 @@ pub(super) fn side_by_side<S: InstructionSet, const R: usize, const C: usize>(
     out
 }
 
-/// `rows` of `width` values as a left side of [`pull`] and [`push`], in blocks as shares are; the width is a multiple of 16.
+/// Converts rows of `width` values, a multiple of 16, to the blocked layout of exp-scores that [`multiply_add`] and
+/// [`multiply_transposed`] take as their left operand.
 pub(crate) fn to_blocked_layout(width: usize, rows: &[f32]) -> Vec<f32> {
     let lines = rows.as_chunks::<LANES>().0;
     let mut out = Vec::with_capacity(rows.len());
@@ -125,211 +136,247 @@ pub(crate) fn to_blocked_layout(width: usize, rows: &[f32]) -> Vec<f32> {
     out
 }
 
-/// Adds shares to the 16 sums of each row, which `halved` makes one.
+/// Adds exp-scores to each row's 16 partial sums, which [`super::horizontal_sum`] later reduces to one.
 #[inline(always)]
-pub(super) fn add_shares<S: InstructionSet>(set: S, shares: &[f32], sums: &mut [f32]) {
+pub(super) fn sum_exp_scores<S: InstructionSet>(simd: S, exp_scores: &[f32], sums: &mut [f32]) {
     let sums = sums.as_chunks_mut::<LANES>().0;
-    for block in shares.as_chunks::<LANES>().0.chunks_exact(sums.len()) {
+    for block in exp_scores.as_chunks::<LANES>().0.chunks_exact(sums.len()) {
         for (line, sum) in block.iter().zip(&mut *sums) {
-            set.store(set.add(set.load(sum), set.load(line)), sum);
+            simd.store(simd.add(simd.load(sum), simd.load(line)), sum);
         }
     }
 }
 
-/// `out += shares negatives`: for each row its sum of negatives, `[n][stride]`.
+/// Computes `out += exp_scores * negatives`: for each row, the weighted sum of the negatives. `out` is `[n][stride]`.
 #[inline(always)]
-pub(super) fn pull<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+pub(super) fn multiply_add<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
     stride: usize,
-    shares: &[f32],
+    exp_scores: &[f32],
     negatives: &[f32],
     out: &mut [f32],
 ) {
     if is_multiple_of_tile::<C>(stride) {
-        pull_by::<S, R, C>(set, stride, shares, negatives, out);
+        multiply_add_tiled::<S, R, C>(simd, stride, exp_scores, negatives, out);
     } else {
-        pull_by::<S, R, 2>(set, stride, shares, negatives, out);
+        multiply_add_tiled::<S, R, 2>(simd, stride, exp_scores, negatives, out);
     }
 }
 
-/// Whether rows are whole tiles of `C` vectors. Where they are not, pairs multiply fewer columns twice.
+/// Returns true if a row divides evenly into tiles of `C` vectors. Otherwise tiles of two vectors waste less work.
 fn is_multiple_of_tile<const C: usize>(stride: usize) -> bool {
     (stride / LANES).is_multiple_of(C)
 }
 
 #[inline(always)]
-fn pull_by<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+fn multiply_add_tiled<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
     stride: usize,
-    shares: &[f32],
+    exp_scores: &[f32],
     negatives: &[f32],
     out: &mut [f32],
 ) {
-    let (n, columns) = (out.len() / stride, stride / LANES);
+    let n = out.len() / stride;
+    let columns = stride / LANES;
     if n == 0 {
         return;
     }
-    let (shares, negatives) = (shares.as_chunks::<LANES>().0, negatives.as_chunks::<LANES>().0);
-    let (out, mut strips) = (out.as_chunks_mut::<LANES>().0, Vec::new());
-    let whole = n / R * R;
-    for (shares, panel) in shares.chunks(PANEL_BLOCKS * n).zip(negatives.chunks(PANEL_BLOCKS * LANES * columns)) {
+    let exp_scores = exp_scores.as_chunks::<LANES>().0;
+    let negatives = negatives.as_chunks::<LANES>().0;
+    let out = out.as_chunks_mut::<LANES>().0;
+    let mut strips = Vec::new();
+    let full_tile_rows = n / R * R;
+    for (exp_scores, panel) in exp_scores.chunks(PANEL_BLOCKS * n).zip(negatives.chunks(PANEL_BLOCKS * LANES * columns))
+    {
         pack_strips::<C>(columns, panel, &mut strips);
-        for (first, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(panel.len() / columns)) {
-            let place = TileColumns::<C>::new(columns, first);
-            for row in (0..whole).step_by(R) {
-                pull_tile::<S, R, C>(set, (shares, n, row), strip, place, out);
+        for (first_column, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(panel.len() / columns)) {
+            let tile_columns = TileColumns::<C>::new(columns, first_column);
+            for row in (0..full_tile_rows).step_by(R) {
+                multiply_add_tile::<S, R, C>(simd, exp_scores, n, row, strip, tile_columns, out);
             }
-            for row in (whole..n).step_by(ROW_ALIGNMENT) {
-                pull_tile::<S, ROW_ALIGNMENT, C>(set, (shares, n, row), strip, place, out);
+            for row in (full_tile_rows..n).step_by(ROW_ALIGNMENT) {
+                multiply_add_tile::<S, ROW_ALIGNMENT, C>(simd, exp_scores, n, row, strip, tile_columns, out);
             }
         }
     }
 }
 
-/// Adds up what one tile of rows, those from `row` on, pulls from the negatives in `strip`.
+/// Adds the weighted negatives in `strip` to the `R` rows from `row` on.
 #[inline(always)]
-fn pull_tile<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
-    (shares, n, row): (&[[f32; LANES]], usize, usize),
+fn multiply_add_tile<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
+    exp_scores: &[[f32; LANES]],
+    n: usize,
+    row: usize,
     strip: &[[[f32; LANES]; C]],
-    place: TileColumns<C>,
+    tile_columns: TileColumns<C>,
     out: &mut [[f32; LANES]],
 ) {
-    let out = &mut out[row * place.stride..];
-    let mut tile = [[set.splat(0.0); C]; R];
-    place.load(set, out, &mut tile);
-    for (block, right) in shares.chunks_exact(n).zip(strip.as_chunks::<LANES>().0) {
+    let out = &mut out[row * tile_columns.stride..];
+    let mut tile = [[simd.splat(0.0); C]; R];
+    tile_columns.load(simd, out, &mut tile);
+    for (block, right) in exp_scores.chunks_exact(n).zip(strip.as_chunks::<LANES>().0) {
         let left = &block[row..][..R];
-        for at in 0..LANES {
+        for lane in 0..LANES {
             let mut column = [0.0; R];
             for r in 0..R {
-                column[r] = left[r][at];
+                column[r] = left[r][lane];
             }
-            multiply(set, &column, &right[at], &mut tile);
+            multiply(simd, &column, &right[lane], &mut tile);
         }
     }
-    place.store(set, &tile, out);
+    tile_columns.store(simd, &tile, out);
 }
 
-/// Leaves of a tree that are pushed at a time, at most.
+/// The maximum number of leaves in one call of [`multiply_transposed`].
 pub(crate) const MAX_LEAVES: usize = 16;
 const TREE_LEVELS: usize = MAX_LEAVES.ilog2() as usize + 1;
 
-/// `out = shares^T rows`: for each negative its sum of rows, `[width][stride]`. The rows are those of the leaves of a complete subtree
-/// (`crate::tree`), each up to its end in `ends`: a sum of its own for each leaf that has rows, added up as the tree says. `goes_on`: a single leaf's
-/// sums go on from what is in `out`.
+/// How the rows of a [`multiply_transposed`] divide into leaves of the [`crate::reduction_tree`].
+#[derive(Clone, Copy)]
+pub(crate) struct LeafRows<'a> {
+    /// The end of each leaf's rows. The leaves must form a complete subtree.
+    pub(crate) ends: &'a [usize],
+    /// Whether to continue the sums that are already in the output. This requires a single leaf.
+    pub(crate) should_accumulate: bool,
+}
+
+impl<'a> LeafRows<'a> {
+    /// Describes leaves whose sum overwrites the output.
+    pub(crate) fn new(ends: &'a [usize]) -> Self {
+        Self { ends, should_accumulate: false }
+    }
+}
+
+/// Computes `out = exp_scores^T * rows`: for each negative, the weighted sum of the rows. `out` is `[width][stride]`.
+///
+/// Each leaf's rows are summed separately, and the leaves are then added in the order of the reduction tree.
 #[inline(always)]
-pub(super) fn push<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+pub(super) fn multiply_transposed<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
     stride: usize,
-    shares: &[f32],
+    exp_scores: &[f32],
     rows: &[f32],
-    leaves: (&[usize], bool),
+    leaves: LeafRows<'_>,
     out: &mut [f32],
 ) {
     if is_multiple_of_tile::<C>(stride) {
-        push_by::<S, R, C>(set, stride, shares, rows, leaves, out);
+        multiply_transposed_tiled::<S, R, C>(simd, stride, exp_scores, rows, leaves, out);
     } else {
-        push_by::<S, R, 2>(set, stride, shares, rows, leaves, out);
+        multiply_transposed_tiled::<S, R, 2>(simd, stride, exp_scores, rows, leaves, out);
     }
 }
 
 #[inline(always)]
-fn push_by<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+fn multiply_transposed_tiled<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
     stride: usize,
-    shares: &[f32],
+    exp_scores: &[f32],
     rows: &[f32],
-    leaves: (&[usize], bool),
+    leaves: LeafRows<'_>,
     out: &mut [f32],
 ) {
-    let (n, columns) = (rows.len() / stride, stride / LANES);
+    let n = rows.len() / stride;
+    let columns = stride / LANES;
     if n == 0 {
         return;
     }
-    let (shares, out, mut strips) = (shares.as_chunks::<LANES>().0, out.as_chunks_mut::<LANES>().0, Vec::new());
+    let exp_scores = exp_scores.as_chunks::<LANES>().0;
+    let out = out.as_chunks_mut::<LANES>().0;
+    let mut strips = Vec::new();
     pack_strips::<C>(columns, rows.as_chunks::<LANES>().0, &mut strips);
-    let (mut sums, mut sums_of_rest) =
-        (TileTreeSums::<S, R, C>::new(set), TileTreeSums::<S, REMAINDER_TILE_ROWS, C>::new(set));
-    for (block, out) in shares.chunks_exact(n).zip(out.chunks_exact_mut(LANES * columns)) {
-        for (first, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(n)) {
-            let place = TileColumns::<C>::new(columns, first);
-            let whole = LANES / R * R;
-            for at in (0..whole).step_by(R) {
-                push_tile(set, (block, at), strip, leaves, (place, &mut sums), out);
+    let mut sums = TileTreeSums::<S, R, C>::new(simd);
+    let mut remainder_sums = TileTreeSums::<S, REMAINDER_TILE_ROWS, C>::new(simd);
+    for (block, out) in exp_scores.chunks_exact(n).zip(out.chunks_exact_mut(LANES * columns)) {
+        for (first_column, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(n)) {
+            let tile_columns = TileColumns::<C>::new(columns, first_column);
+            let full_tile_lanes = LANES / R * R;
+            for first_lane in (0..full_tile_lanes).step_by(R) {
+                multiply_transposed_tile(simd, (block, first_lane), strip, leaves, (tile_columns, &mut sums), out);
             }
-            for at in (whole..LANES).step_by(REMAINDER_TILE_ROWS) {
-                push_tile(set, (block, at), strip, leaves, (place, &mut sums_of_rest), out);
+            for first_lane in (full_tile_lanes..LANES).step_by(REMAINDER_TILE_ROWS) {
+                multiply_transposed_tile(
+                    simd,
+                    (block, first_lane),
+                    strip,
+                    leaves,
+                    (tile_columns, &mut remainder_sums),
+                    out,
+                );
             }
         }
     }
 }
 
-/// The sums of one tile of negatives, those from `at` on in their block.
+/// Computes the sums of the `R` negatives from `first_lane` on in their block.
 #[inline(always)]
-fn push_tile<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
-    (block, at): (&[[f32; LANES]], usize),
+fn multiply_transposed_tile<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
+    (block, first_lane): (&[[f32; LANES]], usize),
     strip: &[[[f32; LANES]; C]],
-    (ends, goes_on): (&[usize], bool),
-    (place, sums): (TileColumns<C>, &mut TileTreeSums<S, R, C>),
+    leaves: LeafRows<'_>,
+    (tile_columns, sums): (TileColumns<C>, &mut TileTreeSums<S, R, C>),
     out: &mut [[f32; LANES]],
 ) {
-    // Tiles end within the block anyway: there always is a chunk below, and this tells the compiler.
-    let (at, out) = (at.min(LANES - R), &mut out[at * place.stride..]);
+    let out = &mut out[first_lane * tile_columns.stride..];
+    // A tile always ends within its block. The clamp proves this to the compiler, which then drops the check of
+    // `first_chunk` below.
+    let first_lane = first_lane.min(LANES - R);
+    let LeafRows { ends, should_accumulate } = leaves;
     sums.has_rows = [false; TREE_LEVELS];
-    let mut first = 0;
+    let mut start = 0;
     for (leaf, &end) in ends.iter().enumerate() {
-        let mut tile = [[set.splat(0.0); C]; R];
-        if goes_on {
-            place.load(set, out, &mut tile);
+        let mut tile = [[simd.splat(0.0); C]; R];
+        if should_accumulate {
+            tile_columns.load(simd, out, &mut tile);
         }
-        for (shares, right) in block[first..end].iter().zip(&strip[first..end]) {
-            if let Some(left) = shares[at..].first_chunk() {
-                multiply(set, left, right, &mut tile);
+        for (exp_scores, right) in block[start..end].iter().zip(&strip[start..end]) {
+            if let Some(left) = exp_scores[first_lane..].first_chunk() {
+                multiply(simd, left, right, &mut tile);
             }
         }
-        sums.add(set, leaf, tile, first < end);
-        first = end;
+        sums.add(simd, leaf, tile, start < end);
+        start = end;
     }
-    place.store(set, &sums.pending[ends.len().ilog2() as usize], out);
+    tile_columns.store(simd, &sums.pending[ends.len().ilog2() as usize], out);
 }
 
-/// Tiles of subtrees that wait for their right sibling, by level.
+/// For each level of the tree, the sum of a subtree that is waiting for its right sibling.
 struct TileTreeSums<S: InstructionSet, const R: usize, const C: usize> {
     pending: [RegisterTile<S, R, C>; TREE_LEVELS],
-    /// Whether there was a leaf with rows.
+    /// Whether the pending subtree of each level contains any rows.
     has_rows: [bool; TREE_LEVELS],
 }
 
 impl<S: InstructionSet, const R: usize, const C: usize> TileTreeSums<S, R, C> {
     #[inline(always)]
-    fn new(set: S) -> Self {
-        Self { pending: [[[set.splat(0.0); C]; R]; TREE_LEVELS], has_rows: [false; TREE_LEVELS] }
+    fn new(simd: S) -> Self {
+        Self { pending: [[[simd.splat(0.0); C]; R]; TREE_LEVELS], has_rows: [false; TREE_LEVELS] }
     }
 
-    /// Adds the next leaf, as `tree::fold` does; a leaf without rows is left out.
+    /// Adds the next leaf in the same order as [`crate::reduction_tree::merge_siblings`]. A leaf without rows is
+    /// skipped.
     #[inline(always)]
-    fn add(&mut self, set: S, leaf: usize, mut tile: RegisterTile<S, R, C>, mut there: bool) {
+    fn add(&mut self, simd: S, leaf: usize, mut tile: RegisterTile<S, R, C>, mut has_rows: bool) {
         let mut level = 0;
         while leaf >> level & 1 == 1 {
             let left = &self.pending[level];
-            match (self.has_rows[level], there) {
+            match (self.has_rows[level], has_rows) {
                 (true, true) => {
                     for r in 0..R {
                         for c in 0..C {
-                            tile[r][c] = set.add(left[r][c], tile[r][c]);
+                            tile[r][c] = simd.add(left[r][c], tile[r][c]);
                         }
                     }
                 }
                 (true, false) => tile = *left,
                 (false, _) => {}
             }
-            there |= self.has_rows[level];
+            has_rows |= self.has_rows[level];
             level += 1;
         }
         self.pending[level] = tile;
-        self.has_rows[level] = there;
+        self.has_rows[level] = has_rows;
     }
 }
 
@@ -345,83 +392,94 @@ mod tests {
     }
 
     #[test]
-    fn products_are_those_of_the_formula_and_the_same_bytes_on_every_instruction_set() {
-        // Rows, negatives (beside a panel's length) and strides.
+    fn products_match_the_formula_and_are_identical_on_every_instruction_set() {
+        // The numbers of negatives lie just above multiples of a panel.
         for (n, width, stride) in [(8, 16, 16), (22, 272, 48), (64, 528, 64)] {
             let (rows, negatives) = (noise(n * stride, "rows"), noise(width * stride, "negatives"));
             let mut blocks = vec![0.0; width * stride];
-            for (at, value) in negatives.iter().enumerate() {
-                let (negative, k) = (at / stride, at % stride);
+            for (index, value) in negatives.iter().enumerate() {
+                let (negative, k) = (index / stride, index % stride);
                 blocks[(negative / 16 * stride + k) * 16 + negative % 16] = *value;
             }
-            let weights: Vec<f32> = (0..width).map(|at| at as f32 / 7.0).collect();
+            let weights: Vec<f32> = (0..width).map(|index| index as f32 / 7.0).collect();
             let outcome = |kernel: TrainingKernel| {
-                let (mut shares, mut pulled) = (vec![0.0; n * width], vec![1.0; n * stride]);
-                let mut pushed = vec![0.5; width * stride];
-                let (rows_of_task, blocks, weights) =
-                    (&kernel.side_by_side(stride, &rows)[..], &blocks[..], &weights[..]);
-                let task = ExpScoresTask { stride, rows: rows_of_task, blocks, weights, scale: 0.1, shift: 0.4 };
-                kernel.shares(&task, &mut shares);
-                kernel.pull(stride, &shares, &negatives, &mut pulled);
-                kernel.push(stride, &shares, &rows, (&[n], true), &mut pushed);
-                (shares, pulled, pushed)
+                let (mut exp_scores, mut row_sums) = (vec![0.0; n * width], vec![1.0; n * stride]);
+                let mut negative_sums = vec![0.5; width * stride];
+                let (interleaved, blocks, weights) =
+                    (&kernel.interleave_rows(stride, &rows)[..], &blocks[..], &weights[..]);
+                let task = ExpScoresTask { stride, rows: interleaved, blocks, weights, scale: 0.1, shift: 0.4 };
+                kernel.exp_scores(&task, &mut exp_scores);
+                kernel.multiply_add(stride, &exp_scores, &negatives, &mut row_sums);
+                let leaves = LeafRows { ends: &[n], should_accumulate: true };
+                kernel.multiply_transposed(stride, &exp_scores, &rows, leaves, &mut negative_sums);
+                (exp_scores, row_sums, negative_sums)
             };
-            let ours = outcome(TrainingKernel::detect());
-            let share = |row: usize, negative: usize| {
+            let actual = outcome(TrainingKernel::detect());
+            let exp_score = |row: usize, negative: usize| {
                 let pairs = rows[row * stride..][..stride].iter().zip(&negatives[negative * stride..][..stride]);
                 let score: f64 = pairs.map(|(x, y)| f64::from(*x) * f64::from(*y)).sum();
                 f64::from(weights[negative]) * (0.1 * score - 0.4).exp2()
             };
-            let close = |ours: f32, exact: f64| (f64::from(ours) - exact).abs() < 1e-3 * exact.abs().max(10.0);
+            let close = |actual: f32, exact: f64| (f64::from(actual) - exact).abs() < 1e-3 * exact.abs().max(10.0);
             for (row, k) in [(0, 0), (3, 5), (n - 1, stride - 1)] {
-                assert!((0..width).all(|at| close(ours.0[(at / 16 * n + row) * 16 + at % 16], share(row, at))));
-                let pulled: f64 = (0..width).map(|at| share(row, at) * f64::from(negatives[at * stride + k])).sum();
-                assert!(close(ours.1[row * stride + k], pulled + 1.0), "{} {pulled}", ours.1[row * stride + k]);
-                let at = width - 1 - row;
-                let pushed: f64 = (0..n).map(|row| share(row, at) * f64::from(rows[row * stride + k])).sum();
-                assert!(close(ours.2[at * stride + k], pushed + 0.5), "{} {pushed}", ours.2[at * stride + k]);
+                assert!(
+                    (0..width)
+                        .all(|index| close(actual.0[(index / 16 * n + row) * 16 + index % 16], exp_score(row, index)))
+                );
+                let row_sums: f64 =
+                    (0..width).map(|index| exp_score(row, index) * f64::from(negatives[index * stride + k])).sum();
+                assert!(close(actual.1[row * stride + k], row_sums + 1.0), "{} {row_sums}", actual.1[row * stride + k]);
+                let index = width - 1 - row;
+                let negative_sums: f64 =
+                    (0..n).map(|row| exp_score(row, index) * f64::from(rows[row * stride + k])).sum();
+                assert!(
+                    close(actual.2[index * stride + k], negative_sums + 0.5),
+                    "{} {negative_sums}",
+                    actual.2[index * stride + k]
+                );
             }
             let bits = |(a, b, c): &(Vec<f32>, Vec<f32>, Vec<f32>)| -> Vec<u32> {
                 [a, b, c].into_iter().flatten().map(|value| value.to_bits()).collect()
             };
             TrainingKernel::available()
                 .into_iter()
-                .for_each(|kernel| assert_eq!(bits(&outcome(kernel)), bits(&ours), "{}", kernel.name()));
+                .for_each(|kernel| assert_eq!(bits(&outcome(kernel)), bits(&actual), "{}", kernel.name()));
         }
     }
 
     #[test]
-    fn a_leaf_that_is_pushed_in_blocks_goes_on_where_it_was() {
+    fn a_leaf_can_be_accumulated_in_several_calls() {
         let (n, width, stride) = (24, 32, 48);
-        let (rows, shares) = (noise(n * stride, "rows"), noise(n * width, "shares"));
+        let (rows, exp_scores) = (noise(n * stride, "rows"), noise(n * width, "shares"));
         for kernel in TrainingKernel::available() {
             let mut out = vec![f32::NAN; width * stride];
-            let mut push = |block: std::ops::Range<usize>, goes_on: bool| {
-                let shares = to_blocked_layout(width, &shares[block.start * width..block.end * width]);
+            let mut push = |block: std::ops::Range<usize>, should_accumulate: bool| {
+                let exp_scores = to_blocked_layout(width, &exp_scores[block.start * width..block.end * width]);
                 let rows = &rows[block.start * stride..block.end * stride];
-                kernel.push(stride, &shares, rows, (&[block.len()], goes_on), &mut out);
+                let leaves = LeafRows { ends: &[block.len()], should_accumulate };
+                kernel.multiply_transposed(stride, &exp_scores, rows, leaves, &mut out);
                 out.clone()
             };
-            let at_once = push(0..n, false);
+            let in_one_call = push(0..n, false);
             push(0..8, false);
-            assert_eq!(push(8..n, true), at_once, "{}", kernel.name());
+            assert_eq!(push(8..n, true), in_one_call, "{}", kernel.name());
         }
     }
 
     #[test]
-    fn leaves_are_added_up_as_the_tree_says() {
+    fn leaves_are_added_in_the_order_of_the_reduction_tree() {
         let (width, stride) = (32, 48);
-        let (rows, shares) = (noise(24 * stride, "rows"), noise(24 * width, "shares"));
+        let (rows, exp_scores) = (noise(24 * stride, "rows"), noise(24 * width, "shares"));
         // Some leaves have no rows.
         for ends in [&[7, 24][..], &[0, 9, 9, 24], &[3, 3, 3, 10], &[0, 0], &[1, 2, 3, 7, 7, 7, 12, 24]] {
             let leaf = |first: usize, end: usize| {
                 let mut out = vec![0.0; if first < end { width * stride } else { 0 }];
-                let (shares, rows) = (&shares[first * width..end * width], &rows[first * stride..end * stride]);
-                TrainingKernel::detect().push(
+                let (exp_scores, rows) = (&exp_scores[first * width..end * width], &rows[first * stride..end * stride]);
+                TrainingKernel::detect().multiply_transposed(
                     stride,
-                    &to_blocked_layout(width, shares),
+                    &to_blocked_layout(width, exp_scores),
                     rows,
-                    (&[end - first], false),
+                    LeafRows::new(&[end - first]),
                     &mut out,
                 );
                 GradientPush { negatives: out, ..GradientPush::default() }
@@ -431,7 +489,13 @@ mod tests {
             let expected = reduction_tree::reduce_to_root(ends.len() as u16, leaves).unwrap().negatives;
             for kernel in TrainingKernel::available() {
                 let mut out = vec![f32::NAN; expected.len()];
-                kernel.push(stride, &to_blocked_layout(width, &shares), &rows, (ends, false), &mut out);
+                kernel.multiply_transposed(
+                    stride,
+                    &to_blocked_layout(width, &exp_scores),
+                    &rows,
+                    LeafRows::new(ends),
+                    &mut out,
+                );
                 assert_eq!(out, expected, "{ends:?} {}", kernel.name());
             }
         }

@@ -1,26 +1,26 @@
-//! Sixteen f32 side by side: what the loops are written over.
+//! The SIMD abstraction on which the kernels are written: vectors of sixteen `f32`.
 //!
-//! A loop says which values share a vector, so the compiler cannot choose another direction; that is what made the same loops over plain
-//! arrays six times slower for AVX-512 (decision 0017).
+//! Explicit vectors fix the axis along which a loop is vectorized. With plain arrays the compiler chose another axis
+//! for AVX-512, and the same loops ran six times slower (decision 0017).
 
 use super::factor_table::TableElement;
 
-/// Values of a vector: width of a tile, lanes of a dot product and the unit of strides.
+/// The number of values in a vector. It is also the width of a tile and the unit of strides.
 pub(super) const LANES: usize = 16;
 
-/// An instruction set that is there: whoever has a value may run it.
+/// The vector operations of one instruction set. A value of an implementing type proves that the CPU supports it.
 pub(super) trait InstructionSet: Copy {
     /// A vector of [`LANES`] values.
     type Lanes: Copy;
 
-    /// Says that `words` will be read soon.
+    /// Hints that `words` will be read soon.
     #[inline(always)]
-    #[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "the one way to ask for memory ahead"))]
+    #[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
     fn prefetch<W: TableElement>(self, words: &[W]) {
         #[cfg(target_arch = "x86_64")]
         for line in words.chunks(64 / size_of::<W>()) {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            // SAFETY: reads nothing; any address may be given.
+            // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
         }
         #[cfg(not(target_arch = "x86_64"))]
@@ -29,28 +29,28 @@ pub(super) trait InstructionSet: Copy {
 
     fn splat(self, value: f32) -> Self::Lanes;
     fn load(self, from: &[f32; LANES]) -> Self::Lanes;
-    /// Values of bfloat16 as [`crate::halves`] lays them out.
+    /// Loads bfloat16 values in the layout of [`crate::bf16`].
     fn load_bf16(self, from: &[u32; LANES / 2]) -> Self::Lanes;
     fn store(self, lanes: Self::Lanes, to: &mut [f32; LANES]);
     fn add(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     fn subtract(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
     fn multiply(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
-    /// `left right + sum`, rounded once.
+    /// Returns `left * right + sum`, rounded once.
     fn mul_add(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes;
-    /// The larger; `right` where one is not a number.
+    /// Returns the larger value in each lane, or `right` if either is NaN.
     fn max(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
-    /// The smaller; `right` where one is not a number.
+    /// Returns the smaller value in each lane, or `right` if either is NaN.
     fn min(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes;
-    /// `2^n` for the n in the low bits of each lane, -126 to 127.
+    /// Returns `2^n`, where n is the integer from -126 to 127 in the low bits of each lane.
     fn power_of_two(self, bits: Self::Lanes) -> Self::Lanes;
 }
 
-/// Plain arrays, compiled for whatever the caller is compiled for.
+/// Vectors as plain arrays, which the compiler vectorizes for the calling function's target features.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PortableSimd;
 
-/// An array of `$value` for each `$lane`.
-macro_rules! each {
+/// Builds an array by evaluating `$value` for each `$lane`.
+macro_rules! map_lanes {
     ($lane:ident => $value:expr) => {{
         let mut out = [0f32; LANES];
         for $lane in 0..LANES {
@@ -86,30 +86,30 @@ impl InstructionSet for PortableSimd {
     }
     #[inline(always)]
     fn add(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
-        each!(lane => left[lane] + right[lane])
+        map_lanes!(lane => left[lane] + right[lane])
     }
     #[inline(always)]
     fn subtract(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
-        each!(lane => left[lane] - right[lane])
+        map_lanes!(lane => left[lane] - right[lane])
     }
     #[inline(always)]
     fn multiply(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
-        each!(lane => left[lane] * right[lane])
+        map_lanes!(lane => left[lane] * right[lane])
     }
     #[inline(always)]
     fn mul_add(self, left: Self::Lanes, right: Self::Lanes, sum: Self::Lanes) -> Self::Lanes {
-        each!(lane => left[lane].mul_add(right[lane], sum[lane]))
+        map_lanes!(lane => left[lane].mul_add(right[lane], sum[lane]))
     }
     #[inline(always)]
     fn max(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
-        each!(lane => if left[lane] > right[lane] { left[lane] } else { right[lane] })
+        map_lanes!(lane => if left[lane] > right[lane] { left[lane] } else { right[lane] })
     }
     #[inline(always)]
     fn min(self, left: Self::Lanes, right: Self::Lanes) -> Self::Lanes {
-        each!(lane => if left[lane] < right[lane] { left[lane] } else { right[lane] })
+        map_lanes!(lane => if left[lane] < right[lane] { left[lane] } else { right[lane] })
     }
     #[inline(always)]
     fn power_of_two(self, bits: Self::Lanes) -> Self::Lanes {
-        each!(lane => f32::from_bits((bits[lane].to_bits() << 23).wrapping_add(1.0f32.to_bits())))
+        map_lanes!(lane => f32::from_bits((bits[lane].to_bits() << 23).wrapping_add(1.0f32.to_bits())))
     }
 }

@@ -1,12 +1,14 @@
-//! The inner loops, compiled for several instruction sets and chosen at run time.
+//! The inner loops of training, compiled for several instruction sets and selected at run time.
 //!
-//! **Every instruction set gives the same bytes.** Sums run along the rows of a panel, one fused multiply-add per step
-//! and output element, in order; vector lanes only ever hold *different* output elements, so lane width, tile size and
-//! blocking do not touch a result. The one sum across lanes, [`generic::dot`], has 16 lanes and a fixed tree of its own, which
-//! [`group`] keeps to where it takes several at once.
-//! A machine without FMA computes the same fused operations in software: slow, and equal. Loops are written over the vectors of a
-//! [`lanes::InstructionSet`]: plain arrays, which the compiler turns into AVX2, and one register of AVX-512 by intrinsics. AVX-512 takes 10 %
-//! less CPU time to refine rows at d = 64, 128 and 256, which waits for memory, and 10 to 33 % less for the other products (figures: decision 0017).
+//! **Every instruction set gives the same bytes.** Each output element is accumulated in a fixed order with one fused
+//! multiply-add per step. The lanes of a vector always hold *different* output elements, so lane width, tile size and
+//! blocking cannot affect a result. The only sum across lanes, `generic::dot`, always uses 16 lanes and a fixed
+//! reduction tree, which `positive_group` also follows. A CPU without FMA emulates it in software, which is slow but
+//! exact.
+//!
+//! The loops are generic over `lanes::InstructionSet`. One implementation uses plain arrays, which the compiler turns
+//! into AVX2, and the other uses AVX-512 intrinsics. AVX-512 saves 10 % of CPU time when refining rows of 64 to 256
+//! dimensions, which is memory-bound, and 10 to 33 % on the other products (decision 0017).
 #[cfg(target_arch = "x86_64")]
 mod avx512;
 mod conjugate_gradient;
@@ -21,7 +23,7 @@ mod tile;
 pub use conjugate_gradient::RowObjective;
 pub(crate) use conjugate_gradient::SolverTile;
 pub use factor_table::FactorTable;
-pub(crate) use gemm::{COLUMN_ALIGNMENT, ExpScoresTask, MAX_LEAVES, ROW_ALIGNMENT, to_blocked_layout};
+pub(crate) use gemm::{COLUMN_ALIGNMENT, ExpScoresTask, LeafRows, MAX_LEAVES, ROW_ALIGNMENT, to_blocked_layout};
 pub(crate) use generic::{NormalEquations, RankTask, SolveRowsTask, horizontal_sum};
 use lanes::{LANES, PortableSimd};
 
@@ -38,29 +40,30 @@ enum Isa {
     Avx512(avx512::Avx512),
 }
 
-/// Name of the arithmetic (not of the instruction set), for a job's fingerprint: results with equal names are bitwise comparable.
+/// The version of the kernels' arithmetic, which is part of a job's fingerprint. Results with the same version are
+/// comparable bit for bit on any instruction set.
 pub const NUMERICS_VERSION: &str = "fma-f32-v5";
 
 impl TrainingKernel {
-    /// The fastest that this machine has.
+    /// Returns the fastest kernel that this machine supports.
     #[must_use]
     pub fn detect() -> Self {
         Self::available().pop().unwrap_or(Self(Isa::Portable))
     }
 
-    /// Every kernel that this machine can run, slowest first.
+    /// Returns every kernel that this machine supports, slowest first.
     #[must_use]
     pub fn available() -> Vec<Self> {
-        let mut found = vec![Self(Isa::Portable)];
+        let mut kernels = vec![Self(Isa::Portable)];
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
-            found.push(Self(Isa::Avx2));
-            found.extend(avx512::Avx512::detect().map(|set| Self(Isa::Avx512(set))));
+            kernels.push(Self(Isa::Avx2));
+            kernels.extend(avx512::Avx512::detect().map(|simd| Self(Isa::Avx512(simd))));
         }
-        found
+        kernels
     }
 
-    /// Its name, for logs.
+    /// Returns the instruction set's name, for logs.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self.0 {
@@ -73,22 +76,25 @@ impl TrainingKernel {
     }
 }
 
-/// Compiles each generic function once per instruction set and gives [`TrainingKernel`] a method that picks one. In brackets: the height of its
-/// register tiles, some with the vectors that they are wide, and that on AVX-512, which has twice the registers of twice the width.
+/// Compiles each listed function of `generic` once for each instruction set, and adds a method to [`TrainingKernel`]
+/// that dispatches to the right one.
+///
+/// The optional `[A, B]` gives the register tile's size as `rows` or `rows x vectors`. A applies to the portable and
+/// AVX2 code, and B to AVX-512, which has twice as many registers of twice the width.
 macro_rules! dispatched {
     ($($(#[$doc:meta])* $([$($low:literal)x+, $($high:literal)x+])? fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         #[cfg(target_arch = "x86_64")]
         mod for_avx2 {
-            use super::{PortableSimd, RowObjective, SolverTile, gemm::ExpScoresTask, generic::{self, *}};
+            use super::{LeafRows, PortableSimd, RowObjective, SolverTile, gemm::ExpScoresTask, generic::{self, *}};
             $(#[target_feature(enable = "avx2,fma")]
             pub(super) fn $name($($arg: $type),*) $(-> $result)? { generic::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*) })*
         }
         #[cfg(target_arch = "x86_64")]
         mod for_avx512 {
-            use super::{RowObjective, SolverTile, avx512::Avx512, gemm::ExpScoresTask, generic::{self, *}};
+            use super::{LeafRows, RowObjective, SolverTile, avx512::Avx512, gemm::ExpScoresTask, generic::{self, *}};
             $(#[target_feature(enable = "avx512f")]
-            pub(super) fn $name(set: Avx512, $($arg: $type),*) $(-> $result)? {
-                generic::$name::<_ $($(, $high)+)?>(set, $($arg),*)
+            pub(super) fn $name(simd: Avx512, $($arg: $type),*) $(-> $result)? {
+                generic::$name::<_ $($(, $high)+)?>(simd, $($arg),*)
             })*
         }
         impl TrainingKernel {
@@ -97,12 +103,12 @@ macro_rules! dispatched {
             pub(crate) fn $name(self, $($arg: $type),*) $(-> $result)? {
                 match self.0 {
                     Isa::Portable => generic::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*),
-                    // SAFETY: a `TrainingKernel` with this set is made by `available` alone, after it detected avx2 and fma.
+                    // SAFETY: Only `available` creates `Isa::Avx2`, and only after it has detected avx2 and fma.
                     #[cfg(target_arch = "x86_64")]
                     Isa::Avx2 => unsafe { for_avx2::$name($($arg),*) },
-                    // SAFETY: there is an `Avx512`, so avx512f was detected.
+                    // SAFETY: A value of `Avx512` exists only if avx512f was detected.
                     #[cfg(target_arch = "x86_64")]
-                    Isa::Avx512(set) => unsafe { for_avx512::$name(set, $($arg),*) },
+                    Isa::Avx512(simd) => unsafe { for_avx512::$name(simd, $($arg),*) },
                 }
             })*
         }
@@ -110,42 +116,47 @@ macro_rules! dispatched {
 }
 
 dispatched! {
-    /// Solves a run of rows.
-    [4, 16] fn solve_rows(normal: &mut NormalEquations, task: &SolveRowsTask<'_>, out: &mut [f32]);
-    /// Moves a run of rows towards their optimum. Taller than the others, as its tiles load nothing but the base: more chains hide more of the
-    /// latency of a multiply-add.
-    [6 x 1, 12 x 2] fn refine_rows(tile: &mut SolverTile, task: &SolveRowsTask<'_>, out: &mut [f32], objectives: &mut [RowObjective]);
-    /// A symmetric square as `refine_rows` takes it.
+    /// Solves a range of rows exactly.
+    [4, 16] fn solve_rows(equations: &mut NormalEquations, task: &SolveRowsTask<'_>, out: &mut [f32]);
+    /// Moves a range of rows towards their optimum. Its tiles load only the shared matrix and can therefore be taller,
+    /// which hides more of the latency of a multiply-add.
+    [6 x 1, 12 x 2] fn refine_rows(
+        tile: &mut SolverTile, task: &SolveRowsTask<'_>, out: &mut [f32], objectives: &mut [RowObjective]
+    );
+    /// Packs a symmetric matrix into the layout that `refine_rows` expects.
     [6 x 1, 12 x 2] fn strips(dim: usize, square: &[f32]) -> Vec<f32>;
-    /// Adds `rows` (each `dim` values) to the Gramian `sum` (stride x stride, upper triangle), each times its factor; none: 1.
+    /// Adds `rows` (`dim` values each) to the upper triangle of the `stride x stride` Gramian `sum`. Each row is
+    /// multiplied by its factor, or by 1 if `factors` is empty.
     [4, 16] fn gramian_rows(dim: usize, rows: &[f32], factors: &[f32], sum: &mut [f64]);
-    /// Factors the matrix of one normal equation and solves it.
-    [4, 16] fn solve_one(normal: &mut NormalEquations, weighted: &[(&[f32], f32)]);
-    /// Solves a factored normal equation for `rhs` (one stride long).
-    fn solve_factored(normal: &NormalEquations, rhs: &mut [f32]);
-    /// Scores users against items and keeps the best of each.
+    /// Adds (row, confidence) pairs to one system of normal equations and solves it.
+    [4, 16] fn solve_one(equations: &mut NormalEquations, weighted_rows: &[(&[f32], f32)]);
+    /// Solves factored normal equations for `rhs`, which is one stride long, in place.
+    fn solve_factored(equations: &NormalEquations, rhs: &mut [f32]);
+    /// Scores all items for each user and returns each user's best items.
     [4, 16] fn rank_users(task: &RankTask<'_>) -> Vec<Vec<u32>>;
-    /// Rows as `shares` takes them.
-    [6 x 1, 6 x 4] fn side_by_side(stride: usize, rows: &[f32]) -> Vec<f32>;
-    /// Shares of rows with negatives, `weight 2^(scale score - shift)`.
-    [6 x 1, 6 x 4] fn shares(task: &ExpScoresTask<'_>, out: &mut [f32]);
-    /// Adds shares to the 16 sums of each row.
-    fn add_shares(shares: &[f32], sums: &mut [f32]);
-    /// `out += shares negatives`.
-    [6 x 1, 6 x 4] fn pull(stride: usize, shares: &[f32], negatives: &[f32], out: &mut [f32]);
-    /// `out = shares^T rows`, the sum of leaves with those ends; a single one may go on from `out`.
-    [6 x 1, 6 x 4] fn push(stride: usize, shares: &[f32], rows: &[f32], leaves: (&[usize], bool), out: &mut [f32]);
-    /// `2^x`, as shares have it.
+    /// Converts rows to the layout that `exp_scores` expects.
+    [6 x 1, 6 x 4] fn interleave_rows(stride: usize, rows: &[f32]) -> Vec<f32>;
+    /// Computes `weight * 2^(scale * score - shift)` for every row and negative.
+    [6 x 1, 6 x 4] fn exp_scores(task: &ExpScoresTask<'_>, out: &mut [f32]);
+    /// Adds exp-scores to each row's 16 partial sums.
+    fn sum_exp_scores(exp_scores: &[f32], sums: &mut [f32]);
+    /// Computes `out += left * right`, where `left` is in the blocked layout.
+    [6 x 1, 6 x 4] fn multiply_add(stride: usize, left: &[f32], right: &[f32], out: &mut [f32]);
+    /// Computes `out = left^T * right`, where `left` is in the blocked layout. The rows are summed leaf by leaf.
+    [6 x 1, 6 x 4] fn multiply_transposed(
+        stride: usize, left: &[f32], right: &[f32], leaves: LeafRows<'_>, out: &mut [f32]
+    );
+    /// Returns `2^x`, with the same bits as in `exp_scores`.
     fn exp2(x: f32) -> f32;
-    /// Inner product.
+    /// Returns the dot product.
     fn dot(left: &[f32], right: &[f32]) -> f32;
-    /// The sum of a multiple of 16 values, in the order of `dot`.
+    /// Returns the sum of the values, in the same order as `dot`. Their number must be a multiple of 16.
     fn sum(values: &[f32]) -> f32;
-    /// `to += factor from`, each product rounded before it is added.
+    /// Computes `to += factor * from`, rounding each product before it is added.
     fn add_scaled(to: &mut [f32], factor: f32, from: &[f32]);
 }
 
-/// Row stride of matrices and panels for vectors of `dim` values.
+/// Returns the padded row length of matrices and panels for vectors of `dim` values.
 #[must_use]
 pub(crate) fn stride(dim: usize) -> usize {
     dim.next_multiple_of(LANES)
@@ -169,12 +180,12 @@ mod tests {
             let solved: Vec<_> = TrainingKernel::available()
                 .into_iter()
                 .map(|kernel| {
-                    let mut normal = NormalEquations::new(dim);
-                    normal.reset((&vec![0.0; stride(dim) * stride(dim)], 1.0), 0.5);
-                    kernel.solve_one(&mut normal, &weighted);
+                    let mut equations = NormalEquations::new(dim);
+                    equations.reset(&vec![0.0; stride(dim) * stride(dim)], 1.0, 0.5);
+                    kernel.solve_one(&mut equations, &weighted);
                     let mut sum = vec![0.0; stride(dim) * stride(dim)];
                     kernel.gramian_rows(dim, &rows.concat(), &[0.5; 20], &mut sum);
-                    let bits: Vec<u32> = normal.solution().iter().map(|v| v.to_bits()).collect();
+                    let bits: Vec<u32> = equations.solution().iter().map(|v| v.to_bits()).collect();
                     let users = rows[..37].concat();
                     let (items, seen) = (noise(dim * 16 * 9, 3), vec![&[2, 7][..]; 37]);
                     let task = RankTask { dim, users: &users, items: &items, item_count: 140, seen: &seen, n: 50 };
@@ -193,7 +204,7 @@ mod tests {
     #[test]
     fn every_instruction_set_gives_the_same_powers_of_two() {
         let edges = [f32::NEG_INFINITY, -126.5, -126.0, -0.0, f32::MIN_POSITIVE, 127.0, 127.5, 1e30, f32::INFINITY];
-        for x in edges.into_iter().chain((0..43_000).map(|at| at as f32 * 0.006 - 129.0)) {
+        for x in edges.into_iter().chain((0..43_000).map(|index| index as f32 * 0.006 - 129.0)) {
             let bits = TrainingKernel::available().into_iter().map(|kernel| kernel.exp2(x).to_bits());
             assert_eq!(bits.collect::<std::collections::BTreeSet<_>>().len(), 1, "{x}");
         }
@@ -205,10 +216,10 @@ mod tests {
         for dim in [1usize, 7, 16, 40, 64, 130] {
             let rows: Vec<Vec<f32>> = (0..20).map(|seed| noise(dim, seed + 9)).collect();
             let weighted: Vec<_> = rows.iter().zip(1u8..).map(|(row, w)| (&row[..], f32::from(w) / 9.0)).collect();
-            let mut normal = NormalEquations::new(dim);
-            normal.reset((&vec![0.0; stride(dim) * stride(dim)], 1.0), 0.8);
-            TrainingKernel::detect().solve_one(&mut normal, &weighted);
-            let x: Vec<f64> = normal.solution().iter().map(|&v| f64::from(v)).collect();
+            let mut equations = NormalEquations::new(dim);
+            equations.reset(&vec![0.0; stride(dim) * stride(dim)], 1.0, 0.8);
+            TrainingKernel::detect().solve_one(&mut equations, &weighted);
+            let x: Vec<f64> = equations.solution().iter().map(|&v| f64::from(v)).collect();
             for i in 0..dim {
                 let (mut left, mut right) = (0.8 * x[i], 0.0);
                 for (row, weight) in &weighted {

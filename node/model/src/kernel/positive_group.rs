@@ -1,42 +1,44 @@
-//! Positives of a row, a few at a time: what half a pass reads from the other side's table.
+//! Processes the positives of a row in small groups, which is how a half pass reads the fixed side's table.
 use super::{
     factor_table::{TableElement, TypedFactorTable},
     generic::SolveRowsTask,
     lanes::{InstructionSet, LANES},
 };
 
-/// Positives at a time: their dot products share the loads of the direction, their sums those of the product.
+/// The number of positives processed together, so that they share the loads of the direction and of the product.
 const GROUP_SIZE: usize = 4;
-/// Groups between the one that is worked on and the one that memory is asked for: 4 to 12 % of `refine_rows` at d = 64; 1 and 4 are no better.
+/// How many groups ahead rows are prefetched. This saves 4 to 12 % of `refine_rows` at 64 dimensions; distances of 1
+/// and 4 are no better.
 const PREFETCH_DISTANCE: usize = 2;
 
-/// Some positives of a row.
+/// The table rows and confidences of up to [`GROUP_SIZE`] consecutive positives.
 pub(super) struct PositiveGroup<'a, W> {
     rows: [&'a [W]; GROUP_SIZE],
     confidences: [f32; GROUP_SIZE],
 }
 
-/// Number of groups in a row.
+/// Returns the number of groups into which a row's positives divide.
 #[inline(always)]
 pub(super) fn group_count(task: &SolveRowsTask<'_>, row: usize) -> usize {
     task.adjacency.row(row).0.len().div_ceil(GROUP_SIZE)
 }
 
 impl<'a, W: TableElement> PositiveGroup<'a, W> {
-    /// That with the number `at`. A last one that is not full repeats its first positive, with weight zero.
+    /// Loads one group of a row. An incomplete last group is padded with its first positive at a confidence of 0.
     #[inline(always)]
     pub(super) fn load<S: InstructionSet>(
-        set: S,
+        simd: S,
         task: &SolveRowsTask<'_>,
         table: TypedFactorTable<'a, W>,
         row: usize,
-        at: usize,
+        group_index: usize,
     ) -> Self {
         let (columns, confidences) = task.adjacency.row(row);
-        for &column in columns.iter().skip((at + PREFETCH_DISTANCE) * GROUP_SIZE).take(GROUP_SIZE) {
-            set.prefetch(table.row(column));
+        for &column in columns.iter().skip((group_index + PREFETCH_DISTANCE) * GROUP_SIZE).take(GROUP_SIZE) {
+            simd.prefetch(table.row(column));
         }
-        let (columns, confidences) = (&columns[at * GROUP_SIZE..], &confidences[at * GROUP_SIZE..]);
+        let columns = &columns[group_index * GROUP_SIZE..];
+        let confidences = &confidences[group_index * GROUP_SIZE..];
         let mut group = Self { rows: [&[]; GROUP_SIZE], confidences: [0.0; GROUP_SIZE] };
         for n in 0..GROUP_SIZE {
             group.rows[n] = table.row(columns.get(n).or(columns.first()).copied().unwrap_or(0));
@@ -45,102 +47,106 @@ impl<'a, W: TableElement> PositiveGroup<'a, W> {
         group
     }
 
-    /// By how much `y_n.direction` misses the target.
+    /// Returns the residual `target - y_n.direction` of each positive.
     #[inline(always)]
-    pub(super) fn residuals<S: InstructionSet>(&self, set: S, target: f32, direction: &[f32]) -> [f32; GROUP_SIZE] {
-        let mut misses = self.dots(set, direction);
-        for miss in &mut misses {
-            *miss = target - *miss;
+    pub(super) fn residuals<S: InstructionSet>(&self, simd: S, target: f32, direction: &[f32]) -> [f32; GROUP_SIZE] {
+        let mut residuals = self.dots(simd, direction);
+        for residual in &mut residuals {
+            *residual = target - *residual;
         }
-        misses
+        residuals
     }
 
-    /// `sum_n c_n miss_n^2`.
+    /// Returns `sum_n c_n residual_n^2`.
     #[inline(always)]
-    pub(super) fn squared_error(&self, misses: &[f32; GROUP_SIZE]) -> f64 {
+    pub(super) fn squared_error(&self, residuals: &[f32; GROUP_SIZE]) -> f64 {
         let mut error = 0.0;
-        for (&miss, confidence) in misses.iter().zip(self.confidences) {
-            error += f64::from(confidence) * f64::from(miss) * f64::from(miss);
+        for (&residual, confidence) in residuals.iter().zip(self.confidences) {
+            error += f64::from(confidence) * f64::from(residual) * f64::from(residual);
         }
         error
     }
 
-    /// `product += sum_n c_n miss_n y_n`, in the order of the positives.
+    /// Computes `product += sum_n c_n residual_n y_n`, in the order of the positives.
     #[inline(always)]
-    pub(super) fn add<S: InstructionSet>(&self, set: S, misses: &[f32; GROUP_SIZE], product: &mut [f32]) {
+    pub(super) fn add<S: InstructionSet>(&self, simd: S, residuals: &[f32; GROUP_SIZE], product: &mut [f32]) {
         let mut weights = self.confidences;
         for n in 0..GROUP_SIZE {
-            weights[n] *= misses[n];
+            weights[n] *= residuals[n];
         }
         let chunks = self.chunks();
-        let whole = chunks[0].len();
+        let chunk_count = chunks[0].len();
         let sums = product.as_chunks_mut::<LANES>().0;
-        for at in 0..whole.min(sums.len()) {
-            let mut sum = set.load(&sums[at]);
+        for chunk in 0..chunk_count.min(sums.len()) {
+            let mut sum = simd.load(&sums[chunk]);
             for n in 0..GROUP_SIZE {
-                sum = set.mul_add(set.splat(weights[n]), W::load(set, &chunks[n][at]), sum);
+                sum = simd.mul_add(simd.splat(weights[n]), W::load(simd, &chunks[n][chunk]), sum);
             }
-            set.store(sum, &mut sums[at]);
+            simd.store(sum, &mut sums[chunk]);
         }
-        if let Some(sums) = sums.get_mut(whole) {
-            let mut sum = set.load(sums);
+        if let Some(sums) = sums.get_mut(chunk_count) {
+            let mut sum = simd.load(sums);
             for (&weight, row) in weights.iter().zip(self.rows) {
-                sum = set.mul_add(set.splat(weight), set.load(&W::tail(row)), sum);
+                sum = simd.mul_add(simd.splat(weight), simd.load(&W::tail(row)), sum);
             }
-            set.store(sum, sums);
+            simd.store(sum, sums);
         }
     }
 
-    /// Inner products with one vector, a stride long: the lanes and the tree of [`dot`](super::generic::dot). Both loops index all arrays alike: given an iterator for
-    /// the second, the compiler keeps the lanes in scalars and the whole solver takes twice as long.
+    /// Returns each row's dot product with `vector`, which is one stride long, in the same order as
+    /// [`dot`](super::generic::dot).
+    ///
+    /// Keep the indexed loops. With an iterator in the second one, the compiler does not vectorize it and the whole
+    /// solver takes twice as long.
     #[inline(always)]
-    fn dots<S: InstructionSet>(&self, set: S, with: &[f32]) -> [f32; GROUP_SIZE] {
-        let mut lanes = [set.splat(0.0); GROUP_SIZE];
-        let (rows, chunks) = (self.rows, self.chunks());
-        let whole = chunks[0].len();
-        let with = with.as_chunks::<LANES>().0;
-        for at in 0..whole.min(with.len()) {
-            let with = set.load(&with[at]);
+    fn dots<S: InstructionSet>(&self, simd: S, vector: &[f32]) -> [f32; GROUP_SIZE] {
+        let mut lanes = [simd.splat(0.0); GROUP_SIZE];
+        let rows = self.rows;
+        let chunks = self.chunks();
+        let chunk_count = chunks[0].len();
+        let vector = vector.as_chunks::<LANES>().0;
+        for chunk in 0..chunk_count.min(vector.len()) {
+            let vector = simd.load(&vector[chunk]);
             for n in 0..GROUP_SIZE {
-                lanes[n] = set.mul_add(W::load(set, &chunks[n][at]), with, lanes[n]);
+                lanes[n] = simd.mul_add(W::load(simd, &chunks[n][chunk]), vector, lanes[n]);
             }
         }
-        if let Some(with) = with.get(whole) {
-            let with = set.load(with);
+        if let Some(vector) = vector.get(chunk_count) {
+            let vector = simd.load(vector);
             for n in 0..GROUP_SIZE {
-                lanes[n] = set.mul_add(set.load(&W::tail(rows[n])), with, lanes[n]);
+                lanes[n] = simd.mul_add(simd.load(&W::tail(rows[n])), vector, lanes[n]);
             }
         }
         let mut stored = [[0f32; LANES]; GROUP_SIZE];
         for n in 0..GROUP_SIZE {
-            set.store(lanes[n], &mut stored[n]);
+            simd.store(lanes[n], &mut stored[n]);
         }
         horizontal_sums(&stored)
     }
 
-    /// The rows' whole chunks, as many of each.
+    /// Returns the rows' complete chunks, sliced to one common length so that the compiler can drop bounds checks.
     #[inline(always)]
     fn chunks(&self) -> [&[W::Chunk]; GROUP_SIZE] {
-        let whole = W::chunks(self.rows[0]).len();
+        let chunk_count = W::chunks(self.rows[0]).len();
         let mut chunks: [&[W::Chunk]; GROUP_SIZE] = [&[]; GROUP_SIZE];
         for (chunks, row) in chunks.iter_mut().zip(self.rows) {
-            *chunks = &W::chunks(row)[..whole];
+            *chunks = &W::chunks(row)[..chunk_count];
         }
         chunks
     }
 }
 
-/// The sum of each row of lanes, halves added to halves as in `dot`; the last two levels run over all rows at once.
+/// Sums each row's lanes in the same order as `horizontal_sum`. The last two levels are vectorized across the rows.
 #[inline(always)]
 fn horizontal_sums(lanes: &[[f32; LANES]; GROUP_SIZE]) -> [f32; GROUP_SIZE] {
     let mut quarters = [[0f32; GROUP_SIZE]; 4];
     for n in 0..GROUP_SIZE {
-        let mut eight = [0f32; 8];
+        let mut halves = [0f32; 8];
         for lane in 0..8 {
-            eight[lane] = lanes[n][lane] + lanes[n][lane + 8];
+            halves[lane] = lanes[n][lane] + lanes[n][lane + 8];
         }
         for lane in 0..4 {
-            quarters[lane][n] = eight[lane] + eight[lane + 4];
+            quarters[lane][n] = halves[lane] + halves[lane + 4];
         }
     }
     let mut sums = [0f32; GROUP_SIZE];

@@ -1,26 +1,26 @@
-//! Register tiles: what the products of `gemm` keep in registers while they sum up.
+//! Register tiles: the blocks of an output matrix that a matrix product accumulates in registers.
 use super::lanes::{InstructionSet, LANES};
 
-/// `R` rows of `C` vectors side by side, so that a value that multiplies a row is read once for all of them.
+/// `R` rows of `C` vectors each. A scalar that multiplies a row is loaded once for all `C` vectors.
 pub(super) type RegisterTile<S, const R: usize, const C: usize> = [[<S as InstructionSet>::Lanes; C]; R];
 
-/// `tile += left right^T`.
+/// Computes `tile += left right^T`.
 #[inline(always)]
 pub(super) fn multiply<S: InstructionSet, const R: usize, const C: usize>(
-    set: S,
+    simd: S,
     left: &[f32; R],
     right: &[[f32; LANES]; C],
     tile: &mut RegisterTile<S, R, C>,
 ) {
-    // No closures here: they would be compiled for no instruction set.
-    let mut line = [set.splat(0.0); C];
+    // Avoid closures here: they would be compiled without the caller's target features.
+    let mut right_vectors = [simd.splat(0.0); C];
     for c in 0..C {
-        line[c] = set.load(&right[c]);
+        right_vectors[c] = simd.load(&right[c]);
     }
     for r in 0..R {
-        let left = set.splat(left[r]);
+        let left = simd.splat(left[r]);
         for c in 0..C {
-            tile[r][c] = set.mul_add(left, line[c], tile[r][c]);
+            tile[r][c] = simd.mul_add(left, right_vectors[c], tile[r][c]);
         }
     }
 }
@@ -33,55 +33,56 @@ pub(super) struct TileColumns<const C: usize> {
 }
 
 impl<const C: usize> TileColumns<C> {
-    /// The columns from `first` on.
+    /// Selects the `C` columns from `first_column` on.
     #[inline(always)]
-    pub(super) fn new(stride: usize, first: usize) -> Self {
-        let mut columns = [first; C];
+    pub(super) fn new(stride: usize, first_column: usize) -> Self {
+        let mut columns = [first_column; C];
         for (c, column) in columns.iter_mut().enumerate() {
-            *column = (first + c).min(stride - 1);
+            *column = (first_column + c).min(stride - 1);
         }
         Self { stride, columns }
     }
 
-    /// The tile there, from the first of `rows` on.
+    /// Loads these columns of the first `R` rows into the tile.
     #[inline(always)]
     pub(super) fn load<S: InstructionSet, const R: usize>(
         &self,
-        set: S,
+        simd: S,
         rows: &[[f32; LANES]],
         tile: &mut RegisterTile<S, R, C>,
     ) {
         for r in 0..R {
             let row = &rows[r * self.stride..][..self.stride];
             for c in 0..C {
-                tile[r][c] = set.load(&row[self.columns[c]]);
+                tile[r][c] = simd.load(&row[self.columns[c]]);
             }
         }
     }
 
-    /// Puts it there.
+    /// Stores the tile into these columns of the first `R` rows.
     #[inline(always)]
     pub(super) fn store<S: InstructionSet, const R: usize>(
         &self,
-        set: S,
+        simd: S,
         tile: &RegisterTile<S, R, C>,
         rows: &mut [[f32; LANES]],
     ) {
         for r in 0..R {
             let row = &mut rows[r * self.stride..][..self.stride];
             for c in 0..C {
-                set.store(tile[r][c], &mut row[self.columns[c]]);
+                simd.store(tile[r][c], &mut row[self.columns[c]]);
             }
         }
     }
 }
 
-/// Rows of `stride` vectors as `[C columns][row]`: however long rows are, a tile reads what is next to each other.
+/// Repacks rows of `stride` vectors as `[strip][row][C]`, so that a tile reads consecutive memory however long the rows
+/// are.
 #[inline(always)]
 pub(super) fn pack_strips<const C: usize>(stride: usize, rows: &[[f32; LANES]], out: &mut Vec<[[f32; LANES]; C]>) {
     out.clear();
-    for first in (0..stride).step_by(C) {
-        let columns = TileColumns::<C>::new(stride, first).columns;
+    for first_column in (0..stride).step_by(C) {
+        let columns = TileColumns::<C>::new(stride, first_column).columns;
         for row in rows.chunks_exact(stride) {
             let mut strip = [[0.0; LANES]; C];
             for c in 0..C {

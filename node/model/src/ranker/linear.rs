@@ -5,43 +5,57 @@ use crate::arithmetic::dot;
 use serde::{Deserialize, Serialize};
 
 const PARAMETER_COUNT: usize = 2 * FEATURE_COUNT;
-/// The pull towards the first weights; they stay where examples say nothing.
+/// The strength of the ridge penalty towards the initial weights. A feature that never varies keeps its initial weight.
 const RIDGE_PENALTY: f64 = 1.0;
-/// Evaluations of the loss. It is convex, and about eight are needed.
+/// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
 const MAX_NEWTON_ROUNDS: usize = 24;
-/// A step that gains fewer nats than this, over all examples, is the last.
+/// Fitting stops after a step that lowers the total loss by less than this many nats.
 const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
 
-/// A feature weighs `base + early / sqrt(1 + history)`.
+/// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LinearRanker {
+    /// The weights for an infinitely long history.
     pub base: FeatureVector,
+    /// The additional weights for an empty history, which fade as the history grows.
     pub early: FeatureVector,
 }
 
-fn short_history_factor(history: u32) -> f32 {
-    1.0 / (1.0 + history as f32).sqrt()
+fn short_history_factor(history_len: u32) -> f32 {
+    1.0 / (1.0 + history_len as f32).sqrt()
 }
 
 impl LinearRanker {
-    /// The weights for a history of this length.
-    pub fn weights_for_history(&self, history: u32) -> FeatureVector {
-        std::array::from_fn(|at| self.base[at] + short_history_factor(history) * self.early[at])
+    /// Returns the feature weights for a user with `history_len` liked items.
+    pub fn weights_for_history(&self, history_len: u32) -> FeatureVector {
+        std::array::from_fn(|feature| self.base[feature] + short_history_factor(history_len) * self.early[feature])
     }
 
-    /// The weights that minimise the loss of the examples, starting from these and shrunk towards them.
+    /// Returns the weights that minimize the loss of the examples. The current weights are both the starting point and
+    /// the center of the ridge penalty.
     #[must_use]
     pub fn fit(&self, examples: &[&RankingExample]) -> LinearRanker {
-        let here = QuadraticApproximation::new(self, self, examples);
-        let (mut best, mut loss, mut step) = (*self, here.loss, here.newton_step());
+        let initial = QuadraticApproximation::new(self, self, examples);
+        let mut best = *self;
+        let mut best_loss = initial.loss;
+        let mut step = initial.newton_step();
         for _ in 0..MAX_NEWTON_ROUNDS {
-            let mut next = best;
-            next.base.iter_mut().chain(&mut next.early).zip(step).for_each(|(weight, step)| *weight -= step as f32);
-            let there = QuadraticApproximation::new(&next, self, examples);
-            match loss - there.loss {
-                MIN_LOSS_IMPROVEMENT.. => (best, loss, step) = (next, there.loss, there.newton_step()),
-                0.0.. => return next,
-                _ => step = step.map(|step| step / 3.0),
+            let mut candidate = best;
+            for (weight, change) in candidate.base.iter_mut().chain(&mut candidate.early).zip(step) {
+                *weight -= change as f32;
+            }
+
+            let approximation = QuadraticApproximation::new(&candidate, self, examples);
+            let improvement = best_loss - approximation.loss;
+            if improvement >= MIN_LOSS_IMPROVEMENT {
+                best = candidate;
+                best_loss = approximation.loss;
+                step = approximation.newton_step();
+            } else if improvement >= 0.0 {
+                return candidate;
+            } else {
+                // The step overshot, so backtrack.
+                step = step.map(|change| change / 3.0);
             }
         }
         best
@@ -52,7 +66,7 @@ impl LinearRanker {
     }
 }
 
-/// The loss near some weights.
+/// The loss, gradient and Hessian at one set of weights.
 struct QuadraticApproximation {
     loss: f64,
     gradient: [f64; PARAMETER_COUNT],
@@ -60,38 +74,46 @@ struct QuadraticApproximation {
 }
 
 impl QuadraticApproximation {
-    fn new(weights: &LinearRanker, first: &LinearRanker, examples: &[&RankingExample]) -> QuadraticApproximation {
+    fn new(weights: &LinearRanker, initial: &LinearRanker, examples: &[&RankingExample]) -> QuadraticApproximation {
         let mut sum = QuadraticApproximation {
             loss: 0.0,
             gradient: [0.0; PARAMETER_COUNT],
             hessian: [[0.0; PARAMETER_COUNT]; PARAMETER_COUNT],
         };
-        for (at, distance) in weights.parameters().zip(first.parameters()).map(|(now, then)| now - then).enumerate() {
+        for (index, (weight, initial_weight)) in weights.parameters().zip(initial.parameters()).enumerate() {
+            let distance = weight - initial_weight;
             sum.loss += RIDGE_PENALTY * distance * distance / 2.0;
-            (sum.gradient[at], sum.hessian[at][at]) = (RIDGE_PENALTY * distance, RIDGE_PENALTY);
+            sum.gradient[index] = RIDGE_PENALTY * distance;
+            sum.hessian[index][index] = RIDGE_PENALTY;
         }
-        examples
-            .iter()
-            .filter(|example| !example.hits.is_empty())
-            .for_each(|example| sum.add(&weights.weights_for_history(example.history_len), example));
+        for example in examples.iter().filter(|example| !example.hits.is_empty()) {
+            sum.add(&weights.weights_for_history(example.history_len), example);
+        }
         sum
     }
 
-    /// The Hessian of a list is the covariance of its features under the softmax.
+    /// Adds one example. Its Hessian is the covariance of the candidates' features under the softmax distribution.
     fn add(&mut self, weights: &FeatureVector, example: &RankingExample) {
         let scores: Vec<f32> = example.candidates.iter().map(|features| dot(weights, features)).collect();
         let (loss, derivatives) = example.loss(&scores);
-        let (mut gradient, mut sums, mut products) =
-            ([0.0; FEATURE_COUNT], [0.0; FEATURE_COUNT], [[0.0; FEATURE_COUNT]; FEATURE_COUNT]);
+
+        let mut gradient = [0.0; FEATURE_COUNT];
+        let mut sums = [0.0; FEATURE_COUNT];
+        let mut products = [[0.0; FEATURE_COUNT]; FEATURE_COUNT];
         for (features, (slope, mass)) in example.candidates.iter().zip(derivatives) {
             let features = features.map(f64::from);
-            for (at, value) in features.into_iter().enumerate().filter(|(_, value)| *value != 0.0) {
-                gradient[at] += slope * value;
-                sums[at] += mass * value;
-                products[at].iter_mut().zip(&features).for_each(|(sum, other)| *sum += mass * value * other);
+            for (feature, value) in features.into_iter().enumerate().filter(|(_, value)| *value != 0.0) {
+                gradient[feature] += slope * value;
+                sums[feature] += mass * value;
+                for (product, other_value) in products[feature].iter_mut().zip(&features) {
+                    *product += mass * value * other_value;
+                }
             }
         }
-        let (factors, weight) = ([1.0, f64::from(short_history_factor(example.history_len))], example.weight());
+
+        // By the chain rule, the `base` parameters get the factor 1 and the `early` ones the short-history factor.
+        let factors = [1.0, f64::from(short_history_factor(example.history_len))];
+        let weight = example.weight();
         self.loss += loss;
         for (i, row) in self.hessian.iter_mut().enumerate() {
             self.gradient[i] += factors[i / FEATURE_COUNT] * gradient[i % FEATURE_COUNT];
@@ -103,17 +125,21 @@ impl QuadraticApproximation {
         }
     }
 
-    /// Newton's step, by Gauss-Jordan elimination; a positive definite matrix needs no pivoting.
+    /// Solves `hessian * step = gradient` by Gauss-Jordan elimination. The Hessian is positive definite, so no pivoting
+    /// is needed.
     fn newton_step(mut self) -> [f64; PARAMETER_COUNT] {
         for pivot in 0..PARAMETER_COUNT {
-            let (row, right) = (self.hessian[pivot], self.gradient[pivot]);
-            for other in (0..PARAMETER_COUNT).filter(|other| *other != pivot) {
-                let factor = self.hessian[other][pivot] / row[pivot];
-                self.hessian[other].iter_mut().zip(row).for_each(|(cell, value)| *cell -= factor * value);
-                self.gradient[other] -= factor * right;
+            let pivot_row = self.hessian[pivot];
+            let pivot_gradient = self.gradient[pivot];
+            for row in (0..PARAMETER_COUNT).filter(|row| *row != pivot) {
+                let factor = self.hessian[row][pivot] / pivot_row[pivot];
+                for (cell, value) in self.hessian[row].iter_mut().zip(pivot_row) {
+                    *cell -= factor * value;
+                }
+                self.gradient[row] -= factor * pivot_gradient;
             }
         }
-        std::array::from_fn(|at| self.gradient[at] / self.hessian[at][at])
+        std::array::from_fn(|index| self.gradient[index] / self.hessian[index][index])
     }
 }
 
@@ -122,13 +148,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weights_are_the_debiased_log_odds_at_each_length_and_idle_features_keep_theirs() {
-        let example = |history, is_marked: bool| {
-            let marked = std::array::from_fn(|at| f32::from(at == 0));
+    fn fitted_weights_are_the_debiased_log_odds_and_unused_features_keep_their_weights() {
+        let example = |history_len, is_marked: bool| {
+            let marked = std::array::from_fn(|feature| f32::from(feature == 0));
             // Marked items are looked at half as often.
             let hit = if is_marked { (1, 2.0) } else { (0, 1.0) };
             RankingExample {
-                history_len: history,
+                history_len,
                 candidates: vec![[0.0; FEATURE_COUNT], marked],
                 hits: vec![hit],
                 relevant_count: 1,

@@ -1,8 +1,8 @@
 //! Learning to rank candidates by their features: linear weights, and boosted trees on top of them.
 //!
-//! Both minimise the softmax cross-entropy of each list (Cao et al., *Learning to rank: from pairwise approach to listwise
-//! approach*, 2007), so a score is a log-probability plus a constant of the list. A candidate's score needs no other
-//! candidate, and shards' lists merge by it.
+//! Both minimize the softmax cross-entropy of each list (Cao et al., *Learning to rank: from pairwise approach to
+//! listwise approach*, 2007), so a score is a log-probability plus a constant of the list. A candidate's score depends
+//! on no other candidate, so lists from different shards can be merged by score.
 
 mod linear;
 
@@ -12,13 +12,13 @@ use crate::arithmetic::{dot, exp};
 use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
-/// Features of a candidate.
+/// The number of features of a candidate.
 pub const FEATURE_COUNT: usize = 27;
-/// Splits on the way from a tree's root to each leaf.
+/// The number of splits between a tree's root and each of its leaves.
 pub const TREE_DEPTH: usize = 4;
-/// Inner nodes of a tree.
+/// The number of inner nodes of a tree.
 pub const SPLITS_PER_TREE: usize = (1 << TREE_DEPTH) - 1;
-/// Rankers are compared by NDCG at this cut-off.
+/// Rankers are compared by NDCG at this cutoff.
 const NDCG_CUTOFF: usize = 20;
 
 /// One finite number for each feature.
@@ -27,61 +27,63 @@ pub type FeatureVector = [f32; FEATURE_COUNT];
 /// The candidates of one query, and those that the user went on to like.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RankingExample {
-    /// Liked items in the query's history.
+    /// The number of liked items in the query's history.
     pub history_len: u32,
     pub candidates: Vec<FeatureVector>,
-    /// Places in `candidates`, each with the inverse of the chance that the user looked at it (Joachims, Swaminathan and
-    /// Schnabel, *Unbiased learning-to-rank with biased feedback*, 2017).
+    /// The liked candidates, as an index into `candidates` and an inverse propensity weight: the reciprocal of the
+    /// probability that the user looked at that position (Joachims, Swaminathan and Schnabel, *Unbiased
+    /// learning-to-rank with biased feedback*, 2017).
     pub hits: Vec<(u32, f32)>,
-    /// Items that the user went on to like, candidates or not.
+    /// The number of items that the user went on to like, including those that are not candidates.
     pub relevant_count: u32,
 }
 
 impl RankingExample {
-    /// The weight of its loss. The hits of one list are not independent, so four count as two.
+    /// Returns the weight of this example's loss. The hits of one list are correlated, so it grows only with the square
+    /// root of their number.
     fn weight(&self) -> f64 {
         self.mean_weight() * (self.hits.len() as f64).sqrt()
     }
 
-    /// The mean weight of its hits.
+    /// Returns the mean inverse propensity weight of the hits.
     pub fn mean_weight(&self) -> f64 {
         self.hits.iter().map(|(_, weight)| f64::from(*weight)).sum::<f64>() / self.hits.len().max(1) as f64
     }
 
-    /// The loss under these scores, and its first and (bounded) second derivative by each.
+    /// Returns the loss for these scores, one for each candidate. For each score it also returns the first derivative
+    /// and an upper bound on the second.
     pub fn loss(&self, scores: &[f32]) -> (f64, Vec<(f64, f64)>) {
-        let best = scores.iter().copied().fold(f32::MIN, f32::max);
-        let odds: Vec<f64> = scores.iter().map(|score| exp(f64::from(score - best))).collect();
-        let (sum, weight) = (odds.iter().sum::<f64>(), self.weight());
-        let mut derivatives: Vec<_> =
-            odds.into_iter().map(|odds| odds * (weight / sum)).map(|mass| (mass, mass)).collect();
+        let max_score = scores.iter().copied().fold(f32::MIN, f32::max);
+        let exponentials: Vec<f64> = scores.iter().map(|score| exp(f64::from(score - max_score))).collect();
+        let sum: f64 = exponentials.iter().sum();
+        let weight = self.weight();
+
+        // A candidate's mass is its softmax probability times the example's weight.
+        let masses = exponentials.into_iter().map(|exponential| exponential * (weight / sum));
+        let mut derivatives: Vec<_> = masses.map(|mass| (mass, mass)).collect();
         let mut loss = weight * crate::arithmetic::ln(sum.max(1.0));
-        for (hit, share) in self.hits.iter().filter(|(hit, _)| (*hit as usize) < scores.len()) {
-            let share = f64::from(*share) / (self.hits.len() as f64).sqrt();
-            derivatives[*hit as usize].0 -= share;
-            loss += share * f64::from(best - scores[*hit as usize]);
+        for (hit, propensity_weight) in self.hits.iter().filter(|(hit, _)| (*hit as usize) < scores.len()) {
+            let hit_weight = f64::from(*propensity_weight) / (self.hits.len() as f64).sqrt();
+            derivatives[*hit as usize].0 -= hit_weight;
+            loss += hit_weight * f64::from(max_score - scores[*hit as usize]);
         }
         (loss, derivatives)
     }
 
-    /// NDCG@20 of the candidates in the order of these scores.
+    /// Returns the NDCG@20 of the candidates when ranked by these scores.
     pub fn ndcg(&self, scores: &[f32]) -> f64 {
-        let best = crate::blend::top_n((0..).zip(scores.iter().copied()).collect(), NDCG_CUTOFF);
-        RankingMetrics::from_hits(
-            best.iter().map(|(at, _)| self.hits.iter().any(|(hit, _)| hit == at)),
-            self.relevant_count as usize,
-            NDCG_CUTOFF,
-        )
-        .ndcg
+        let ranked = crate::blend::top_n((0..).zip(scores.iter().copied()).collect(), NDCG_CUTOFF);
+        let is_hit_by_rank = ranked.iter().map(|(candidate, _)| self.hits.iter().any(|(hit, _)| hit == candidate));
+        RankingMetrics::from_hits(is_hit_by_rank, self.relevant_count as usize, NDCG_CUTOFF).ndcg
     }
 }
 
 /// A complete binary tree in heap order: the children of node `i` are `2i + 1` and `2i + 2`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegressionTree {
-    /// Feature and threshold; a value below the threshold goes to the first child.
+    /// The feature and threshold of each inner node. A value below the threshold goes to the left child.
     pub splits: [(u8, f32); SPLITS_PER_TREE],
-    /// The value of each node. Those of inner nodes serve explanations.
+    /// The value of each node. The values of inner nodes are used only for explanations.
     pub values: [f32; 2 * SPLITS_PER_TREE + 1],
 }
 
@@ -94,12 +96,13 @@ impl RegressionTree {
     /// Adds the value of each candidate's leaf to its score.
     pub fn add_to(&self, scores: &mut [f32], candidates: &[FeatureVector]) {
         for (score, features) in scores.iter_mut().zip(candidates) {
-            *score += self.values[(0..TREE_DEPTH).fold(0, |node, _| self.child(node, features))];
+            let leaf = (0..TREE_DEPTH).fold(0, |node, _| self.child(node, features));
+            *score += self.values[leaf];
         }
     }
 }
 
-/// A scoring function.
+/// A trained ranker, whose score is that of the linear model plus the values of all trees.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ranker {
     pub linear: LinearRanker,
@@ -113,30 +116,35 @@ impl From<LinearRanker> for Ranker {
 }
 
 impl Ranker {
-    /// The scores of candidates for a history of this length.
-    pub fn scores(&self, history: u32, candidates: &[FeatureVector]) -> Vec<f32> {
-        let weights = self.linear.weights_for_history(history);
+    /// Scores the candidates for a user with `history_len` liked items.
+    pub fn scores(&self, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
+        let weights = self.linear.weights_for_history(history_len);
         let mut scores: Vec<f32> = candidates.iter().map(|features| dot(&weights, features)).collect();
-        self.trees.iter().for_each(|tree| tree.add_to(&mut scores, candidates));
+        for tree in &self.trees {
+            tree.add_to(&mut scores, candidates);
+        }
         scores
     }
 
-    /// Each feature's part of a score. A tree credits each step of its path to the feature that decided it (Saabas, 2014).
-    pub fn contributions(&self, history: u32, features: &FeatureVector) -> FeatureVector {
-        let weights = self.linear.weights_for_history(history);
-        let mut parts: FeatureVector = std::array::from_fn(|at| weights[at] * features[at]);
+    /// Returns each feature's contribution to a candidate's score. In a tree, each change of value along the path is
+    /// credited to the feature of that split (Saabas, 2014).
+    pub fn contributions(&self, history_len: u32, features: &FeatureVector) -> FeatureVector {
+        let weights = self.linear.weights_for_history(history_len);
+        let mut contributions: FeatureVector = std::array::from_fn(|feature| weights[feature] * features[feature]);
         for tree in &self.trees {
-            let (mut node, mut credited) = (0, 0.0);
+            let mut node = 0;
+            let mut credited = 0.0;
             while node < SPLITS_PER_TREE {
                 let child = tree.child(node, features);
-                parts[usize::from(tree.splits[node].0)] += tree.values[child] - credited;
-                (node, credited) = (child, tree.values[child]);
+                contributions[usize::from(tree.splits[node].0)] += tree.values[child] - credited;
+                node = child;
+                credited = tree.values[child];
             }
         }
-        parts
+        contributions
     }
 
-    /// Whether every number is finite and every split names a feature.
+    /// Returns true if every weight and tree value is finite and every split refers to an existing feature.
     pub fn is_valid(&self) -> bool {
         let values = self.trees.iter().flat_map(|tree| &tree.values);
         values.chain(&self.linear.base).chain(&self.linear.early).all(|value| value.is_finite())

@@ -1,12 +1,12 @@
-//! The item owner's update from a step's summed gradients: row-wise Adagrad on the sphere.
+//! The optimizer of item rows: row-wise Adagrad on the unit sphere.
 //!
-//! One number of state a row (Duchi, Hazan, Singer, JMLR 2011, per row as in DLRM): `s += |g|^2`, `y -= rate g / sqrt(s)`, where g is the gradient's
-//! part that is tangent to the sphere at y; afterwards y is made a unit vector again. So a row's first step has the length `rate`, whatever the
-//! scale of the loss.
+//! Each row has one number of state (Duchi, Hazan, Singer, JMLR 2011; row-wise as in DLRM). With g the component of the
+//! gradient that is tangent to the sphere at y, the update is `s += |g|^2` and `y -= rate * g / sqrt(s)`, after which y
+//! is normalized again. A row's first step therefore has the length `rate`, whatever the scale of the loss.
 use super::{gradients::SparseGradients, normalize};
 use crate::{ModelError, TrainingKernel, check_shape};
 
-/// Rows of items and their optimiser's state.
+/// Item rows together with their optimizer state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdagradTable {
     dim: usize,
@@ -15,56 +15,59 @@ pub struct AdagradTable {
 }
 
 impl AdagradTable {
-    /// Takes unit rows of `dim` values each, without any history.
+    /// Creates a table with fresh optimizer state from unit rows of `dim` values each.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`].
+    /// Returns [`ModelError::ShapeMismatch`] if the length of `rows` is not a multiple of `dim`.
     pub fn new(dim: usize, rows: Vec<f32>) -> Result<Self, ModelError> {
-        let items = rows.len() / dim.max(1);
-        check_shape("item rows", items * dim, rows.len())?;
-        Ok(Self { dim, squared_gradient_sums: vec![0.0; items], rows })
+        let item_count = rows.len() / dim.max(1);
+        check_shape("item rows", item_count * dim, rows.len())?;
+        Ok(Self { dim, squared_gradient_sums: vec![0.0; item_count], rows })
     }
 
-    /// Takes up rows and squares from a checkpoint.
+    /// Restores a table from the rows and optimizer state of a checkpoint.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`].
-    pub fn from_parts(dim: usize, rows: Vec<f32>, squares: Vec<f32>) -> Result<Self, ModelError> {
-        check_shape("item rows", squares.len() * dim, rows.len())?;
-        Ok(Self { dim, rows, squared_gradient_sums: squares })
+    /// Returns [`ModelError::ShapeMismatch`] unless there is one sum for each row.
+    pub fn from_parts(dim: usize, rows: Vec<f32>, squared_gradient_sums: Vec<f32>) -> Result<Self, ModelError> {
+        check_shape("item rows", squared_gradient_sums.len() * dim, rows.len())?;
+        Ok(Self { dim, rows, squared_gradient_sums })
     }
 
-    /// The rows, unit vectors.
+    /// Returns the rows, which are unit vectors.
     #[must_use]
     pub fn rows(&self) -> &[f32] {
         &self.rows
     }
 
-    /// By row: the sum of the squared lengths of its gradients.
+    /// Returns, for each row, the sum of the squared norms of its gradients so far.
     #[must_use]
     pub fn squared_gradient_sums(&self) -> &[f32] {
         &self.squared_gradient_sums
     }
 
-    /// Applies a step's sums once; `rate` is [`super::Settings::rate`].
+    /// Applies the summed gradients of one step. `rate` comes from
+    /// [`super::SoftmaxHyperparameters::learning_rate_at_step`].
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for gradients of another dimension or of items that are not here.
+    /// Returns [`ModelError::ShapeMismatch`] if the gradients have another dimension or refer to items outside the
+    /// table.
     pub fn apply(&mut self, kernel: TrainingKernel, rate: f32, gradients: &SparseGradients) -> Result<(), ModelError> {
         let dim = self.dim;
         check_shape("gradients", gradients.items().len() * dim, gradients.rows().len())?;
-        let last = gradients.items().last().map_or(0, |item| *item as usize + 1);
-        check_shape("items with gradients", last.min(self.squared_gradient_sums.len()), last)?;
+        let required_rows = gradients.items().last().map_or(0, |item| *item as usize + 1);
+        check_shape("items with gradients", required_rows.min(self.squared_gradient_sums.len()), required_rows)?;
+
         let mut tangent = vec![0.0; dim];
         for (item, gradient) in gradients.items().iter().zip(gradients.rows().chunks_exact(dim)) {
             let row = &mut self.rows[*item as usize * dim..][..dim];
             tangent.copy_from_slice(gradient);
             kernel.add_scaled(&mut tangent, -kernel.dot(gradient, row), row);
-            let square = kernel.dot(&tangent, &tangent);
+            let squared_norm = kernel.dot(&tangent, &tangent);
             let sum = &mut self.squared_gradient_sums[*item as usize];
-            *sum += square;
-            // A gradient of nothing, or so small that its square is, moves nothing.
-            if square > 0.0 && sum.is_finite() {
+            *sum += squared_norm;
+            // Skip a gradient that is zero or whose square underflows, which could divide by 0.
+            if squared_norm > 0.0 && sum.is_finite() {
                 kernel.add_scaled(row, -rate / sum.sqrt(), &tangent);
                 normalize(kernel, row);
             }
@@ -85,7 +88,7 @@ mod tests {
         table.apply(kernel, 0.5, &gradients).unwrap();
         // The tangent at (0, 1) is (3, 0), the step (-0.5, 0).
         let length = 1.25f32.sqrt();
-        assert_eq!(table.rows()[..2], [1.0, 0.0], "nobody's row stays");
+        assert_eq!(table.rows()[..2], [1.0, 0.0], "a row without a gradient is unchanged");
         assert!((table.rows()[2] + 0.5 / length).abs() < 1e-6 && (table.rows()[3] - 1.0 / length).abs() < 1e-6);
         assert_eq!(table.squared_gradient_sums(), [0.0, 9.0]);
         table.apply(kernel, 0.5, &SparseGradients::from_parts(2, vec![0], vec![5.0, 0.0]).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! The losses: what a row's shares of the negatives become.
+//! The softmax and BPR losses, and their derivatives with respect to the scores.
 use super::{
     LossKind,
     rows::{TargetItem, TrainingRows},
@@ -7,48 +7,56 @@ use super::{
 use crate::arithmetic::ln;
 use std::ops::Range;
 
-/// One row of so many of a leaf has its loss by BPR told: a logarithm for each negative would cost more than all else.
+/// BPR's loss is reported for only one in this many rows of a virtual worker, because a logarithm for each negative
+/// would dominate the cost of a step. Gradients always use all rows.
 const BPR_LOSS_SAMPLE_INTERVAL: usize = 64;
 
-/// A row that is judged, and where what comes of it goes.
+/// One training row and the outputs of its loss.
 struct RowLossContext<'a> {
-    x: &'a [f32],
-    /// Get their slopes.
+    user_vector: &'a [f32],
+    /// The row's targets, whose slopes are filled in.
     targets: &'a mut [TargetItem],
-    /// Gradient of the row by its targets.
+    /// Receives the targets' part of the gradient with respect to `user_vector`.
     target_gradient: &'a mut [f32],
+    /// The virtual worker's sum of losses and sum of target weights.
     loss: &'a mut [f64; 2],
 }
 
 impl SoftmaxStep<'_> {
-    /// Judges a block of rows (`x`: all rows, as they are told from the negatives) by their shares and the sums of those. Gives for each row by
-    /// what its shares have to be multiplied to be the loss's derivatives by the scores of negatives; targets get their slopes, the rows their
-    /// gradients by them (`toward`, those of the block), the leaves their losses.
+    /// Computes the loss of a block of rows. Returns, for each row, the factor that turns its exp-scores into the
+    /// derivatives of the loss with respect to the negatives' scores.
+    ///
+    /// `user_vectors` covers all rows of the run, while the other slices cover only the block. The targets' slopes and
+    /// the virtual workers' losses in `rows` are updated, and the targets' part of each row's gradient is added to
+    /// `target_gradients`. For BPR, `exp_scores` is overwritten with the derivatives and all factors are 1.
     pub(super) fn compute_loss(
         &self,
         rows: &mut TrainingRows,
-        (block, x): (Range<usize>, &[f32]),
-        (sums, shares): (&[f32], &mut [f32]),
-        toward: &mut [f32],
+        block: Range<usize>,
+        user_vectors: &[f32],
+        exp_score_sums: &[f32],
+        exp_scores: &mut [f32],
+        target_gradients: &mut [f32],
     ) -> Vec<f32> {
-        let (dim, n) = (usize::from(self.settings.dim), block.len());
-        let mut factors = vec![0.0; n];
-        for (at, (row, toward)) in block.zip(toward.chunks_exact_mut(self.stride)).enumerate() {
-            let (Some(user), targets) = rows.user_and_targets(row) else { continue };
-            let TrainingRows { users, targets: all, leaves, .. } = &mut *rows;
-            let leaf = &mut leaves[users[user].leaf];
-            let is_told = (row - leaf.rows.start).is_multiple_of(BPR_LOSS_SAMPLE_INTERVAL);
-            let judged = RowLossContext {
-                x: &x[row * self.stride..][..dim],
-                targets: &mut all[targets],
-                target_gradient: &mut toward[..dim],
+        let dim = usize::from(self.settings.dim);
+        let block_len = block.len();
+        let mut factors = vec![0.0; block_len];
+        for (index, (row, target_gradient)) in block.zip(target_gradients.chunks_exact_mut(self.stride)).enumerate() {
+            let (Some(user_index), target_range) = rows.user_and_targets(row) else { continue };
+            let user = &rows.users[user_index];
+            let leaf = &mut rows.leaves[user.leaf];
+            let should_report_loss = (row - leaf.rows.start).is_multiple_of(BPR_LOSS_SAMPLE_INTERVAL);
+            let context = RowLossContext {
+                user_vector: &user_vectors[row * self.stride..][..dim],
+                targets: &mut rows.targets[target_range],
+                target_gradient: &mut target_gradient[..dim],
                 loss: &mut leaf.loss,
             };
-            factors[at] = match self.loss {
-                LossKind::Softmax => self.softmax_loss(judged, sums[at]),
+            factors[index] = match self.loss {
+                LossKind::Softmax => self.softmax_loss(context, exp_score_sums[index]),
                 LossKind::Bpr => {
-                    let lines = shares.as_chunks_mut::<16>().0.iter_mut().skip(at).step_by(n);
-                    self.bpr_loss(judged, &users[user].masked_negatives, is_told, lines.collect());
+                    let row_chunks = exp_scores.as_chunks_mut::<16>().0.iter_mut().skip(index).step_by(block_len);
+                    self.bpr_loss(context, &user.masked_negatives, should_report_loss, row_chunks.collect());
                     1.0
                 }
             };
@@ -56,70 +64,81 @@ impl SoftmaxStep<'_> {
         factors
     }
 
-    /// `others`: the sum of the shares.
-    fn softmax_loss(
-        &self,
-        RowLossContext { x, targets, target_gradient: toward, loss }: RowLossContext<'_>,
-        others: f32,
-    ) -> f32 {
+    /// Computes one row's softmax loss from the sum of its negatives' exp-scores, and returns the row's factor.
+    fn softmax_loss(&self, context: RowLossContext<'_>, negative_sum: f32) -> f32 {
+        let RowLossContext { user_vector, targets, target_gradient, loss: [loss_sum, weight_sum] } = context;
         let scale = 1.0 / self.settings.temperature;
         let mut factor = 0.0;
-        for TargetItem { item, weight, slope } in targets {
-            let (y, weight) = (self.row(*item), *weight);
-            let own = self.unnormalized_probability(*item, x, y);
-            let whole = own + others;
-            loss[0] += f64::from(weight) * ln(f64::from(whole) / f64::from(own));
-            loss[1] += f64::from(weight);
-            factor += weight * scale / whole;
-            *slope = weight * scale * others / whole;
-            self.kernel.add_scaled(toward, -*slope, y);
+        for target in targets {
+            let item_row = self.row(target.item);
+            let target_exp_score = self.unnormalized_probability(target.item, user_vector, item_row);
+            let denominator = target_exp_score + negative_sum;
+            *loss_sum += f64::from(target.weight) * ln(f64::from(denominator) / f64::from(target_exp_score));
+            *weight_sum += f64::from(target.weight);
+            factor += target.weight * scale / denominator;
+            target.slope = target.weight * scale * negative_sum / denominator;
+            self.kernel.add_scaled(target_gradient, -target.slope, item_row);
         }
         factor
     }
 
-    /// `lines`: the row's shares, which become the derivatives; `is_told`: whether its loss is told (by softmax every row's is).
+    /// Computes one row's BPR loss and replaces its exp-scores, given in `row_chunks`, with the derivatives.
     fn bpr_loss(
         &self,
-        RowLossContext { x, targets, target_gradient: toward, loss }: RowLossContext<'_>,
-        masked: &[usize],
-        is_told: bool,
-        lines: Vec<&mut [f32; 16]>,
+        context: RowLossContext<'_>,
+        masked_negatives: &[usize],
+        should_report_loss: bool,
+        row_chunks: Vec<&mut [f32; 16]>,
     ) {
+        let RowLossContext { user_vector, targets, target_gradient, loss: [loss_sum, weight_sum] } = context;
         let scale = 1.0 / self.settings.temperature;
-        // Without the items' odds, which are in the shares.
+        let exp_scores: Vec<f32> = row_chunks.iter().flat_map(|chunk| **chunk).collect();
+
+        // The masses are the sampling weights alone. The items' priors are already part of the exp-scores.
         let mut masses = self.negatives.weights.clone();
-        masked.iter().for_each(|column| masses[*column] = 0.0);
-        let shares: Vec<f32> = lines.iter().flat_map(|line| **line).collect();
-        // Of a user with every negative there is nothing to be told from: zeros, divided by anything.
-        let all = Some(self.kernel.sum(&masses)).filter(|all| *all > 0.0).unwrap_or(1.0);
-        let (mut slopes, mut each) = (vec![0.0; shares.len()], vec![0.0; shares.len()]);
-        for TargetItem { item, weight, slope } in targets {
-            let (y, weight) = (self.row(*item), *weight);
-            let own = self.unnormalized_probability(*item, x, y);
-            let factor = weight * scale / all;
-            for ((each, share), mass) in each.iter_mut().zip(&shares).zip(&masses) {
-                // m e / (e + own), as the share is m e; what is masked or padding has neither.
-                *each = factor * mass * share / (share + mass * own).max(f32::MIN_POSITIVE);
+        for column in masked_negatives {
+            masses[*column] = 0.0;
+        }
+        // If every negative is in the user's history, all terms are 0 and any divisor will do.
+        let mass_sum = self.kernel.sum(&masses);
+        let total_mass = if mass_sum > 0.0 { mass_sum } else { 1.0 };
+
+        let mut derivatives = vec![0.0; exp_scores.len()];
+        let mut pair_slopes = vec![0.0; exp_scores.len()];
+        for target in targets {
+            let item_row = self.row(target.item);
+            let target_exp_score = self.unnormalized_probability(target.item, user_vector, item_row);
+            let factor = target.weight * scale / total_mass;
+            for ((pair_slope, exp_score), mass) in pair_slopes.iter_mut().zip(&exp_scores).zip(&masses) {
+                // An exp-score is `m e`, so this is `m e / (e + e_target)`. It is 0 for masked negatives and padding.
+                *pair_slope = factor * mass * exp_score / (exp_score + mass * target_exp_score).max(f32::MIN_POSITIVE);
             }
-            slopes.iter_mut().zip(&each).for_each(|(slope, each)| *slope += each);
-            *slope = self.kernel.sum(&each);
-            self.kernel.add_scaled(toward, -*slope, y);
-            if is_told {
-                let told = shares.iter().zip(&masses).filter(|(_, mass)| **mass > 0.0).map(|(share, mass)| {
-                    f64::from(*mass) * ln(1.0 + f64::from(*share) / (f64::from(*mass) * f64::from(own)))
+            for (derivative, pair_slope) in derivatives.iter_mut().zip(&pair_slopes) {
+                *derivative += pair_slope;
+            }
+            target.slope = self.kernel.sum(&pair_slopes);
+            self.kernel.add_scaled(target_gradient, -target.slope, item_row);
+
+            if should_report_loss {
+                let unmasked = exp_scores.iter().zip(&masses).filter(|(_, mass)| **mass > 0.0);
+                let pair_losses = unmasked.map(|(exp_score, mass)| {
+                    let mass = f64::from(*mass);
+                    mass * ln(1.0 + f64::from(*exp_score) / (mass * f64::from(target_exp_score)))
                 });
-                loss[0] += f64::from(weight) * told.sum::<f64>() / f64::from(all);
-                loss[1] += f64::from(weight);
+                *loss_sum += f64::from(target.weight) * pair_losses.sum::<f64>() / f64::from(total_mass);
+                *weight_sum += f64::from(target.weight);
             }
         }
-        for (line, slopes) in lines.into_iter().zip(slopes.as_chunks().0) {
-            *line = *slopes;
+
+        for (chunk, chunk_derivatives) in row_chunks.into_iter().zip(derivatives.as_chunks().0) {
+            *chunk = *chunk_derivatives;
         }
     }
 
-    /// An item's unnormalised probability for a row: its odds times the exponential of its score.
-    fn unnormalized_probability(&self, item: u32, x: &[f32], y: &[f32]) -> f32 {
+    /// Returns an item's exp-score for a user: its popularity prior times the exponential of its score.
+    fn unnormalized_probability(&self, item: u32, user_vector: &[f32], item_row: &[f32]) -> f32 {
         let scale = self.scale();
-        self.priors.map_or(1.0, |odds| odds[item as usize]) * self.kernel.exp2(scale * self.kernel.dot(x, y) - scale)
+        let prior = self.priors.map_or(1.0, |priors| priors[item as usize]);
+        prior * self.kernel.exp2(scale * self.kernel.dot(user_vector, item_row) - scale)
     }
 }

@@ -1,47 +1,50 @@
-//! Negatives: how many each virtual worker of items draws in a step, which, and with which weight.
+//! Distributed sampling of negatives.
 //!
-//! The distribution is `q_i = (1 - u) n_i^beta / sum_j n_j^beta + u / items` for items with n_i positives. A step draws S times from it in two
-//! levels: first the virtual worker of items, by its mass, then the item inside it. The first needs two numbers a worker and is everybody's, the second
-//! is the owner's alone, so no host has to know the catalogue.
+//! An item with `n_i` positives is drawn with probability `q_i = (1 - u) n_i^beta / sum_j n_j^beta + u / items`. Each
+//! of a step's S draws has two levels: it picks a virtual worker of items by its total probability, and then an item
+//! within it. Every worker can compute the first level from two numbers per virtual worker, and only the owner computes
+//! the second, so no worker needs the whole catalog.
 use super::{
     SoftmaxHyperparameters,
     random::{RandomPurpose, RandomStream},
 };
 use crate::{ModelError, arithmetic::power, check_shape};
 
-/// Draws from a discrete distribution in constant time (Walker, ACM TOMS 1977; the tables as Vose, IEEE TSE 1991, fills them).
+/// Samples from a discrete distribution in constant time by the alias method (Walker, ACM TOMS 1977; constructed as in
+/// Vose, IEEE TSE 1991).
 #[derive(Debug, Clone)]
 pub struct AliasTable {
-    /// By cell: the part of 2^32 that is its own, and who has the rest.
+    /// For each cell, the probability of keeping it, in units of 2^-32, and the alias that is returned otherwise.
     cells: Vec<(u64, u32)>,
 }
 
 impl AliasTable {
-    /// For weights of at least 0, one of them above 0.
+    /// Builds the table. The weights must be non-negative, and at least one must be positive.
     #[must_use]
     pub fn new(weights: &[f64]) -> Self {
         let total: f64 = weights.iter().sum();
         let scaled = |weight: &f64| weight * weights.len() as f64 / total;
-        let mut rest: Vec<f64> = weights.iter().map(scaled).collect();
-        let mut cells: Vec<(u64, u32)> = (0..weights.len() as u32).map(|at| (1 << 32, at)).collect();
-        let (mut small, mut large): (Vec<usize>, Vec<usize>) = (0..weights.len()).partition(|at| rest[*at] < 1.0);
+        let mut remaining: Vec<f64> = weights.iter().map(scaled).collect();
+        let mut cells: Vec<(u64, u32)> = (0..weights.len() as u32).map(|index| (1 << 32, index)).collect();
+        let (mut small, mut large): (Vec<usize>, Vec<usize>) =
+            (0..weights.len()).partition(|index| remaining[*index] < 1.0);
         while let (Some(under), Some(over)) = (small.pop(), large.pop()) {
-            cells[under] = ((rest[under] * (1u64 << 32) as f64) as u64, over as u32);
-            rest[over] -= 1.0 - rest[under];
-            if rest[over] < 1.0 { small.push(over) } else { large.push(over) }
+            cells[under] = ((remaining[under] * (1u64 << 32) as f64) as u64, over as u32);
+            remaining[over] -= 1.0 - remaining[under];
+            if remaining[over] < 1.0 { small.push(over) } else { large.push(over) }
         }
         Self { cells }
     }
 
-    /// Draws one, with two numbers of the stream.
-    pub fn sample(&self, random: &mut RandomStream) -> u32 {
-        let cell = random.below(self.cells.len() as u32);
-        let (own, other) = self.cells[cell as usize];
-        if u64::from(random.next_u32()) < own { cell } else { other }
+    /// Returns a random index. This always consumes two numbers of the stream.
+    pub fn sample(&self, rng: &mut RandomStream) -> u32 {
+        let cell = rng.below(self.cells.len() as u32);
+        let (keep_threshold, alias) = self.cells[cell as usize];
+        if u64::from(rng.next_u32()) < keep_threshold { cell } else { alias }
     }
 }
 
-/// `[sum of n_i^beta, number]` of the items of a virtual worker with so many positives.
+/// Returns `[sum of n_i^beta, item count]` for a virtual worker, given the number of positives of each of its items.
 #[must_use]
 pub fn sampling_mass(settings: &SoftmaxHyperparameters, positives: &[u32]) -> [f64; 2] {
     [positives.iter().map(|count| popularity(settings, *count)).sum(), positives.len() as f64]
@@ -51,7 +54,7 @@ fn popularity(settings: &SoftmaxHyperparameters, positives: u32) -> f64 {
     if positives == 0 { 0.0 } else { power(f64::from(positives), f64::from(settings.popularity_exponent)) }
 }
 
-/// The first level: what all know.
+/// The first level of sampling, which picks virtual workers. Every worker builds the same one.
 #[derive(Debug, Clone)]
 pub struct VirtualWorkerSampler {
     settings: SoftmaxHyperparameters,
@@ -61,76 +64,89 @@ pub struct VirtualWorkerSampler {
 }
 
 impl VirtualWorkerSampler {
-    /// From [`mass`] of every virtual worker of items, in order.
+    /// Creates the sampler from the [`sampling_mass`] of every virtual worker of items, in order.
     ///
     /// # Errors
-    /// [`ModelError::InvalidValue`] when there are no items with positives.
+    /// Returns [`ModelError::InvalidValue`] if no item has positives.
     pub fn new(settings: &SoftmaxHyperparameters, masses: &[[f64; 2]]) -> Result<Self, ModelError> {
         let total = masses.iter().fold([0.0; 2], |sum, mass| [sum[0] + mass[0], sum[1] + mass[1]]);
         if !(total[0].is_finite() && total[0] > 0.0 && total[1].is_finite() && total[1] > 0.0) {
             return Err(ModelError::InvalidValue { subject: "masses of items" });
         }
-        let shares: Vec<f64> = masses.iter().map(|mass| sampling_probability(settings, total, *mass)).collect();
-        Ok(Self { settings: *settings, total, virtual_worker_count: masses.len(), alias: AliasTable::new(&shares) })
+        let probabilities: Vec<f64> = masses.iter().map(|mass| sampling_probability(settings, total, *mass)).collect();
+        Ok(Self {
+            settings: *settings,
+            total,
+            virtual_worker_count: masses.len(),
+            alias: AliasTable::new(&probabilities),
+        })
     }
 
-    /// Number of negatives that each virtual worker of items draws in a step; they sum to `settings.negatives`.
+    /// Returns how many negatives each virtual worker of items draws in a step. The counts sum to `settings.negatives`.
     #[must_use]
     pub fn sample_counts(&self, epoch: u32, step: u32) -> Vec<u32> {
-        let mut random = RandomStream::new(self.settings.seed, RandomPurpose::Counts, epoch, step, 0);
+        let mut rng = RandomStream::new(self.settings.seed, RandomPurpose::Counts, epoch, step, 0);
         let mut counts = vec![0; self.virtual_worker_count];
-        (0..self.settings.negatives).for_each(|_| counts[self.alias.sample(&mut random) as usize] += 1);
+        for _ in 0..self.settings.negatives {
+            counts[self.alias.sample(&mut rng) as usize] += 1;
+        }
         counts
     }
 }
 
+/// Returns the probability of drawing an item from a set with this [`sampling_mass`].
 fn sampling_probability(settings: &SoftmaxHyperparameters, total: [f64; 2], mass: [f64; 2]) -> f64 {
-    let uniform = f64::from(settings.uniform_share);
-    (1.0 - uniform) * mass[0] / total[0] + uniform * mass[1] / total[1]
+    let [popularity, item_count] = mass;
+    let [total_popularity, total_item_count] = total;
+    let uniform_share = f64::from(settings.uniform_share);
+    (1.0 - uniform_share) * popularity / total_popularity + uniform_share * item_count / total_item_count
 }
 
-/// The second level: the items of one virtual worker.
+/// The second level of sampling, which picks items within one virtual worker.
 #[derive(Debug, Clone)]
 pub struct NegativeSampler {
     settings: SoftmaxHyperparameters,
     virtual_worker: u16,
     alias: AliasTable,
-    /// By item: 1 / (S q).
+    /// The logQ correction `1 / (S q)` of each item.
     corrections: Vec<f32>,
 }
 
 impl NegativeSampler {
-    /// For a virtual worker of items with so many positives, at least one item.
+    /// Creates the sampler for a virtual worker, given the number of positives of each of its items.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] without items.
-    pub fn new(masses: &VirtualWorkerSampler, vworker: u16, positives: &[u32]) -> Result<Self, ModelError> {
+    /// Returns [`ModelError::ShapeMismatch`] if the virtual worker has no items.
+    pub fn new(
+        worker_sampler: &VirtualWorkerSampler,
+        virtual_worker: u16,
+        positives: &[u32],
+    ) -> Result<Self, ModelError> {
         check_shape("items of a virtual worker", positives.len().max(1), positives.len())?;
-        let settings = masses.settings;
-        let shares: Vec<f64> = positives
+        let settings = worker_sampler.settings;
+        let probabilities: Vec<f64> = positives
             .iter()
-            .map(|count| sampling_probability(&settings, masses.total, [popularity(&settings, *count), 1.0]))
+            .map(|count| sampling_probability(&settings, worker_sampler.total, [popularity(&settings, *count), 1.0]))
             .collect();
-        let correction = |share: &f64| (1.0 / (f64::from(settings.negatives) * share)) as f32;
+        let correction = |probability: &f64| (1.0 / (f64::from(settings.negatives) * probability)) as f32;
         Ok(Self {
             settings,
-            virtual_worker: vworker,
-            corrections: shares.iter().map(correction).collect(),
-            alias: AliasTable::new(&shares),
+            virtual_worker,
+            corrections: probabilities.iter().map(correction).collect(),
+            alias: AliasTable::new(&probabilities),
         })
     }
 
-    /// The worker's `count` draws of a step: distinct items (by their number inside the worker), ascending, each with its weight: how
-    /// often it was drawn over how often that is to be expected.
+    /// Draws `count` negatives for a step. Returns the distinct items in ascending order, numbered within the virtual
+    /// worker. Each has a weight: how often it was drawn, divided by how often it was expected to be.
     #[must_use]
     pub fn sample(&self, epoch: u32, step: u32, count: u32) -> Vec<(u32, f32)> {
-        let mut random =
-            RandomStream::new(self.settings.seed, RandomPurpose::Negatives, epoch, step, self.virtual_worker);
-        let mut drawn: Vec<u32> = (0..count).map(|_| self.alias.sample(&mut random)).collect();
+        let mut rng = RandomStream::new(self.settings.seed, RandomPurpose::Negatives, epoch, step, self.virtual_worker);
+        let mut drawn: Vec<u32> = (0..count).map(|_| self.alias.sample(&mut rng)).collect();
         drawn.sort_unstable();
         drawn
             .chunk_by(|left, right| left == right)
-            .map(|same| (same[0], same.len() as f32 * self.corrections[same[0] as usize]))
+            .map(|repeats| (repeats[0], repeats.len() as f32 * self.corrections[repeats[0] as usize]))
             .collect()
     }
 }
@@ -147,10 +163,10 @@ mod tests {
             let alias = AliasTable::new(&weights);
             let cell = 1.0 / weights.len() as f64;
             let mut shares = vec![0.0; weights.len()];
-            for (at, (own, other)) in alias.cells.iter().enumerate() {
-                let own = *own as f64 / (1u64 << 32) as f64;
-                shares[at] += own * cell;
-                shares[*other as usize] += (1.0 - own) * cell;
+            for (index, (kept, alias)) in alias.cells.iter().enumerate() {
+                let kept = *kept as f64 / (1u64 << 32) as f64;
+                shares[index] += kept * cell;
+                shares[*alias as usize] += (1.0 - kept) * cell;
             }
             let total: f64 = weights.iter().sum();
             for (share, weight) in shares.iter().zip(&weights) {
@@ -160,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_of_negatives_sum_to_what_they_stand_for() {
+    fn the_expected_weight_of_every_negative_is_one() {
         let settings = SoftmaxHyperparameters {
             negatives: 64,
             popularity_exponent: 0.5,
@@ -170,18 +186,18 @@ mod tests {
         let positives = [vec![9, 0, 4], vec![1], vec![100, 1, 1, 16]];
         let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings, counts)).collect();
         let masses = VirtualWorkerSampler::new(&settings, &masses).unwrap();
-        let draws: Vec<_> = positives
+        let samplers: Vec<_> = positives
             .iter()
             .zip(0..)
-            .map(|(counts, vworker)| NegativeSampler::new(&masses, vworker, counts).unwrap())
+            .map(|(counts, virtual_worker)| NegativeSampler::new(&masses, virtual_worker, counts).unwrap())
             .collect();
         let mut sums = [[0.0f64; 4]; 3];
         let steps = 4000;
         for step in 0..steps {
             let counts = masses.sample_counts(1, step);
             assert_eq!(counts.iter().sum::<u32>(), 64);
-            for (worker, draw) in draws.iter().enumerate() {
-                for (item, weight) in draw.sample(1, step, counts[worker]) {
+            for (worker, sampler) in samplers.iter().enumerate() {
+                for (item, weight) in sampler.sample(1, step, counts[worker]) {
                     sums[worker][item as usize] += f64::from(weight) / f64::from(steps);
                 }
             }
@@ -193,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn masses_of_nothing_are_refused() {
+    fn samplers_without_items_are_rejected() {
         assert!(VirtualWorkerSampler::new(&SoftmaxHyperparameters::default(), &[[0.0, 0.0]; 64]).is_err());
         let masses = VirtualWorkerSampler::new(&SoftmaxHyperparameters::default(), &[[2.0, 1.0]]).unwrap();
         assert!(NegativeSampler::new(&masses, 0, &[]).is_err());

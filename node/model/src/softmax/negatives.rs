@@ -1,4 +1,4 @@
-//! The negatives of a step, and what is pushed: gradients of them and of the items in histories.
+//! The sampled negatives of a step, and the gradients that user workers push to item owners.
 use super::{
     VIRTUAL_WORKERS,
     gradients::{SparseGradients, reduce_along_tree},
@@ -13,19 +13,23 @@ use crate::{
 #[derive(Debug)]
 pub struct SampledNegatives {
     pub(super) dim: usize,
-    /// In ascending order.
+    /// The sampled items, in ascending order.
     pub(super) items: Vec<u32>,
-    /// `[width][stride]`, and in blocks of 16, `[block][stride][16]`; padding is zero.
+    /// Their rows as `[width][stride]`, where the width is their number padded to a multiple of 16. Padding is zero.
     pub(super) rows: Vec<f32>,
+    /// The same rows in blocks of 16, as `[block][stride][16]`.
     pub(super) blocks: Vec<f32>,
+    /// Their sampling weights, padded with zeros to the width.
     pub(super) weights: Vec<f32>,
 }
 
 impl SampledNegatives {
-    /// `drawn`: items (rows of `table`, each `dim` values), ascending, with the weights that [`super::sample::NegativeSampler::draw`] gave them.
+    /// Gathers the negatives' rows from `table`, which has `dim` values per item. `drawn` holds the items in ascending
+    /// order, with the weights from [`super::negative_sampling::NegativeSampler::sample`].
     ///
     /// # Errors
-    /// [`ModelError::InvalidValue`] for items that do not ascend or are not in the table, and weights that are not above 0.
+    /// Returns [`ModelError::InvalidValue`] if the items are not strictly ascending or not in the table, or if a weight
+    /// is not positive and finite.
     pub fn new(dim: usize, drawn: &[(u32, f32)], table: &[f32]) -> Result<Self, ModelError> {
         let is_item = |item: u32| (item as usize) < table.len() / dim.max(1);
         if drawn.windows(2).any(|pair| pair[0].0 >= pair[1].0) || !drawn.iter().all(|(item, _)| is_item(*item)) {
@@ -34,30 +38,36 @@ impl SampledNegatives {
         if !drawn.iter().all(|(_, weight)| weight.is_finite() && *weight > 0.0) {
             return Err(ModelError::InvalidValue { subject: "weights of negatives" });
         }
-        let (stride, width) = (stride(dim), drawn.len().next_multiple_of(16));
+
+        let stride = stride(dim);
+        let width = drawn.len().next_multiple_of(16);
         let mut rows = Vec::with_capacity(width * stride);
         for (item, _) in drawn {
             rows.extend_from_slice(&table[*item as usize * dim..][..dim]);
             rows.resize(rows.len().next_multiple_of(stride), 0.0);
         }
         rows.resize(width * stride, 0.0);
+
         let mut blocks = Vec::with_capacity(rows.len());
         for block in rows.chunks_exact(16 * stride) {
-            (0..stride).for_each(|k| blocks.extend(std::array::from_fn::<f32, 16, _>(|at| block[at * stride + k])));
+            for k in 0..stride {
+                blocks.extend(std::array::from_fn::<f32, 16, _>(|lane| block[lane * stride + k]));
+            }
         }
+
         let mut weights: Vec<f32> = drawn.iter().map(|(_, weight)| *weight).collect();
         weights.resize(width, 0.0);
         Ok(Self { dim, items: drawn.iter().map(|(item, _)| *item).collect(), rows, blocks, weights })
     }
 
-    /// Number of negatives.
+    /// Returns the number of distinct negatives.
     #[must_use]
-    #[allow(clippy::len_without_is_empty, reason = "a step has some")]
+    #[allow(clippy::len_without_is_empty, reason = "a step always has negatives")]
     pub fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// The items, ascending.
+    /// Returns the sampled items, in ascending order.
     #[must_use]
     pub fn items(&self) -> &[u32] {
         &self.items
@@ -66,7 +76,7 @@ impl SampledNegatives {
     /// Converts the summed push of all virtual workers into item gradients.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for a push of other negatives.
+    /// Returns [`ModelError::ShapeMismatch`] if the push was computed for a different number of negatives.
     pub fn gradients(&self, sum: GradientPush) -> Result<SparseGradients, ModelError> {
         sum.into_gradients(self.dim, &self.items)
     }
@@ -75,44 +85,49 @@ impl SampledNegatives {
 /// The gradients and loss of a virtual worker, or of a subtree of them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct GradientPush {
-    /// Of the items in the batch's histories.
+    /// The gradients of the items in the batches' histories.
     pub targets: SparseGradients,
-    /// Of the negatives, in their order, each `dim` values padded with zeros to a multiple of 16; empty where there was no user.
+    /// The gradients of the negatives, in their order. Each has `dim` values, padded with zeros to a multiple of 16.
+    /// The vector is empty if the batches had no users.
     pub negatives: Vec<f32>,
-    /// Sum of the losses of targets, and of their weights: of all, by BPR of those in one row of 64.
+    /// The sum of the targets' losses and the sum of their weights. For BPR, only one row in 64 is counted.
     pub loss: [f64; 2],
-    /// Of the users' tower, if there is one (`crate::tower`); empty where there was no user.
+    /// The gradient of the user tower's weights (see [`crate::tower`]). It is empty without a tower or without users.
     pub dense: Vec<f64>,
 }
 
 impl GradientPush {
-    /// Whether it is one of so many negatives, with rows of `dim` values: it has a row for each of them, or none.
+    /// Returns true if the push has either no gradients of negatives, or one of `dim` values for each of
+    /// `negative_count` negatives.
     #[must_use]
-    pub fn has_shape(&self, dim: usize, negatives: usize) -> bool {
-        self.negatives.is_empty() || self.negatives.len() == negatives * stride(dim)
+    pub fn has_shape(&self, dim: usize, negative_count: usize) -> bool {
+        self.negatives.is_empty() || self.negatives.len() == negative_count * stride(dim)
     }
 
-    /// Sums the hosts' subtree roots into the push of all virtual workers. Gradients have `dim` values.
+    /// Sums the workers' subtree roots into the push of all virtual workers. Gradients have `dim` values.
     ///
     /// # Errors
-    /// [`ModelError::Tree`] when `roots` do not cover every virtual worker exactly once.
+    /// Returns [`ModelError::IncompleteReduction`] unless `roots` cover every virtual worker exactly once.
     pub fn reduce_roots(dim: usize, mut roots: Vec<ReductionNode<GradientPush>>) -> Result<GradientPush, ModelError> {
-        let taken = roots.iter_mut().map(|root| (root.level, root.index, std::mem::take(&mut root.value.targets)));
-        let targets: Vec<_> = taken.collect();
-        // Only roots that fit together have a first leaf each.
+        // The sparse gradients are summed separately, because `reduce_along_tree` copies each row only once.
+        let targets: Vec<_> =
+            roots.iter_mut().map(|root| (root.level, root.index, std::mem::take(&mut root.value.targets))).collect();
+        // This validates the levels, so it must precede the shift below, which could otherwise overflow.
         let sum = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, roots)?;
         let targets: Vec<(u16, SparseGradients)> =
             targets.into_iter().map(|(level, index, targets)| (index << level, targets)).collect();
         Ok(GradientPush { targets: reduce_along_tree(1, dim, &targets), ..sum })
     }
 
-    /// `self = self + right`; gives the memory of whichever gradients of negatives are needed no more.
+    /// Adds `right` to this push. Returns the buffer of negatives' gradients that is no longer needed, for reuse.
     pub(super) fn merge(&mut self, mut right: Self) -> Vec<f32> {
         self.targets.add(right.targets);
         if self.negatives.is_empty() {
             std::mem::swap(&mut self.negatives, &mut right.negatives);
         } else {
-            self.negatives.iter_mut().zip(&right.negatives).for_each(|(left, right)| *left += right);
+            for (sum, value) in self.negatives.iter_mut().zip(&right.negatives) {
+                *sum += value;
+            }
         }
         self.loss = [self.loss[0] + right.loss[0], self.loss[1] + right.loss[1]];
         self.dense.add(right.dense);
@@ -122,7 +137,7 @@ impl GradientPush {
     /// Converts the summed push of all virtual workers into item gradients. `negatives` must be ascending.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for a push of other negatives.
+    /// Returns [`ModelError::ShapeMismatch`] if the push was computed for a different number of negatives.
     pub fn into_gradients(self, dim: usize, negatives: &[u32]) -> Result<SparseGradients, ModelError> {
         let mut gradients = self.targets;
         if self.negatives.is_empty() {

@@ -4,35 +4,39 @@ use super::{
     random::{RandomPurpose, RandomStream},
 };
 
-/// Steps of an epoch, at least. Few positives in one large batch would make a model of as many steps as epochs (decision 0018).
+/// The minimum number of steps per epoch. Without it, a small dataset would fit in one batch and get only one update
+/// per epoch (decision 0018).
 pub const MIN_STEPS_PER_EPOCH: u64 = 12;
 
-/// Steps of an epoch for so many positives over all virtual workers: as many as the batch asks for, 12 at least.
+/// Returns the number of steps per epoch, given the total number of positives of all virtual workers.
 #[must_use]
 pub fn steps_per_epoch(settings: &SoftmaxHyperparameters, positives: u64) -> u32 {
-    u32::try_from(positives.div_ceil(u64::from(settings.batch.max(1))).max(MIN_STEPS_PER_EPOCH)).unwrap_or(u32::MAX)
+    let steps = positives.div_ceil(u64::from(settings.batch.max(1))).max(MIN_STEPS_PER_EPOCH);
+    u32::try_from(steps).unwrap_or(u32::MAX)
 }
 
-/// A virtual worker's users of each step of an epoch, in their order: random, and cut where a step's share of the worker's
-/// positives is reached. `sizes` are the positives of its users; users without any are in no step.
+/// Shuffles a virtual worker's users and splits them into one batch for each step of an epoch.
+///
+/// `history_lens` holds each user's number of positives. The batches have about equal numbers of positives, and users
+/// without any are skipped.
 #[must_use]
 pub fn assign_batches(
     settings: &SoftmaxHyperparameters,
     epoch: u32,
-    vworker: u16,
-    sizes: &[u32],
+    virtual_worker: u16,
+    history_lens: &[u32],
     steps: u32,
 ) -> Vec<Vec<u32>> {
-    let mut users: Vec<u32> = (0..sizes.len() as u32).filter(|user| sizes[*user as usize] > 0).collect();
-    RandomStream::new(settings.seed, RandomPurpose::Order, epoch, 0, vworker).shuffle(&mut users);
-    let total: u64 = sizes.iter().map(|size| u64::from(*size)).sum();
+    let mut users: Vec<u32> = (0..history_lens.len() as u32).filter(|user| history_lens[*user as usize] > 0).collect();
+    RandomStream::new(settings.seed, RandomPurpose::Order, epoch, 0, virtual_worker).shuffle(&mut users);
+    let total_positives: u64 = history_lens.iter().map(|len| u64::from(*len)).sum();
     let mut batches = vec![Vec::new(); steps as usize];
-    let mut before = 0;
+    let mut assigned_positives = 0;
     for user in users {
-        // Below `steps`, as `before` is below `total`.
-        let step = u128::from(before) * u128::from(steps) / u128::from(total.max(1));
+        // The result is below `steps`, because `assigned_positives` is below `total_positives`.
+        let step = u128::from(assigned_positives) * u128::from(steps) / u128::from(total_positives.max(1));
         batches[step as usize].push(user);
-        before += u64::from(sizes[user as usize]);
+        assigned_positives += u64::from(history_lens[user as usize]);
     }
     batches
 }
@@ -51,7 +55,7 @@ mod tests {
             users.sort_unstable();
             let expected: Vec<u32> = (0..sizes.len() as u32).filter(|user| sizes[*user as usize] > 0).collect();
             prop_assert_eq!(users, expected);
-            // No step has more than its share and one user more.
+            // A step exceeds its even portion by at most one user.
             let (total, largest) = (sizes.iter().sum::<u32>(), sizes.iter().max().copied().unwrap_or(0));
             for users in &batches {
                 let positives: u32 = users.iter().map(|user| sizes[*user as usize]).sum();
@@ -61,9 +65,10 @@ mod tests {
     }
 
     #[test]
-    fn epochs_and_workers_have_orders_of_their_own() {
-        let order =
-            |epoch, vworker| assign_batches(&SoftmaxHyperparameters::default(), epoch, vworker, &[1; 30], 1).concat();
+    fn each_epoch_and_virtual_worker_has_a_different_order() {
+        let order = |epoch, virtual_worker| {
+            assign_batches(&SoftmaxHyperparameters::default(), epoch, virtual_worker, &[1; 30], 1).concat()
+        };
         assert_eq!(order(0, 0), order(0, 0));
         assert_ne!(order(0, 0), order(1, 0));
         assert_ne!(order(0, 0), order(0, 1));

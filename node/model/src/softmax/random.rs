@@ -1,21 +1,21 @@
-//! Random numbers that are a function of (seed, purpose, epoch, step, virtual worker).
+//! Random streams that depend only on the seed, purpose, epoch, step and virtual worker.
 use blake3::OutputReader;
 
 /// The purpose of a random stream. The discriminant is part of its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RandomPurpose {
-    /// Order of a virtual worker's users in an epoch.
+    /// The order of a virtual worker's users in an epoch.
     Order = 0,
-    /// Parts of the histories of a step.
+    /// The split of a step's histories into folds.
     Folds = 1,
     /// The number of negatives that each virtual worker of items draws in a step.
     Counts = 2,
-    /// Negatives that a virtual worker of items draws in a step.
+    /// The negatives that a virtual worker of items draws in a step.
     Negatives = 3,
 }
 
-/// One stream of random numbers: blake3's extendable output.
+/// A stream of random numbers, read from BLAKE3's extendable output.
 #[derive(Debug)]
 pub struct RandomStream {
     output: OutputReader,
@@ -24,37 +24,39 @@ pub struct RandomStream {
 }
 
 impl RandomStream {
-    /// Opens a stream.
+    /// Creates the stream for these coordinates.
     #[must_use]
-    pub fn new(seed: u64, purpose: RandomPurpose, epoch: u32, step: u32, vworker: u16) -> Self {
+    pub fn new(seed: u64, purpose: RandomPurpose, epoch: u32, step: u32, virtual_worker: u16) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("docent 2026 sampled softmax random numbers v1");
         hasher.update(&seed.to_le_bytes()).update(&[purpose as u8]);
-        hasher.update(&epoch.to_le_bytes()).update(&step.to_le_bytes()).update(&vworker.to_le_bytes());
+        hasher.update(&epoch.to_le_bytes()).update(&step.to_le_bytes()).update(&virtual_worker.to_le_bytes());
         Self { output: hasher.finalize_xof(), bytes: [0; 64], used: 64 }
     }
 
-    /// 32 random bits.
+    /// Returns 32 random bits.
     pub fn next_u32(&mut self) -> u32 {
         if self.used == self.bytes.len() {
             self.output.fill(&mut self.bytes);
             self.used = 0;
         }
-        let mut four = [0; 4];
-        four.copy_from_slice(&self.bytes[self.used..self.used + 4]);
+        let mut word = [0; 4];
+        word.copy_from_slice(&self.bytes[self.used..self.used + 4]);
         self.used += 4;
-        u32::from_le_bytes(four)
+        u32::from_le_bytes(word)
     }
 
-    /// A number below `n` (above 0). Its probability is off by at most `n / 2^32` of itself: multiply and shift, without rejection,
-    /// so that a draw always takes one number of the stream.
-    pub fn below(&mut self, n: u32) -> u32 {
-        ((u64::from(self.next_u32()) * u64::from(n)) >> 32) as u32
+    /// Returns a number below `bound`, which must be positive.
+    ///
+    /// There is no rejection sampling, so that a draw always consumes one number of the stream. The relative bias is at
+    /// most `bound / 2^32`.
+    pub fn below(&mut self, bound: u32) -> u32 {
+        ((u64::from(self.next_u32()) * u64::from(bound)) >> 32) as u32
     }
 
-    /// Puts `values` in random order (Fisher and Yates).
+    /// Shuffles `values` with the Fisher-Yates algorithm.
     pub fn shuffle<T>(&mut self, values: &mut [T]) {
-        for at in (1..values.len()).rev() {
-            values.swap(at, self.below(at as u32 + 1) as usize);
+        for index in (1..values.len()).rev() {
+            values.swap(index, self.below(index as u32 + 1) as usize);
         }
     }
 }
@@ -64,8 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_is_its_own_and_frozen() {
-        let first = |purpose, epoch, step, vworker| RandomStream::new(7, purpose, epoch, step, vworker).next_u32();
+    fn streams_differ_from_each_other_and_keep_their_values() {
+        let first = |purpose, epoch, step, virtual_worker| {
+            RandomStream::new(7, purpose, epoch, step, virtual_worker).next_u32()
+        };
         let streams = [
             first(RandomPurpose::Order, 0, 0, 0),
             first(RandomPurpose::Folds, 0, 0, 0),
@@ -79,12 +83,12 @@ mod tests {
     const FROZEN: [u32; 5] = [3_699_280_681, 2_341_962_539, 2_416_560_125, 1_507_882_480, 3_307_997_390];
 
     #[test]
-    fn a_shuffle_keeps_everything_and_every_place_is_as_likely() {
+    fn a_shuffle_moves_each_value_to_each_index_equally_often() {
         let mut counts = [[0u32; 4]; 4];
         for step in 0..8000 {
             let mut values = [0, 1, 2, 3];
             RandomStream::new(1, RandomPurpose::Order, 0, step, 0).shuffle(&mut values);
-            values.iter().enumerate().for_each(|(at, value)| counts[at][*value] += 1);
+            values.iter().enumerate().for_each(|(index, value)| counts[index][*value] += 1);
         }
         // 2000 each, standard deviation 39.
         assert!(counts.iter().flatten().all(|count| count.abs_diff(2000) < 200), "{counts:?}");

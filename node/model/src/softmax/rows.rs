@@ -1,5 +1,5 @@
-//! The training rows of a run of virtual workers, to be scored against the negatives. Each is a user with one part of
-//! the history left out.
+//! The training rows of a run of virtual workers. A row is a user's vector with one fold of the history left out, and
+//! the items of that fold are its targets.
 use super::{
     gradients::GradientAccumulator,
     normalize,
@@ -9,26 +9,29 @@ use super::{
 use crate::kernel::ROW_ALIGNMENT;
 use std::ops::Range;
 
-/// The rows of a run, leaf after leaf.
+/// The rows of a run, ordered by virtual worker.
 #[derive(Default)]
 pub(super) struct TrainingRows {
-    /// Unit vectors, `[n][stride]`, and what made them unit vectors. Zeros pad a leaf where there is a tower, and the run.
-    pub(super) x: Vec<f32>,
+    /// The rows' unit vectors as `[n][stride]`. Zero rows pad the run, and also each virtual worker if there is a
+    /// tower.
+    pub(super) user_vectors: Vec<f32>,
+    /// For each row, the reciprocal of its norm before normalization.
     inverse_norms: Vec<f32>,
-    /// The row's part of the history, row after row, and where each row's ends.
+    /// The targets of all rows, concatenated.
     pub(super) targets: Vec<TargetItem>,
+    /// For each row, the end of its range in `targets`.
     target_ends: Vec<usize>,
-    /// By row: its user, by place in `users`; none for padding.
+    /// For each row, its user's index in `users`, or `None` for padding.
     row_users: Vec<Option<usize>>,
     pub(super) users: Vec<BatchUser>,
     pub(super) leaves: Vec<VirtualWorkerRows>,
 }
 
-/// An item that a row is to find.
+/// A history item that a row should predict.
 pub(super) struct TargetItem {
     pub(super) item: u32,
     pub(super) weight: f32,
-    /// The rate at which the loss falls as this item's score rises; set by the judge.
+    /// The rate at which the loss falls as this item's score rises. It is set when the loss is computed.
     pub(super) slope: f32,
 }
 
@@ -36,11 +39,11 @@ pub(super) struct TargetItem {
 pub(super) struct BatchUser {
     rows: Range<usize>,
     pub(super) leaf: usize,
-    /// The negatives that are in the history.
+    /// The indexes of the negatives that are in the user's history and must be ignored.
     pub(super) masked_negatives: Vec<usize>,
 }
 
-/// A virtual worker of the run.
+/// The rows, users and loss of one virtual worker, which is a leaf of the reduction tree.
 #[derive(Default)]
 pub(super) struct VirtualWorkerRows {
     pub(super) rows: Range<usize>,
@@ -49,54 +52,53 @@ pub(super) struct VirtualWorkerRows {
 }
 
 impl TrainingRows {
-    /// Rows with their padding.
+    /// Returns the number of rows, including padding.
     pub(super) fn len(&self) -> usize {
         self.row_users.len()
     }
 
-    /// The places of a row's user in `users`, none for padding, and of its part in `targets`.
+    /// Returns a row's index into `users`, or `None` for padding, and its range in `targets`.
     pub(super) fn user_and_targets(&self, row: usize) -> (Option<usize>, Range<usize>) {
-        let first = if row == 0 { 0 } else { self.target_ends[row - 1] };
-        (self.row_users[row], first..self.target_ends[row])
+        let start = if row == 0 { 0 } else { self.target_ends[row - 1] };
+        (self.row_users[row], start..self.target_ends[row])
     }
 
     fn targets(&self, row: usize) -> &[TargetItem] {
         &self.targets[self.user_and_targets(row).1]
     }
 
+    /// Appends zero rows until the number of rows is a multiple of [`ROW_ALIGNMENT`].
     fn pad(&mut self, stride: usize) {
         while !self.len().is_multiple_of(ROW_ALIGNMENT) {
             self.row_users.push(None);
             self.target_ends.push(self.targets.len());
             self.inverse_norms.push(0.0);
         }
-        self.x.resize(self.len() * stride, 0.0);
+        self.user_vectors.resize(self.len() * stride, 0.0);
     }
 }
 
 impl SoftmaxStep<'_> {
-    /// Rows that a batch makes.
+    /// Returns the number of rows that a batch produces, without padding.
     pub(super) fn row_count(&self, batch: &UserBatch<'_>) -> usize {
-        let of = |user: &u32| match batch.histories.row(*user as usize).0.len() {
-            // A history of one has nothing to be told by.
-            0 | 1 => 0,
-            length => length.min(self.settings.folds.into()),
-        };
-        batch.users.iter().map(of).sum()
+        let history_lens = batch.users.iter().map(|user| batch.histories.row(*user as usize).0.len());
+        // A history of one item leaves nothing to predict it from.
+        history_lens.filter(|len| *len >= 2).map(|len| len.min(self.settings.folds.into())).sum()
     }
 
-    /// The rows of a run's batches.
+    /// Builds the training rows of a run's batches.
     pub(super) fn gather_rows(&self, epoch: u32, step: u32, batches: &[UserBatch<'_>]) -> TrainingRows {
         let mut rows = TrainingRows::default();
         for batch in batches {
-            let (row, user) = (rows.len(), rows.users.len());
+            let first_row = rows.len();
+            let first_user = rows.users.len();
             self.gather_leaf(StepKey { epoch, step, virtual_worker: batch.virtual_worker }, batch, &mut rows);
             if self.tower.is_some() {
                 rows.pad(self.stride);
             }
             rows.leaves.push(VirtualWorkerRows {
-                rows: row..rows.len(),
-                users: user..rows.users.len(),
+                rows: first_row..rows.len(),
+                users: first_user..rows.users.len(),
                 loss: [0.0; 2],
             });
         }
@@ -104,12 +106,13 @@ impl SoftmaxStep<'_> {
         rows
     }
 
-    /// Cuts the histories into parts and makes a row for each: the user without that part.
+    /// Splits each history of one virtual worker into folds and appends a row for each fold.
     fn gather_leaf(&self, key: StepKey, batch: &UserBatch<'_>, rows: &mut TrainingRows) {
         let dim = usize::from(self.settings.dim);
-        let mut random =
+        let mut rng =
             RandomStream::new(self.settings.seed, RandomPurpose::Folds, key.epoch, key.step, key.virtual_worker);
-        let (mut total, mut order) = (vec![0.0; dim], Vec::new());
+        let mut history_sum = vec![0.0; dim];
+        let mut order = Vec::new();
         for &user in batch.users {
             let (items, confidences) = batch.histories.row(user as usize);
             if items.len() < 2 {
@@ -118,71 +121,90 @@ impl SoftmaxStep<'_> {
             let folds = usize::from(self.settings.folds).min(items.len());
             order.clear();
             order.extend(0..items.len());
-            random.shuffle(&mut order);
-            total.fill(0.0);
+            rng.shuffle(&mut order);
+            history_sum.fill(0.0);
             for (item, confidence) in items.iter().zip(confidences) {
-                self.kernel.add_scaled(&mut total, *confidence, self.row(*item));
+                self.kernel.add_scaled(&mut history_sum, *confidence, self.row(*item));
             }
-            let first = rows.len();
+
+            // Each row starts as the sum of the entire history, from which its fold is subtracted.
+            let first_row = rows.len();
             for fold in 0..folds {
                 rows.row_users.push(Some(rows.users.len()));
-                rows.x.extend_from_slice(&total);
-                rows.x.resize(rows.len() * self.stride, 0.0);
-                let x = &mut rows.x[(first + fold) * self.stride..][..dim];
-                for at in order.iter().skip(fold).step_by(folds) {
-                    let (item, weight) = (items[*at], confidences[*at]);
-                    self.kernel.add_scaled(x, -weight, self.row(item));
+                rows.user_vectors.extend_from_slice(&history_sum);
+                rows.user_vectors.resize(rows.len() * self.stride, 0.0);
+                let user_vector = &mut rows.user_vectors[(first_row + fold) * self.stride..][..dim];
+                for index in order.iter().skip(fold).step_by(folds) {
+                    let item = items[*index];
+                    let weight = confidences[*index];
+                    self.kernel.add_scaled(user_vector, -weight, self.row(item));
                     rows.targets.push(TargetItem { item, weight, slope: 0.0 });
                 }
                 rows.target_ends.push(rows.targets.len());
-                rows.inverse_norms.push(normalize(self.kernel, x));
+                rows.inverse_norms.push(normalize(self.kernel, user_vector));
             }
-            let masked = items.iter().filter_map(|item| self.negatives.items.binary_search(item).ok()).collect();
-            let (rows_of, leaf) = (first..first + folds, rows.leaves.len());
-            rows.users.push(BatchUser { rows: rows_of, leaf, masked_negatives: masked });
+
+            let masked_negatives =
+                items.iter().filter_map(|item| self.negatives.items.binary_search(item).ok()).collect();
+            rows.users.push(BatchUser {
+                rows: first_row..first_row + folds,
+                leaf: rows.leaves.len(),
+                masked_negatives,
+            });
         }
     }
 
-    /// Adds a leaf's gradients of targets by rows as they were told (`told`).
+    /// Adds to `sums` the gradients that one virtual worker's items receive as targets. `user_vectors` are the vectors
+    /// that were scored: the tower's outputs, if there is a tower.
     pub(super) fn scatter_targets(
         &self,
         rows: &TrainingRows,
         leaf: &VirtualWorkerRows,
-        told: &[f32],
+        user_vectors: &[f32],
         sums: &mut GradientAccumulator,
     ) {
         for row in leaf.rows.clone() {
-            let x = &told[row * self.stride..][..self.settings.dim.into()];
+            let user_vector = &user_vectors[row * self.stride..][..self.settings.dim.into()];
             for target in rows.targets(row) {
-                self.kernel.add_scaled(sums.row(target.item), -target.slope, x);
+                self.kernel.add_scaled(sums.row(target.item), -target.slope, user_vector);
             }
         }
     }
 
-    /// Takes the gradients of a leaf's rows back through the normalisation to the histories they were summed from (`x`: the rows as they were).
+    /// Adds to `sums` the gradients that one virtual worker's items receive as parts of user vectors.
+    ///
+    /// `user_gradients` are the gradients with respect to `user_vectors`, the normalized history sums before any tower.
     pub(super) fn scatter_histories(
         &self,
         rows: &TrainingRows,
         leaf: &VirtualWorkerRows,
-        (x, pulls): (&[f32], &[f32]),
+        user_vectors: &[f32],
+        user_gradients: &[f32],
         sums: &mut GradientAccumulator,
     ) {
         let dim = usize::from(self.settings.dim);
-        let (mut own, mut total, mut others) = (Vec::new(), vec![0.0; dim], vec![0.0; dim]);
+        let mut fold_gradients = Vec::new();
+        let mut all_folds = vec![0.0; dim];
+        let mut other_folds = vec![0.0; dim];
         for user in &rows.users[leaf.users.clone()] {
-            own.clear();
-            total.fill(0.0);
+            // Backpropagate each row's gradient through the normalization.
+            fold_gradients.clear();
+            all_folds.fill(0.0);
             for row in user.rows.clone() {
-                let (pull, x) = (&pulls[row * self.stride..][..dim], &x[row * self.stride..][..dim]);
-                let along = self.kernel.dot(pull, x);
-                own.extend(pull.iter().zip(x).map(|(pull, x)| (pull - along * x) * rows.inverse_norms[row]));
-                self.kernel.add_scaled(&mut total, 1.0, &own[own.len() - dim..]);
+                let gradient = &user_gradients[row * self.stride..][..dim];
+                let vector = &user_vectors[row * self.stride..][..dim];
+                let radial = self.kernel.dot(gradient, vector);
+                let tangent = gradient.iter().zip(vector).map(|(g, x)| (g - radial * x) * rows.inverse_norms[row]);
+                fold_gradients.extend(tangent);
+                self.kernel.add_scaled(&mut all_folds, 1.0, &fold_gradients[fold_gradients.len() - dim..]);
             }
-            for (row, own) in user.rows.clone().zip(own.chunks_exact(dim)) {
-                others.copy_from_slice(&total);
-                self.kernel.add_scaled(&mut others, -1.0, own);
+
+            // An item is a part of every row except the one in which it is a target.
+            for (row, fold_gradient) in user.rows.clone().zip(fold_gradients.chunks_exact(dim)) {
+                other_folds.copy_from_slice(&all_folds);
+                self.kernel.add_scaled(&mut other_folds, -1.0, fold_gradient);
                 for target in rows.targets(row) {
-                    self.kernel.add_scaled(sums.row(target.item), target.weight, &others);
+                    self.kernel.add_scaled(sums.row(target.item), target.weight, &other_folds);
                 }
             }
         }

@@ -1,26 +1,30 @@
-//! One training step of a host's virtual workers: losses and gradients of batches of users.
+//! One training step on a user worker: the losses and gradients of its virtual workers' batches.
 //!
-//! Virtual workers are computed in *runs* of neighbours that form a subtree. All rows of a run are told from the negatives by three matrix products
-//! (scores, gradients of users, gradients of negatives); the third adds up the leaves of the run while their sums are in registers and the first-level
-//! cache, as a gradient of all negatives is too large to be written and read for each virtual worker. What is left, targets and histories, is sparse.
+//! Virtual workers are processed in *runs*: groups of neighbours that form a subtree of the reduction tree. All rows of
+//! a run are contrasted with the negatives by three matrix products, which give the scores, the users' gradients and
+//! the negatives' gradients. The third product also sums the run's leaves while they are in registers and the L1 cache,
+//! because the gradients of all negatives are too large to write out for each virtual worker. The remaining work, on
+//! targets and histories, is sparse.
+//!
+//! An *exp-score* is an item's unnormalized probability for a row: its weight times the exponential of its score.
 use super::{
     LossKind, SoftmaxHyperparameters, VIRTUAL_WORKERS,
     gradients::{GradientAccumulator, SparseGradients, reduce_along_tree},
     negatives::{GradientPush, SampledNegatives},
-    rows::{TrainingRows, VirtualWorkerRows},
+    rows::TrainingRows,
 };
-use crate::kernel::{COLUMN_ALIGNMENT, ExpScoresTask, MAX_LEAVES, ROW_ALIGNMENT, horizontal_sum, stride};
-use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, reduction_tree, tower::Mlp};
-use std::{
-    borrow::Cow,
-    ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use crate::kernel::{COLUMN_ALIGNMENT, ExpScoresTask, LeafRows, MAX_LEAVES, ROW_ALIGNMENT, horizontal_sum, stride};
+use crate::reduction_tree::{self, ReductionNode};
+use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, tower::Mlp};
+use parking_lot::Mutex;
+use std::{borrow::Cow, ops::Range};
 
-/// Shares of a run, at most: 16 MiB. A virtual worker with more is a run by itself, in blocks of rows.
+/// The maximum number of exp-scores of a run (16 MiB). A virtual worker that has more forms its own run and is
+/// processed in blocks of rows.
 const MAX_SCORES_PER_RUN: usize = 1 << 22;
 
-/// Shares that are computed at a time: 256 KiB, still in the second-level cache when they are added up.
+/// The number of exp-scores computed at a time (256 KiB), so that they are still in the L2 cache when they are
+/// summed.
 const SCORES_PER_PANEL: usize = 1 << 16;
 
 /// Identifies one step of one virtual worker.
@@ -31,14 +35,14 @@ pub(crate) struct StepKey {
     pub(crate) virtual_worker: u16,
 }
 
-/// A virtual worker's part of a step.
+/// The users that one virtual worker trains on in a step.
 #[derive(Debug, Clone, Copy)]
 pub struct UserBatch<'a> {
-    /// Must be below 64.
+    /// The virtual worker's number, below 64.
     pub virtual_worker: u16,
-    /// By user: items, as rows of the step's table, with confidences.
+    /// Each user's history. Its columns are row indexes into the step's item table.
     pub histories: &'a AdjacencyMatrix,
-    /// The users of the step, as rows of the histories.
+    /// The batch's users, as row indexes into `histories`.
     pub users: &'a [u32],
 }
 
@@ -49,8 +53,9 @@ pub struct SoftmaxStep<'a> {
     pub(super) kernel: TrainingKernel,
     table: &'a [f32],
     pub(super) negatives: &'a SampledNegatives,
-    /// Of the negatives, and what a target counts, by row of the table; 1 where there is none.
+    /// The negatives' sampling weights, multiplied by their priors if there are any.
     pub(super) weights: Cow<'a, [f32]>,
+    /// The popularity prior of each row of the table.
     pub(super) priors: Option<&'a [f32]>,
     pub(super) loss: LossKind,
     pub(super) tower: Option<&'a Mlp>,
@@ -58,10 +63,20 @@ pub struct SoftmaxStep<'a> {
     buffers: Option<&'a ScratchBuffers>,
 }
 
-/// Gradients of targets by virtual worker.
+/// The gradients of history items, for each virtual worker.
 type TargetGradients = Vec<(u16, SparseGradients)>;
 
-/// Memory that one run leaves for the next, and a step for the one after it: megabytes that the system would else clear page by page.
+/// The dense gradients of a run. Both are empty if the run has no rows.
+#[derive(Default)]
+struct ContrastGradients {
+    /// The gradient of each negative, `[negatives][stride]`.
+    negatives: Vec<f32>,
+    /// The gradient of each row's user vector, `[n][stride]`.
+    users: Vec<f32>,
+}
+
+/// Buffers that are reused across runs and steps. They are megabytes large, and allocating them again would cause page
+/// faults in every step.
 #[derive(Debug, Default)]
 pub struct ScratchBuffers {
     exp_scores: BufferPool,
@@ -74,12 +89,12 @@ struct BufferPool(Mutex<Vec<Vec<f32>>>);
 /// Sums the pushes of runs as they arrive. This bounds the gradient buffers for negatives by the tree's depth and the
 /// thread count.
 struct SubtreeReducer<'a> {
-    /// Roots whose siblings are still to come.
-    pending: Mutex<Vec<reduction_tree::ReductionNode<GradientPush>>>,
+    /// The roots whose siblings have not arrived yet.
+    pending: Mutex<Vec<ReductionNode<GradientPush>>>,
     buffers: &'a ScratchBuffers,
 }
 
-/// Memory of a thread, used again and again.
+/// The buffers of one thread, which it reuses for all its runs.
 struct ThreadScratch<'a> {
     sums: GradientAccumulator,
     exp_scores: Vec<f32>,
@@ -88,15 +103,11 @@ struct ThreadScratch<'a> {
 
 impl BufferPool {
     fn take(&self) -> Vec<f32> {
-        self.lock().pop().unwrap_or_default()
+        self.0.lock().pop().unwrap_or_default()
     }
 
-    fn put_back(&self, memory: Vec<f32>) {
-        self.lock().push(memory);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Vec<f32>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn put_back(&self, buffer: Vec<f32>) {
+        self.0.lock().push(buffer);
     }
 }
 
@@ -107,43 +118,39 @@ impl Drop for ThreadScratch<'_> {
 }
 
 impl SubtreeReducer<'_> {
-    /// Adds a node to its sibling, if that is there, and the sum to its own: what [`tree::fold`] gives, whoever comes first.
-    fn push(&self, node: reduction_tree::ReductionNode<GradientPush>) {
-        let mut next = Some(node);
-        while let Some(node) = next {
-            next = self.pair_with_sibling(node).map(|(mut left, right)| {
-                self.buffers.gradients.put_back(left.value.merge(right.value));
-                reduction_tree::ReductionNode { level: left.level + 1, index: left.index / 2, value: left.value }
-            });
+    /// Adds a node to its sibling, if that has arrived, and continues up the tree. The result equals that of
+    /// [`reduction_tree::merge_siblings`] for any order of arrival.
+    fn push(&self, mut node: ReductionNode<GradientPush>) {
+        loop {
+            let mut pending = self.pending.lock();
+            let sibling_index =
+                pending.iter().position(|other| other.level == node.level && other.index == node.index ^ 1);
+            let Some(sibling_index) = sibling_index else {
+                pending.push(node);
+                return;
+            };
+            let sibling = pending.swap_remove(sibling_index);
+            // Merging is expensive, so other threads must not wait for it.
+            drop(pending);
+
+            let (mut left, right) = if sibling.index < node.index { (sibling, node) } else { (node, sibling) };
+            let spare_buffer = left.value.merge(right.value);
+            self.buffers.gradients.put_back(spare_buffer);
+            node = ReductionNode { level: left.level + 1, index: left.index / 2, value: left.value };
         }
     }
 
-    /// The node and its sibling, in their order; none where the node has to wait for it.
-    fn pair_with_sibling(
-        &self,
-        node: reduction_tree::ReductionNode<GradientPush>,
-    ) -> Option<(reduction_tree::ReductionNode<GradientPush>, reduction_tree::ReductionNode<GradientPush>)> {
-        let mut waiting = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = waiting.iter().position(|other| other.level == node.level && other.index == node.index ^ 1);
-        let Some(place) = place else {
-            waiting.push(node);
-            return None;
-        };
-        let sibling = waiting.swap_remove(place);
-        Some(if sibling.index < node.index { (sibling, node) } else { (node, sibling) })
-    }
-
-    /// The roots, by their first leaf.
-    fn into_nodes(self) -> Vec<reduction_tree::ReductionNode<GradientPush>> {
-        reduction_tree::merge_siblings(self.pending.into_inner().unwrap_or_else(PoisonError::into_inner))
+    /// Returns the remaining roots, sorted by their first leaf.
+    fn into_nodes(self) -> Vec<ReductionNode<GradientPush>> {
+        reduction_tree::merge_siblings(self.pending.into_inner())
     }
 }
 
 impl<'a> SoftmaxStep<'a> {
-    /// `table`: rows of items, `dim` values each.
+    /// Prepares a step over `table`, which holds `dim` values for each item.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`], [`ModelError::ShapeMismatch`].
+    /// Fails if a setting is out of range, or if the table or the negatives have another dimension.
     pub fn new(
         settings: &'a SoftmaxHyperparameters,
         kernel: TrainingKernel,
@@ -154,102 +161,129 @@ impl<'a> SoftmaxStep<'a> {
         let dim = usize::from(settings.dim);
         check_shape("item rows", table.len() / dim * dim, table.len())?;
         check_shape("rows of negatives", dim, negatives.dim)?;
-        let weights = Cow::Borrowed(&negatives.weights[..]);
-        let (loss, stride) = (LossKind::Softmax, stride(dim));
-        Ok(Self { settings, kernel, table, negatives, weights, priors: None, loss, tower: None, stride, buffers: None })
+        Ok(Self {
+            settings,
+            kernel,
+            table,
+            negatives,
+            weights: Cow::Borrowed(&negatives.weights[..]),
+            priors: None,
+            loss: LossKind::Softmax,
+            tower: None,
+            stride: stride(dim),
+            buffers: None,
+        })
     }
 
-    /// Every item counts so many times more than by its row ([`super::odds`]), by row of the table: as a negative and as a target.
+    /// Multiplies each item's exp-score, as a negative and as a target, by its [`super::popularity_prior`]. `priors`
+    /// has one value for each row of the table.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for another number of rows, [`ModelError::InvalidValue`] for odds that are not finite and above 0.
-    pub fn with_priors(self, odds: &'a [f32]) -> Result<Self, ModelError> {
-        check_shape("odds of items", self.item_count(), odds.len())?;
-        if !odds.iter().all(|odds| odds.is_finite() && *odds > 0.0) {
-            return Err(ModelError::InvalidValue { subject: "odds of items" });
+    /// Returns [`ModelError::ShapeMismatch`] if the number of priors is wrong, and [`ModelError::InvalidValue`] if one
+    /// is not positive and finite.
+    pub fn with_priors(self, priors: &'a [f32]) -> Result<Self, ModelError> {
+        check_shape("item priors", self.item_count(), priors.len())?;
+        if !priors.iter().all(|prior| prior.is_finite() && *prior > 0.0) {
+            return Err(ModelError::InvalidValue { subject: "item priors" });
         }
         let mut weights = self.negatives.weights.clone();
-        weights.iter_mut().zip(&self.negatives.items).for_each(|(weight, item)| *weight *= odds[*item as usize]);
-        Ok(Self { weights: weights.into(), priors: Some(odds), ..self })
+        for (weight, item) in weights.iter_mut().zip(&self.negatives.items) {
+            *weight *= priors[*item as usize];
+        }
+        Ok(Self { weights: weights.into(), priors: Some(priors), ..self })
     }
 
-    /// Sets the loss to minimise; the default is softmax.
+    /// Sets the loss to minimize. The default is softmax.
     #[must_use]
     pub fn with_loss(self, loss: LossKind) -> Self {
         Self { loss, ..self }
     }
 
-    /// Users are what `tower` makes of the direction of their histories.
+    /// Passes each user's normalized history sum through `tower` before it is scored.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for a tower of another dimension.
+    /// Returns [`ModelError::ShapeMismatch`] if the tower has another dimension.
     pub fn with_tower(self, tower: Option<&'a Mlp>) -> Result<Self, ModelError> {
         let dim = usize::from(self.settings.dim);
         check_shape("inputs of the users' tower", dim, tower.map_or(dim, Mlp::dim))?;
         Ok(Self { tower, ..self })
     }
 
-    /// Takes its memory from `room`, and leaves it there.
+    /// Reuses `buffers` instead of allocating new ones for this step.
     #[must_use]
-    pub fn with_buffers(self, room: &'a ScratchBuffers) -> Self {
-        Self { buffers: Some(room), ..self }
+    pub fn with_buffers(self, buffers: &'a ScratchBuffers) -> Self {
+        Self { buffers: Some(buffers), ..self }
     }
 
-    /// Losses and gradients of the batches of step `step` of epoch `epoch`, both from 0: the roots of what the virtual workers, ascending, are of the
-    /// tree.
+    /// Computes the losses and gradients of the batches, which must be sorted by virtual worker. Epochs and steps count
+    /// from 0.
+    ///
+    /// Returns the roots of the complete subtrees that these virtual workers form, sorted by their first leaf.
     ///
     /// # Errors
-    /// [`ModelError::InvalidValue`] for virtual workers that do not ascend or are not below 64, and for items that are not in the table.
+    /// Returns [`ModelError::InvalidValue`] if the virtual workers are not strictly ascending and below 64, or if a
+    /// history item is not in the table.
     pub fn compute_gradients(
         &self,
         threads: usize,
         (epoch, step): (u32, u32),
         batches: &[UserBatch<'_>],
-    ) -> Result<Vec<reduction_tree::ReductionNode<GradientPush>>, ModelError> {
-        let is_one = batches.iter().all(|batch| batch.virtual_worker < VIRTUAL_WORKERS);
-        if !is_one || batches.windows(2).any(|pair| pair[0].virtual_worker >= pair[1].virtual_worker) {
+    ) -> Result<Vec<ReductionNode<GradientPush>>, ModelError> {
+        let are_in_range = batches.iter().all(|batch| batch.virtual_worker < VIRTUAL_WORKERS);
+        if !are_in_range || batches.windows(2).any(|pair| pair[0].virtual_worker >= pair[1].virtual_worker) {
             return Err(ModelError::InvalidValue { subject: "virtual workers" });
         }
         let is_item = |column: u32| (column as usize) < self.item_count();
         if !batches.iter().filter_map(|batch| batch.histories.max_column()).all(is_item) {
             return Err(ModelError::InvalidValue { subject: "columns" });
         }
-        let (runs, dim) = (self.split_into_runs(threads, batches), usize::from(self.settings.dim));
-        let own = ScratchBuffers::default();
-        let room = self.buffers.unwrap_or(&own);
-        let roots = SubtreeReducer { pending: Mutex::default(), buffers: room };
-        let mut targets: Vec<TargetGradients> = runs.iter().map(|_| TargetGradients::new()).collect();
+
+        let dim = usize::from(self.settings.dim);
+        let runs = self.split_into_runs(threads, batches);
+        let fresh_buffers = ScratchBuffers::default();
+        let buffers = self.buffers.unwrap_or(&fresh_buffers);
+        let reducer = SubtreeReducer { pending: Mutex::default(), buffers };
+        let mut targets_by_run: Vec<TargetGradients> = runs.iter().map(|_| TargetGradients::new()).collect();
         parallel::for_each(
             threads,
-            targets.iter_mut().zip(runs).collect(),
+            targets_by_run.iter_mut().zip(runs).collect(),
             || ThreadScratch {
                 sums: GradientAccumulator::new(dim, self.item_count()),
-                exp_scores: room.exp_scores.take(),
-                buffers: room,
+                exp_scores: buffers.exp_scores.take(),
+                buffers,
             },
-            |scratch, (targets, run): (&mut TargetGradients, Range<usize>)| {
-                let nodes;
-                (nodes, *targets) = self.compute_run(scratch, (epoch, step), &batches[run]);
-                nodes.into_iter().for_each(|node| roots.push(node));
+            |scratch, (run_targets, run): (&mut TargetGradients, Range<usize>)| {
+                let (nodes, targets) = self.compute_run(scratch, epoch, step, &batches[run]);
+                *run_targets = targets;
+                for node in nodes {
+                    reducer.push(node);
+                }
             },
         );
-        let (mut roots, targets) = (roots.into_nodes(), targets.into_iter().flatten().collect::<TargetGradients>());
+
+        // Sum the sparse gradients of each root's leaves in one pass.
+        let mut roots = reducer.into_nodes();
+        let targets: TargetGradients = targets_by_run.into_iter().flatten().collect();
         for root in &mut roots {
-            let is_before = |end: u16| targets.partition_point(|(vworker, _)| *vworker < end);
-            let (first, last) = (root.index << root.level, (root.index + 1) << root.level);
-            root.value.targets = reduce_along_tree(threads, dim, &targets[is_before(first)..is_before(last)]);
+            let first_leaf = root.index << root.level;
+            let end_leaf = (root.index + 1) << root.level;
+            let start = targets.partition_point(|(virtual_worker, _)| *virtual_worker < first_leaf);
+            let end = targets.partition_point(|(virtual_worker, _)| *virtual_worker < end_leaf);
+            root.value.targets = reduce_along_tree(threads, dim, &targets[start..end]);
         }
         Ok(roots)
     }
 
-    /// Floating point operations of the three matrix products of [`Self::pushes`]: what is left of a step is sparse.
+    /// Returns the number of floating-point operations in the three matrix products of [`Self::compute_gradients`]. The
+    /// sparse work is not counted.
     #[must_use]
     pub fn flop_count(&self, batches: &[UserBatch<'_>]) -> f64 {
         let rows: usize = batches.iter().map(|batch| self.row_count(batch)).sum();
         6.0 * rows as f64 * f64::from(self.settings.dim) * self.negatives.len() as f64
     }
 
-    /// By what a score is multiplied to be the exponent of two. No score of unit vectors is above 1, so exponentials are taken relative to that.
+    /// Returns the factor that turns a score into a base-2 exponent. Scores of unit vectors are at most 1, so the same
+    /// value is subtracted from exponents to prevent overflow.
     pub(super) fn scale(&self) -> f32 {
         std::f32::consts::LOG2_E / self.settings.temperature
     }
@@ -263,129 +297,186 @@ impl<'a> SoftmaxStep<'a> {
         &self.table[item as usize * dim..][..dim]
     }
 
-    /// Cuts the batches into runs, two or more for each thread: subtrees whose shares fit, or single virtual workers.
+    /// Splits the batches into runs, at least two for each thread if possible. A run is either a complete subtree whose
+    /// exp-scores fit in memory, or a single virtual worker.
     fn split_into_runs(&self, threads: usize, batches: &[UserBatch<'_>]) -> Vec<Range<usize>> {
-        let longest = (batches.len() / (2 * threads.max(1))).clamp(1, MAX_LEAVES);
-        let rows: Vec<usize> = batches.iter().map(|batch| self.row_count(batch)).collect();
-        let width = self.weights.len();
-        let fits = |run: &Range<usize>| {
-            let first = usize::from(batches[run.start].virtual_worker);
-            // Towers pad every leaf.
-            let rows = rows[run.clone()].iter().map(|rows| rows.next_multiple_of(ROW_ALIGNMENT)).sum::<usize>();
-            let last = batches.get(run.end - 1).map(|last| usize::from(last.virtual_worker));
-            first.is_multiple_of(run.len()) && last == Some(first + run.len() - 1) && rows * width <= MAX_SCORES_PER_RUN
-        };
-        let (mut runs, mut first) = (Vec::new(), 0);
-        while first < batches.len() {
-            let mut length = 1 << longest.min(batches.len() - first).ilog2();
-            while length > 1 && !fits(&(first..first + length)) {
-                length /= 2;
+        let max_run_len = (batches.len() / (2 * threads.max(1))).clamp(1, MAX_LEAVES);
+        // With a tower, the rows of every virtual worker are padded.
+        let row_counts: Vec<usize> =
+            batches.iter().map(|batch| self.row_count(batch).next_multiple_of(ROW_ALIGNMENT)).collect();
+
+        let mut runs = Vec::new();
+        let mut start = 0;
+        while start < batches.len() {
+            let mut run_len = 1 << max_run_len.min(batches.len() - start).ilog2();
+            while run_len > 1 {
+                let score_count = row_counts[start..start + run_len].iter().sum::<usize>() * self.weights.len();
+                if is_complete_subtree(&batches[start..start + run_len]) && score_count <= MAX_SCORES_PER_RUN {
+                    break;
+                }
+                run_len /= 2;
             }
-            runs.push(first..first + length);
-            first += length;
+            runs.push(start..start + run_len);
+            start += run_len;
         }
         runs
     }
 
-    /// Computes a run's push: a single tree node, since a run is a subtree, with the targets returned separately.
+    /// Computes a run's push, which is a single tree node because a run is a subtree. The gradients of history items
+    /// are returned separately.
     fn compute_run(
         &self,
         scratch: &mut ThreadScratch<'_>,
-        (epoch, step): (u32, u32),
+        epoch: u32,
+        step: u32,
         batches: &[UserBatch<'_>],
-    ) -> (Vec<reduction_tree::ReductionNode<GradientPush>>, TargetGradients) {
+    ) -> (Vec<ReductionNode<GradientPush>>, TargetGradients) {
         let mut rows = self.gather_rows(epoch, step, batches);
-        let inputs = std::mem::take(&mut rows.x);
-        let climbed = self.tower.map(|tower| (tower, tower.forward(self.kernel, inputs.clone())));
-        let told = climbed.as_ref().map_or(&inputs, |(_, pass)| &pass.outputs);
-        let (negatives, mut pulls) = self.contrast_with_negatives(&mut rows, told, scratch);
+        let history_vectors = std::mem::take(&mut rows.user_vectors);
+        let tower_pass = self.tower.map(|tower| (tower, tower.forward(self.kernel, history_vectors.clone())));
+        let user_vectors = tower_pass.as_ref().map_or(&history_vectors, |(_, pass)| &pass.outputs);
+        let ContrastGradients { negatives: negative_gradients, users: mut user_gradients } =
+            self.contrast_with_negatives(&mut rows, user_vectors, scratch);
+
         let mut targets = Vec::with_capacity(batches.len());
-        let leaf = |(batch, leaf): (&UserBatch<'_>, &VirtualWorkerRows)| {
-            let node = |value| reduction_tree::ReductionNode { level: 0, index: batch.virtual_worker, value };
-            if leaf.rows.is_empty() {
-                return node(GradientPush::default());
+        let mut leaves = Vec::with_capacity(batches.len());
+        for (batch, leaf) in batches.iter().zip(&rows.leaves) {
+            let mut push = GradientPush::default();
+            if !leaf.rows.is_empty() {
+                push.loss = leaf.loss;
+                self.scatter_targets(&rows, leaf, user_vectors, &mut scratch.sums);
+                if let Some((tower, pass)) = &tower_pass {
+                    push.dense = vec![0.0; tower.len()];
+                    let leaf_gradients =
+                        &mut user_gradients[leaf.rows.start * self.stride..leaf.rows.end * self.stride];
+                    tower.backward(self.kernel, pass, leaf.rows.start, leaf_gradients, &mut push.dense);
+                }
+                self.scatter_histories(&rows, leaf, &history_vectors, &user_gradients, &mut scratch.sums);
+                targets.push((batch.virtual_worker, scratch.sums.take_unsorted()));
             }
-            self.scatter_targets(&rows, leaf, told, &mut scratch.sums);
-            let mut dense = Vec::new();
-            if let Some((tower, pass)) = &climbed {
-                dense = vec![0.0; tower.len()];
-                let pulls = &mut pulls[leaf.rows.start * self.stride..leaf.rows.end * self.stride];
-                tower.backward(self.kernel, pass, leaf.rows.start, pulls, &mut dense);
-            }
-            self.scatter_histories(&rows, leaf, (&inputs, &pulls), &mut scratch.sums);
-            targets.push((batch.virtual_worker, scratch.sums.take_unsorted()));
-            node(GradientPush { loss: leaf.loss, dense, ..GradientPush::default() })
-        };
-        let mut nodes = reduction_tree::merge_siblings(batches.iter().zip(&rows.leaves).map(leaf).collect());
+            leaves.push(ReductionNode { level: 0, index: batch.virtual_worker, value: push });
+        }
+
+        let mut nodes = reduction_tree::merge_siblings(leaves);
         if let Some(root) = nodes.first_mut() {
-            root.value.negatives = negatives;
+            root.value.negatives = negative_gradients;
         }
         (nodes, targets)
     }
 
-    /// Tells the rows of a run (`told`) from the negatives: the run's gradients of negatives, none where there is no row, and those of the rows.
+    /// Scores a run's `user_vectors` against the negatives, computes the loss, and returns the dense gradients.
     fn contrast_with_negatives(
         &self,
         rows: &mut TrainingRows,
-        told: &[f32],
+        user_vectors: &[f32],
         scratch: &mut ThreadScratch<'_>,
-    ) -> (Vec<f32>, Vec<f32>) {
-        let (stride, n, width) = (self.stride, rows.len(), self.weights.len());
-        if n == 0 {
-            return (Vec::new(), Vec::new());
+    ) -> ContrastGradients {
+        let stride = self.stride;
+        let row_count = rows.len();
+        let width = self.weights.len();
+        if row_count == 0 {
+            return ContrastGradients::default();
         }
-        let is_whole = rows.leaves.len() > 1 || n * width <= MAX_SCORES_PER_RUN;
-        let of_block =
-            if is_whole { n } else { (MAX_SCORES_PER_RUN / width).max(ROW_ALIGNMENT) / ROW_ALIGNMENT * ROW_ALIGNMENT };
-        let shares = &mut scratch.exp_scores;
-        shares.resize(shares.len().max(of_block * width), 0.0);
-        let (mut negatives, mut pulls) = (scratch.buffers.gradients.take(), vec![0.0; n * stride]);
-        // Whatever an earlier run left there is overwritten.
-        negatives.resize(width * stride, 0.0);
-        let mut toward = vec![0.0; n * stride];
-        let of_leaves: Vec<usize> = rows.leaves.iter().map(|leaf| leaf.rows.end).collect();
-        for first in (0..n).step_by(of_block) {
-            let block = first..n.min(first + of_block);
-            let place = block.start * stride..block.end * stride;
-            let (x, shares) = (&told[place.clone()], &mut shares[..block.len() * width]);
-            let sums = self.exp_scores(rows, &block, x, shares);
-            let factors = self.compute_loss(rows, (block.clone(), told), (&sums, shares), &mut toward[place.clone()]);
-            let pulls = &mut pulls[place];
-            self.kernel.pull(stride, shares, &self.negatives.rows, pulls);
-            // A factor goes to what its row pulls and to what it pushes, as its shares are many.
-            let mut x = x.to_vec();
-            for ((x, pull), factor) in x.chunks_exact_mut(stride).zip(pulls.chunks_exact_mut(stride)).zip(&factors) {
-                x.iter_mut().chain(pull).for_each(|value| *value *= factor);
+        // Only a run of one virtual worker can exceed the limit, and is then split into blocks of rows.
+        let is_single_block = rows.leaves.len() > 1 || row_count * width <= MAX_SCORES_PER_RUN;
+        let rows_per_block = if is_single_block {
+            row_count
+        } else {
+            (MAX_SCORES_PER_RUN / width).max(ROW_ALIGNMENT) / ROW_ALIGNMENT * ROW_ALIGNMENT
+        };
+
+        let exp_scores = &mut scratch.exp_scores;
+        exp_scores.resize(exp_scores.len().max(rows_per_block * width), 0.0);
+        // The buffer need not be cleared, because the first block overwrites it.
+        let mut negative_gradients = scratch.buffers.gradients.take();
+        negative_gradients.resize(width * stride, 0.0);
+        let mut user_gradients = vec![0.0; row_count * stride];
+        let mut target_gradients = vec![0.0; row_count * stride];
+        let leaf_ends: Vec<usize> = rows.leaves.iter().map(|leaf| leaf.rows.end).collect();
+
+        for first_row in (0..row_count).step_by(rows_per_block) {
+            let block = first_row..row_count.min(first_row + rows_per_block);
+            let values = block.start * stride..block.end * stride;
+            let block_vectors = &user_vectors[values.clone()];
+            let exp_scores = &mut exp_scores[..block.len() * width];
+            let sums = self.exp_scores(rows, &block, block_vectors, exp_scores);
+            let block_target_gradients = &mut target_gradients[values.clone()];
+            let factors =
+                self.compute_loss(rows, block.clone(), user_vectors, &sums, exp_scores, block_target_gradients);
+
+            let block_gradients = &mut user_gradients[values];
+            self.kernel.multiply_add(stride, exp_scores, &self.negatives.rows, block_gradients);
+            // Scaling a row's vector and gradient by its factor is much cheaper than scaling all its exp-scores.
+            let mut scaled_vectors = block_vectors.to_vec();
+            let block_rows = scaled_vectors.chunks_exact_mut(stride).zip(block_gradients.chunks_exact_mut(stride));
+            for ((vector, gradient), factor) in block_rows.zip(&factors) {
+                vector.iter_mut().chain(gradient).for_each(|value| *value *= factor);
             }
-            let ends = if is_whole { &of_leaves[..] } else { &[block.len()] };
-            self.kernel.push(stride, shares, &x, (ends, first > 0), &mut negatives);
+
+            let ends = if is_single_block { &leaf_ends[..] } else { &[block.len()] };
+            let leaves = LeafRows { ends, should_accumulate: first_row > 0 };
+            self.kernel.multiply_transposed(stride, exp_scores, &scaled_vectors, leaves, &mut negative_gradients);
         }
-        pulls.iter_mut().zip(&toward).for_each(|(pull, toward)| *pull += toward);
-        negatives.truncate(self.negatives.items.len() * stride);
-        (negatives, pulls)
+
+        for (gradient, target_gradient) in user_gradients.iter_mut().zip(&target_gradients) {
+            *gradient += target_gradient;
+        }
+        negative_gradients.truncate(self.negatives.items.len() * stride);
+        ContrastGradients { negatives: negative_gradients, users: user_gradients }
     }
 
-    /// Shares of a block of rows (`x`) with the negatives, 0 for those that are in the row's history; gives each row's sum.
-    fn exp_scores(&self, rows: &TrainingRows, block: &Range<usize>, x: &[f32], shares: &mut [f32]) -> Vec<f32> {
-        let (n, stride) = (block.len(), self.stride);
-        let mut masked = Vec::new();
-        for (at, row) in block.clone().enumerate() {
-            let columns = rows.user_and_targets(row).0.map_or(&[][..], |user| &rows.users[user].masked_negatives);
-            masked.extend(columns.iter().map(|column| (column / 16 * n + at) * 16 + column % 16));
+    /// Writes the exp-scores of a block of rows with all negatives to `out`, and returns each row's sum. A negative
+    /// that is in the row's history gets 0.
+    fn exp_scores(
+        &self,
+        rows: &TrainingRows,
+        block: &Range<usize>,
+        block_vectors: &[f32],
+        out: &mut [f32],
+    ) -> Vec<f32> {
+        let row_count = block.len();
+        let stride = self.stride;
+
+        // Find the offsets of the masked negatives in `out`, whose layout is `[block of negatives][row][16]`.
+        let mut masked_offsets = Vec::new();
+        for (index, row) in block.clone().enumerate() {
+            if let (Some(user), _) = rows.user_and_targets(row) {
+                let columns = &rows.users[user].masked_negatives;
+                masked_offsets
+                    .extend(columns.iter().map(|column| (column / 16 * row_count + index) * 16 + column % 16));
+            }
         }
-        masked.sort_unstable();
-        let (scale, x) = (self.scale(), self.kernel.side_by_side(stride, x));
-        let panel = (SCORES_PER_PANEL / n / COLUMN_ALIGNMENT).max(1) * COLUMN_ALIGNMENT;
-        let panels = self.negatives.blocks.chunks(panel * stride).zip(self.weights.chunks(panel));
-        let (mut sums, mut first, mut masked) = (vec![0.0; n * 16], 0, &masked[..]);
-        for (shares, (blocks, weights)) in shares.chunks_mut(panel * n).zip(panels) {
-            self.kernel.shares(&ExpScoresTask { stride, rows: &x, blocks, weights, scale, shift: scale }, shares);
-            let here;
-            (here, masked) = masked.split_at(masked.partition_point(|place| *place < first + shares.len()));
-            here.iter().for_each(|place| shares[place - first] = 0.0);
-            self.kernel.add_shares(shares, &mut sums);
-            first += shares.len();
+        masked_offsets.sort_unstable();
+
+        let scale = self.scale();
+        let interleaved = self.kernel.interleave_rows(stride, block_vectors);
+        let panel_width = (SCORES_PER_PANEL / row_count / COLUMN_ALIGNMENT).max(1) * COLUMN_ALIGNMENT;
+        let panels = self.negatives.blocks.chunks(panel_width * stride).zip(self.weights.chunks(panel_width));
+        let mut lane_sums = vec![0.0; row_count * 16];
+        let mut panel_start = 0;
+        let mut remaining_masked = &masked_offsets[..];
+        for (panel, (blocks, weights)) in out.chunks_mut(panel_width * row_count).zip(panels) {
+            let task = ExpScoresTask { stride, rows: &interleaved, blocks, weights, scale, shift: scale };
+            self.kernel.exp_scores(&task, panel);
+
+            let panel_end = panel_start + panel.len();
+            let masked_count = remaining_masked.partition_point(|offset| *offset < panel_end);
+            for offset in &remaining_masked[..masked_count] {
+                panel[offset - panel_start] = 0.0;
+            }
+            remaining_masked = &remaining_masked[masked_count..];
+
+            self.kernel.sum_exp_scores(panel, &mut lane_sums);
+            panel_start = panel_end;
         }
-        sums.as_chunks().0.iter().map(|lanes| horizontal_sum(*lanes)).collect()
+        lane_sums.as_chunks().0.iter().map(|lanes| horizontal_sum(*lanes)).collect()
     }
+}
+
+/// Returns true if the batches' virtual workers are exactly the leaves of one subtree. The batches must be sorted, and
+/// their number must be a power of two.
+fn is_complete_subtree(batches: &[UserBatch<'_>]) -> bool {
+    let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return false };
+    let first_leaf = usize::from(first.virtual_worker);
+    first_leaf.is_multiple_of(batches.len()) && usize::from(last.virtual_worker) == first_leaf + batches.len() - 1
 }

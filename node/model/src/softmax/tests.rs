@@ -1,4 +1,4 @@
-//! A step against the formula in f64, and the same bytes however it is hosted.
+//! Checks a step against the formula in `f64`, and that results do not depend on the worker assignment.
 use super::{
     LossKind, SoftmaxHyperparameters, VIRTUAL_WORKERS,
     adagrad::AdagradTable,
@@ -20,26 +20,26 @@ pub(crate) fn rows(dim: usize, items: usize) -> Vec<f32> {
     rows
 }
 
-/// The loss of all parts of one history, in f64; `parts` as places in the history, `climb` the user tower.
+/// Computes the loss of one history in `f64`. `parts` lists the folds as indexes into the history.
 pub(crate) fn loss(
-    climb: &dyn Fn(Vec<f64>) -> Vec<f64>,
+    user_tower: &dyn Fn(Vec<f64>) -> Vec<f64>,
     dim: usize,
     table: &[f64],
     history: &[(u32, f32)],
     parts: &[Vec<usize>],
     negatives: &[(u32, f32)],
-    (tau, odds, told): (f64, &dyn Fn(u32) -> f64, LossKind),
+    (tau, priors, loss_kind): (f64, &dyn Fn(u32) -> f64, LossKind),
 ) -> f64 {
     let row = |item: u32| &table[item as usize * dim..][..dim];
     let mut sum = 0.0;
     for part in parts {
         let mut x = vec![0.0; dim];
-        for (_, (item, confidence)) in history.iter().enumerate().filter(|(at, _)| !part.contains(at)) {
+        for (_, (item, confidence)) in history.iter().enumerate().filter(|(index, _)| !part.contains(index)) {
             x.iter_mut().zip(row(*item)).for_each(|(x, y)| *x += f64::from(*confidence) * y);
         }
         let length = x.iter().map(|x| x * x).sum::<f64>().sqrt();
-        let x = climb(x.into_iter().map(|value| value / length).collect());
-        let e = |item: u32| (x.iter().zip(row(item)).map(|(x, y)| x * y).sum::<f64>() / tau).exp() * odds(item);
+        let x = user_tower(x.into_iter().map(|value| value / length).collect());
+        let e = |item: u32| (x.iter().zip(row(item)).map(|(x, y)| x * y).sum::<f64>() / tau).exp() * priors(item);
         let is_other = |item: &u32| history.iter().all(|(own, _)| own != item);
         let others: f64 = negatives
             .iter()
@@ -48,9 +48,9 @@ pub(crate) fn loss(
             .sum();
         let pairs = || negatives.iter().filter(|(item, _)| is_other(item)).map(|(item, m)| (e(*item), f64::from(*m)));
         let masses: f64 = pairs().map(|(_, m)| m).sum::<f64>().max(f64::MIN_POSITIVE);
-        for at in part {
-            let (item, weight) = history[*at];
-            if told == LossKind::Bpr {
+        for index in part {
+            let (item, weight) = history[*index];
+            if loss_kind == LossKind::Bpr {
                 sum += f64::from(weight)
                     * pairs().map(|(other, m)| m / masses * (1.0 + other / e(item)).ln()).sum::<f64>();
                 continue;
@@ -61,7 +61,7 @@ pub(crate) fn loss(
     sum
 }
 
-/// The parts that a step cuts a lone user's history into.
+/// Returns the folds into which a step splits the history of a batch's only user.
 pub(crate) fn parts(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
     let mut order: Vec<usize> = (0..length).collect();
     super::random::RandomStream::new(
@@ -79,11 +79,11 @@ pub(crate) fn parts(settings: &SoftmaxHyperparameters, key: StepKey, length: usi
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
-    fn gradients_are_the_differences_of_the_loss(
+    fn gradients_match_finite_differences_of_the_loss(
         dim in 2u16..40, folds in 2u16..6,
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..9),
         negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..25), exponent in prop::sample::select(vec![0.0f32, 0.5]),
-        told in prop::sample::select(vec![LossKind::Softmax, LossKind::Bpr]),
+        loss_kind in prop::sample::select(vec![LossKind::Softmax, LossKind::Bpr]),
     ) {
         let settings = SoftmaxHyperparameters { dim, folds, temperature: 0.3, ..SoftmaxHyperparameters::default() };
         let d = usize::from(dim);
@@ -92,22 +92,22 @@ proptest! {
         let mut histories = AdjacencyMatrix::new();
         histories.push_row(history.clone());
         let negatives = SampledNegatives::new(d, &drawn, &table).unwrap();
-        let odds: Vec<f32> = (0..30).map(|item| popularity_prior(exponent, item * item)).collect();
-        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_priors(&odds).unwrap();
-        let step = step.with_loss(told);
+        let priors: Vec<f32> = (0..30).map(|item| popularity_prior(exponent, item * item)).collect();
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_priors(&priors).unwrap();
+        let step = step.with_loss(loss_kind);
         let key = StepKey { epoch: 3, step: 4, virtual_worker: 5 };
         let push = push(&step, key, &histories, &[0]);
 
         let parts = parts(&settings, key, history.len());
         let exact: Vec<f64> = table.iter().map(|value| f64::from(*value)).collect();
-        let of = |item: u32| f64::from(item * item + 1).powf(f64::from(exponent));
-        let of_parts = |table: &[f64], parts: &[Vec<usize>]| loss(&|x| x, d, table, &history, parts, &drawn, (0.3, &of, told));
-        let at = |table: &[f64]| of_parts(table, &parts);
-        // By BPR the first row's is told.
-        let parts_told = if told == LossKind::Bpr { &parts[..1] } else { &parts[..] };
-        let exactly = of_parts(&exact, parts_told);
-        prop_assert!((push.loss[0] - exactly).abs() < 1e-4 * exactly.abs().max(1.0), "{} {exactly}", push.loss[0]);
-        let weights: f64 = parts_told.iter().flatten().map(|at| f64::from(history[*at].1)).sum();
+        let prior = |item: u32| f64::from(item * item + 1).powf(f64::from(exponent));
+        let of_parts = |table: &[f64], parts: &[Vec<usize>]| loss(&|x| x, d, table, &history, parts, &drawn, (0.3, &prior, loss_kind));
+        let total_loss = |table: &[f64]| of_parts(table, &parts);
+        // BPR reports the loss of the first row only.
+        let reported_folds = if loss_kind == LossKind::Bpr { &parts[..1] } else { &parts[..] };
+        let expected = of_parts(&exact, reported_folds);
+        prop_assert!((push.loss[0] - expected).abs() < 1e-4 * expected.abs().max(1.0), "{} {expected}", push.loss[0]);
+        let weights: f64 = reported_folds.iter().flatten().map(|index| f64::from(history[*index].1)).sum();
         prop_assert!((push.loss[1] - weights).abs() < 1e-5);
 
         let gradients = negatives.gradients(push).unwrap();
@@ -117,7 +117,7 @@ proptest! {
                 let moved = |by: f64| {
                     let mut table = exact.clone();
                     table[*item as usize * d + k] += by;
-                    at(&table)
+                    total_loss(&table)
                 };
                 let difference = (moved(1e-5) - moved(-1e-5)) / 2e-5;
                 prop_assert!((f64::from(*value) - difference).abs() < 1e-3 * f64::from(largest).max(1.0), "{} {}", value, difference);
@@ -128,12 +128,13 @@ proptest! {
 
 pub(crate) const ITEMS: usize = 200;
 
-/// Users of 64 virtual workers, some of them without any.
-pub(crate) fn world() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
-    let worker = |vworker: u32| {
+/// Returns the histories of 64 virtual workers, some of them empty, and the items' positives by virtual worker.
+pub(crate) fn test_data() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
+    let worker = |virtual_worker: u32| {
         let mut histories = AdjacencyMatrix::new();
-        for user in 0..vworker % 5 {
-            let items = (0..ITEMS as u32).filter(|item| (item * 7 + user * 13 + vworker * 5).is_multiple_of(17 + user));
+        for user in 0..virtual_worker % 5 {
+            let items =
+                (0..ITEMS as u32).filter(|item| (item * 7 + user * 13 + virtual_worker * 5).is_multiple_of(17 + user));
             histories.push_row(items.map(|item| (item, 1.0)));
         }
         histories
@@ -147,11 +148,11 @@ pub(crate) fn world() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
     (workers, positives.chunks(ITEMS.div_ceil(usize::from(VIRTUAL_WORKERS))).map(<[u32]>::to_vec).collect())
 }
 
-/// Two epochs, where virtual worker w of users is on host `hosts[w]` and the items are on `owners` hosts.
+/// Trains for two epochs, with virtual worker w of users on worker `assignment[w]` and the items on `owners` workers.
 fn train(
     kernel: TrainingKernel,
     threads: usize,
-    hosts: &[usize],
+    assignment: &[usize],
     owners: usize,
     loss: LossKind,
 ) -> Result<AdagradTable, ModelError> {
@@ -168,7 +169,7 @@ fn train(
         seed: 6,
     };
     let dim = usize::from(settings.dim);
-    let (workers, positives) = world();
+    let (workers, positives) = test_data();
     let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings, counts)).collect();
     let masses = VirtualWorkerSampler::new(&settings, &masses)?;
     let length = ITEMS.div_ceil(owners);
@@ -177,17 +178,19 @@ fn train(
         tables.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec())).collect::<Result<_, _>>()?;
     let steps = plan::steps_per_epoch(&settings, workers.iter().map(|histories| histories.entry_count() as u64).sum());
     assert!(steps > 3);
-    let room = ScratchBuffers::default();
-    for (epoch, at) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
+    let buffers = ScratchBuffers::default();
+    for (epoch, step_index) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
         let all: Vec<f32> = tables.iter().flat_map(|table| table.rows()).copied().collect();
-        let drawn = drawn(&masses, &positives, epoch, at)?;
+        let drawn = drawn(&masses, &positives, epoch, step_index)?;
         let negatives = SampledNegatives::new(dim, &drawn, &all)?;
         let mut roots = Vec::new();
-        for host in 0..4 {
-            let own: Vec<u16> = (0..VIRTUAL_WORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
-            let users = users_of(&settings, &workers, &own, (epoch, at, steps));
-            let step = SoftmaxStep::new(&settings, kernel, &all, &negatives)?.with_loss(loss).with_buffers(&room);
-            roots.extend(step.compute_gradients(threads, (epoch, at), &batches(&workers, &own, &users))?);
+        for worker in 0..4 {
+            let local: Vec<u16> = (0..VIRTUAL_WORKERS)
+                .filter(|virtual_worker| assignment[usize::from(*virtual_worker)] == worker)
+                .collect();
+            let users = users_of(&settings, &workers, &local, (epoch, step_index, steps));
+            let step = SoftmaxStep::new(&settings, kernel, &all, &negatives)?.with_loss(loss).with_buffers(&buffers);
+            roots.extend(step.compute_gradients(threads, (epoch, step_index), &batches(&workers, &local, &users))?);
         }
         for (table, first) in tables.iter_mut().zip((0..).step_by(length)) {
             let items = first..first + length as u32;
@@ -195,39 +198,43 @@ fn train(
                 value: part(&negatives, &root.value, |item| items.contains(&item).then(|| item - first)),
                 ..*root
             };
-            let own = drawn.iter().map(|(item, _)| *item).filter(|item| items.contains(item));
-            let own: Vec<u32> = own.map(|item| item - first).collect();
+            let local = drawn.iter().map(|(item, _)| *item).filter(|item| items.contains(item));
+            let local: Vec<u32> = local.map(|item| item - first).collect();
             let sum = GradientPush::reduce_roots(dim, roots.iter().map(part_of).collect())?;
-            let gradients = sum.into_gradients(dim, &own)?;
-            table.apply(kernel, settings.learning_rate_at_step(steps, epoch, at), &gradients)?;
+            let gradients = sum.into_gradients(dim, &local)?;
+            table.apply(kernel, settings.learning_rate_at_step(steps, epoch, step_index), &gradients)?;
         }
     }
-    let whole = |of: fn(&AdagradTable) -> &[f32]| tables.iter().flat_map(of).copied().collect();
-    AdagradTable::from_parts(dim, whole(AdagradTable::rows), whole(AdagradTable::squared_gradient_sums))
+    let concat = |field: fn(&AdagradTable) -> &[f32]| tables.iter().flat_map(field).copied().collect();
+    AdagradTable::from_parts(dim, concat(AdagradTable::rows), concat(AdagradTable::squared_gradient_sums))
 }
 
-/// The users of a step of these virtual workers.
+/// Returns the users that each of these virtual workers trains on in a step.
 pub(crate) fn users_of(
     settings: &SoftmaxHyperparameters,
     workers: &[AdjacencyMatrix],
-    own: &[u16],
+    virtual_workers: &[u16],
     (epoch, step, steps): (u32, u32, u32),
 ) -> Vec<Vec<u32>> {
-    let of = |vworker: &u16| {
-        let histories = &workers[usize::from(*vworker)];
+    let batch = |virtual_worker: &u16| {
+        let histories = &workers[usize::from(*virtual_worker)];
         let sizes: Vec<u32> = (0..histories.row_count()).map(|user| histories.row(user).0.len() as u32).collect();
-        plan::assign_batches(settings, epoch, *vworker, &sizes, steps).swap_remove(step as usize)
+        plan::assign_batches(settings, epoch, *virtual_worker, &sizes, steps).swap_remove(step as usize)
     };
-    own.iter().map(of).collect()
+    virtual_workers.iter().map(batch).collect()
 }
 
-pub(crate) fn batches<'a>(workers: &'a [AdjacencyMatrix], own: &[u16], users: &'a [Vec<u32>]) -> Vec<UserBatch<'a>> {
-    let of = |(vworker, users): (&u16, &'a Vec<u32>)| UserBatch {
-        virtual_worker: *vworker,
-        histories: &workers[usize::from(*vworker)],
+pub(crate) fn batches<'a>(
+    workers: &'a [AdjacencyMatrix],
+    virtual_workers: &[u16],
+    users: &'a [Vec<u32>],
+) -> Vec<UserBatch<'a>> {
+    let batch = |(virtual_worker, users): (&u16, &'a Vec<u32>)| UserBatch {
+        virtual_worker: *virtual_worker,
+        histories: &workers[usize::from(*virtual_worker)],
         users,
     };
-    own.iter().zip(users).map(of).collect()
+    virtual_workers.iter().zip(users).map(batch).collect()
 }
 
 /// Computes the push of one virtual worker.
@@ -236,7 +243,7 @@ pub(crate) fn push(step: &SoftmaxStep<'_>, key: StepKey, histories: &AdjacencyMa
     step.compute_gradients(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
 }
 
-/// An owner's part of a push: that of the items that it calls `number(item)`.
+/// Returns an owner's portion of a push: the items to which `number` gives a local number.
 pub(crate) fn part(
     negatives: &SampledNegatives,
     push: &GradientPush,
@@ -253,7 +260,7 @@ pub(crate) fn part(
     }
 }
 
-/// The negatives of a step over all virtual workers of items.
+/// Samples a step's negatives from all virtual workers of items.
 pub(crate) fn drawn(
     masses: &VirtualWorkerSampler,
     positives: &[Vec<u32>],
@@ -261,8 +268,8 @@ pub(crate) fn drawn(
     step: u32,
 ) -> Result<Vec<(u32, f32)>, ModelError> {
     let (mut drawn, mut first) = (Vec::new(), 0);
-    for ((vworker, positives), count) in (0u16..).zip(positives).zip(masses.sample_counts(epoch, step)) {
-        let own = NegativeSampler::new(masses, vworker, positives)?.sample(epoch, step, count);
+    for ((virtual_worker, positives), count) in (0u16..).zip(positives).zip(masses.sample_counts(epoch, step)) {
+        let own = NegativeSampler::new(masses, virtual_worker, positives)?.sample(epoch, step, count);
         drawn.extend(own.into_iter().map(|(item, weight)| (first + item, weight)));
         first += positives.len() as u32;
     }
@@ -276,24 +283,24 @@ fn hash(table: &AdagradTable) -> String {
 }
 
 #[test]
-fn the_bytes_are_the_same_on_any_hosts_threads_and_instruction_sets() {
+fn the_bytes_are_the_same_for_any_workers_threads_and_instruction_sets() {
     for (loss, frozen) in FROZEN {
-        equal_everywhere(loss, frozen);
+        assert_identical_everywhere(loss, frozen);
     }
 }
 
-fn equal_everywhere(loss: LossKind, frozen: &str) {
-    let one_host = train(TrainingKernel::detect(), 1, &[0; 64], 1, loss).unwrap();
-    assert!(one_host.rows().iter().all(|value| value.is_finite()));
-    assert_eq!(hash(&one_host), frozen);
-    let halves: Vec<usize> = (0..64).map(|vworker| vworker / 32).collect();
-    let thirds: Vec<usize> = (0..64).map(|vworker| vworker / 22).collect();
-    let scattered: Vec<usize> = (0..64).map(|vworker| vworker * 7 % 4).collect();
-    for (threads, hosts) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
+fn assert_identical_everywhere(loss: LossKind, frozen: &str) {
+    let one_worker = train(TrainingKernel::detect(), 1, &[0; 64], 1, loss).unwrap();
+    assert!(one_worker.rows().iter().all(|value| value.is_finite()));
+    assert_eq!(hash(&one_worker), frozen);
+    let halves: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 32).collect();
+    let thirds: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 22).collect();
+    let scattered: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker * 7 % 4).collect();
+    for (threads, assignment) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
         assert_eq!(
-            hash(&train(TrainingKernel::detect(), threads, &hosts, threads + 1, loss).unwrap()),
+            hash(&train(TrainingKernel::detect(), threads, &assignment, threads + 1, loss).unwrap()),
             frozen,
-            "{hosts:?}"
+            "{assignment:?}"
         );
     }
     for kernel in TrainingKernel::available() {
@@ -304,8 +311,8 @@ fn equal_everywhere(loss: LossKind, frozen: &str) {
 const FROZEN: [(LossKind, &str); 2] = [(LossKind::Softmax, "837b23fa80156d0e"), (LossKind::Bpr, "df2889e0c3e97206")];
 
 #[test]
-fn training_lowers_the_loss_and_histories_find_what_goes_with_them() {
-    // Two worlds of items; every user has items of one.
+fn training_lowers_the_loss_and_brings_items_that_are_liked_together_closer() {
+    // There are two groups of items, and every user likes items of only one.
     let settings = SoftmaxHyperparameters {
         dim: 16,
         epochs: 8,
@@ -336,8 +343,8 @@ fn training_lowers_the_loss_and_histories_find_what_goes_with_them() {
         let cosines = from.clone().flat_map(|left| to.clone().map(move |right| (left, right)));
         cosines.map(|(left, right)| TrainingKernel::detect().dot(row(left), row(right))).sum::<f32>() / 400.0
     };
-    let (alike, apart) = (mean(0..20, 0..20), mean(0..20, 20..40));
-    assert!(alike > apart + 0.3, "{alike} {apart}");
+    let (within_group, across_groups) = (mean(0..20, 0..20), mean(0..20, 20..40));
+    assert!(within_group > across_groups + 0.3, "{within_group} {across_groups}");
 }
 
 #[test]
@@ -354,7 +361,7 @@ fn users_with_one_item_or_none_push_nothing() {
 }
 
 #[test]
-fn a_user_with_every_negative_pushes_nothing_that_is_no_number() {
+fn a_user_whose_history_holds_every_negative_pushes_finite_gradients() {
     let mut histories = AdjacencyMatrix::new();
     histories.push_row([(0, 2.0), (2, 2.0), (3, 2.0)]);
     let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
@@ -369,7 +376,7 @@ fn a_user_with_every_negative_pushes_nothing_that_is_no_number() {
 }
 
 #[test]
-fn input_that_does_not_fit_is_refused() {
+fn invalid_input_is_rejected() {
     let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
     for drawn in [[(1, 1.0), (1, 1.0)], [(2, 1.0), (1, 1.0)], [(1, 1.0), (4, 1.0)], [(1, 1.0), (2, f32::NAN)]] {
         assert!(SampledNegatives::new(3, &drawn, &table).is_err(), "{drawn:?}");
@@ -378,7 +385,7 @@ fn input_that_does_not_fit_is_refused() {
     histories.push_row([(1, 1.0), (4, 1.0)]);
     let negatives = SampledNegatives::new(3, &[(0, 1.0)], &table).unwrap();
     let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
-    let batch = |vworker| UserBatch { virtual_worker: vworker, histories: &histories, users: &[] };
+    let batch = |virtual_worker| UserBatch { virtual_worker, histories: &histories, users: &[] };
     assert!(matches!(
         step.compute_gradients(1, (0, 0), &[batch(0)]),
         Err(ModelError::InvalidValue { subject: "columns" })
@@ -389,9 +396,9 @@ fn input_that_does_not_fit_is_refused() {
             Err(ModelError::InvalidValue { subject: "virtual workers" })
         ));
     }
-    for odds in [&[1.0; 3][..], &[1.0, 1.0, 0.0, 1.0], &[1.0, f32::NAN, 1.0, 1.0]] {
+    for priors in [&[1.0; 3][..], &[1.0, 1.0, 0.0, 1.0], &[1.0, f32::NAN, 1.0, 1.0]] {
         let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
-        assert!(step.with_priors(odds).is_err(), "{odds:?}");
+        assert!(step.with_priors(priors).is_err(), "{priors:?}");
     }
     let bad = SoftmaxHyperparameters { temperature: f32::NAN, ..settings };
     assert!(matches!(bad.validate(), Err(ModelError::InvalidSetting { name: "temperature", .. })));

@@ -2,7 +2,7 @@
 use crate::{ModelError, check_shape};
 use serde::{Deserialize, Serialize};
 
-/// Decay of the moments, and what keeps quotients finite: the paper's.
+/// The decay rates of the two moments. These and `EPSILON` are the paper's defaults.
 const BETAS: [f32; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
@@ -10,14 +10,15 @@ const EPSILON: f32 = 1e-8;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdamOptimizer {
     weights: Vec<f32>,
-    /// By weight: the decayed means of its gradients and of their squares.
+    /// For each weight, the moving averages of its gradients and of their squares.
     moments: [Vec<f32>; 2],
-    /// Powers of the decays: a product for each step, as library powers differ between machines.
+    /// The decay rates raised to the number of steps. They are running products, because `powf` differs between
+    /// machines.
     powers: [f64; 2],
 }
 
 impl AdamOptimizer {
-    /// Takes weights, without any history.
+    /// Creates an optimizer for these weights, with all moments at zero.
     #[must_use]
     pub fn new(weights: Vec<f32>) -> Self {
         Self { moments: [vec![0.0; weights.len()], vec![0.0; weights.len()]], powers: [1.0; 2], weights }
@@ -28,29 +29,30 @@ impl AdamOptimizer {
         &self.weights
     }
 
-    /// Applies a step's gradient once. An empty one, as a step without users has it, changes nothing.
+    /// Applies the gradient of one step. An empty gradient, which a step without users produces, changes nothing.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for a gradient that is not finite.
+    /// Returns [`ModelError::ShapeMismatch`] if the gradient has the wrong length, and [`ModelError::InvalidValue`] if
+    /// it is not finite.
     pub fn apply(&mut self, rate: f32, gradient: &[f64]) -> Result<(), ModelError> {
         if gradient.is_empty() {
             return Ok(());
         }
         check_shape("gradient of dense weights", self.weights.len(), gradient.len())?;
-        // Those of a checkpoint may be of anything.
+        // Moments that were read from a checkpoint have not been validated yet.
         self.moments.iter().try_for_each(|moments| check_shape("moments", self.weights.len(), moments.len()))?;
         if gradient.iter().any(|value| !(*value as f32).is_finite()) {
             return Err(ModelError::InvalidValue { subject: "gradient of dense weights" });
         }
         self.powers = [self.powers[0] * f64::from(BETAS[0]), self.powers[1] * f64::from(BETAS[1])];
-        let [unbias, unbias_squares] = self.powers.map(|power| (1.0 / (1.0 - power)) as f32);
+        let [mean_correction, square_correction] = self.powers.map(|power| (1.0 / (1.0 - power)) as f32);
         let [means, squares] = &mut self.moments;
         for (((weight, mean), square), value) in self.weights.iter_mut().zip(means).zip(squares).zip(gradient) {
             let value = *value as f32;
             *mean = BETAS[0] * *mean + (1.0 - BETAS[0]) * value;
             *square = BETAS[1] * *square + (1.0 - BETAS[1]) * (value * value);
-            // A square beyond 32 bits leaves its weight where it is, for good.
-            *weight -= rate * (*mean * unbias) / ((*square * unbias_squares).sqrt() + EPSILON);
+            // If the square overflows, this weight is never updated again.
+            *weight -= rate * (*mean * mean_correction) / ((*square * square_correction).sqrt() + EPSILON);
         }
         Ok(())
     }
@@ -64,7 +66,7 @@ mod tests {
     fn steps_are_those_of_the_formula() {
         let mut adam = AdamOptimizer::new(vec![1.0, 2.0, 3.0]);
         adam.apply(0.1, &[4.0, -0.001, 0.0]).unwrap();
-        // The first step has the length of the rate, whatever the gradient, and what has none stays.
+        // The first step has the length of the rate for any gradient, and a weight without a gradient is unchanged.
         for (weight, expected) in adam.weights().iter().zip([0.9, 2.1, 3.0]) {
             assert!((weight - expected).abs() < 1e-4, "{weight}");
         }

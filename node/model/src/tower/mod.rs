@@ -1,26 +1,30 @@
-//! Two towers over a table of items: sampled softmax ([`crate::softmax`]) with hidden layers between the table and the scores.
+//! A two-tower model: sampled softmax ([`crate::softmax`]) with hidden layers between the item table and the scores.
 //!
-//! *Item tower.* Item i has a row e_i, a unit vector, and a bag F of named features (categories), each with a row f:
-//! `u = direction of e_i + mean_F f`, `y_i = direction of u + W2 relu(W1 u + b)`. *User tower.* `s = direction of sum_h c_h y_h` over the history's
-//! item-tower outputs, `x = direction of s + V2 relu(V1 s + a)`. A user needs no row: a reader makes x of the exported y of the history and the
-//! tower's weights. (Two towers with a shared-negatives softmax and its correction: Yi et al., RecSys 2019; the residual is He et al.'s, CVPR 2016.)
+//! - *Item tower.* Item i has a unit row `e_i` and a set F of features (categories), each with a row f. Then `u =
+//!   normalize(e_i + mean_F f)` and `y_i = normalize(u + W2 relu(W1 u + b))`.
+//! - *User tower.* With `s = normalize(sum_h c_h y_h)` over the history, `x = normalize(s + V2 relu(V1 s + a))`. Users
+//!   have no rows: serving computes x from the exported item vectors and the tower's weights.
 //!
-//! **It starts as sampled softmax.** The second layers and the features' rows begin as zeros, so that y_i = e_i and x = s before the first step; what
-//! the layers add is what training found worth adding. With no hidden units and no features it *is* sampled softmax, to the same loss.
+//! Two towers with shared negatives and the logQ correction follow Yi et al. (RecSys 2019), and the residual connection
+//! follows He et al. (CVPR 2016).
 //!
-//! **Loss and steps** are those of [`crate::softmax`], whose contract holds with four additions:
+//! The second layers and the features' rows start at zero, so before the first step `y_i = e_i` and `x = s`. Without
+//! hidden units and features, the model is exactly sampled softmax.
 //!
-//! 1. *The dense weights* ([`DenseWeights`]: both towers' and the features' rows) are everybody's; one place keeps them with Adam's moments ([`adam`]), the driver
-//!    of the job, and tells all hosts before each step.
-//! 2. *An owner serves item-tower outputs* where it serves rows for sampled softmax ([`items::ItemTower::outputs`]). So the tower is computed once for an item
-//!    that a host asks for, whoever touched it, and what travels between hosts has the shape that it had.
-//! 3. *A user host* gives the gradients by those outputs, as before, and that of the user tower's weights ([`crate::softmax::negatives::GradientPush::dense`]).
-//! 4. *An owner* takes the sums back through the item tower ([`items::ItemTower::gradients`]), one virtual worker of items after another, and applies them to its
-//!    rows; the gradient of the item side's dense weights is a leaf of a second tree, over virtual workers of items.
+//! The loss and the steps are those of [`crate::softmax`], whose contract gains four points:
 //!
-//! **The bytes do not depend on the hosting**, for the reasons given there. Products of layers are the kernels' of [`crate::softmax`]: one fused
-//! multiply-add for each output and step, in order, so a row's result does not depend on the rows beside it. Dense gradients are added in f32
-//! inside a virtual worker and in f64 over the trees.
+//! 1. The driver keeps the [`DenseWeights`] with their optimizer state ([`adam`]) and sends them to all workers before
+//!   each step.
+//! 2. An owner serves the item tower's outputs in place of the rows ([`items::ItemTower::outputs`]), so the messages
+//!   between workers keep their shape.
+//! 3. A user worker also pushes the gradient of the user tower's weights
+//!   ([`crate::softmax::negatives::GradientPush::dense`]).
+//! 4. An owner backpropagates the summed gradients through the item tower ([`items::ItemTower::gradients`]), one
+//!   virtual worker of items at a time, and applies them to its rows. The gradients of the item side's dense weights
+//!   are summed over a second reduction tree, whose leaves are the virtual workers of items.
+//!
+//! Results do not depend on the worker assignment, for the same reasons as in [`crate::softmax`]. Dense gradients are
+//! summed in `f32` within a virtual worker and in `f64` over the trees.
 pub mod adam;
 pub mod items;
 pub mod mlp;
@@ -31,27 +35,28 @@ pub use mlp::Mlp;
 use crate::{ModelError, check_shape, softmax};
 use serde::{Deserialize, Serialize};
 
-/// Features with a row, at most: those that most items have. The dense weights are told to every host before every step.
+/// At most this many features, the most frequent ones, get a row. The limit exists because the dense weights are sent
+/// to every worker before every step.
 pub const MAX_FEATURES: usize = 1024;
-/// Dimensions times hidden units, at most: half a megabyte of weights a tower.
+/// The limit on dimensions times hidden units, which allows half a megabyte of weights per tower.
 const MAX_LAYER_WEIGHTS: u32 = 65_536;
 
-/// Settings of two towers.
+/// The hyperparameters of a two-tower model.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TowerHyperparameters {
     /// Settings shared with sampled softmax.
     pub base: softmax::SoftmaxHyperparameters,
-    /// Hidden units of the user tower, a multiple of 16 up to 512; 0: users are the directions of their sums.
+    /// The number of hidden units of the user tower, a multiple of 16 up to 512. With 0, the tower has no layers.
     pub user_hidden: u16,
-    /// Hidden units of the item tower, likewise; 0: items are their rows and features.
+    /// The number of hidden units of the item tower, with the same range.
     pub item_hidden: u16,
-    /// Adam's rate at the beginning, (0, 1]; it falls to 0 in a line over the job.
+    /// Adam's initial learning rate, in (0, 1]. It decays linearly to 0 over the job.
     pub dense_learning_rate: f32,
 }
 
 impl Default for TowerHyperparameters {
-    /// Chosen on held-out training data (decision 0019).
+    /// Returns values that were tuned on holdouts of training data (decision 0019).
     fn default() -> Self {
         Self {
             base: softmax::SoftmaxHyperparameters::default(),
@@ -63,10 +68,10 @@ impl Default for TowerHyperparameters {
 }
 
 impl TowerHyperparameters {
-    /// Checks every range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`] with the first setting that is out of range.
+    /// Returns [`ModelError::InvalidSetting`] for the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ModelError> {
         self.base.validate()?;
         for (name, hidden) in [("user_hidden", self.user_hidden), ("item_hidden", self.item_hidden)] {
@@ -83,10 +88,11 @@ impl TowerHyperparameters {
         Ok(())
     }
 
-    /// Adam's rate in this step of the job (epochs count from 0).
+    /// Returns Adam's decayed learning rate at a step. Epochs and steps count from 0.
     #[must_use]
-    pub fn dense_learning_rate(&self, steps: u32, epoch: u32, step: u32) -> f32 {
-        self.dense_learning_rate * self.base.learning_rate_at_step(steps, epoch, step) / self.base.learning_rate
+    pub fn dense_learning_rate(&self, steps_per_epoch: u32, epoch: u32, step: u32) -> f32 {
+        self.dense_learning_rate * self.base.learning_rate_at_step(steps_per_epoch, epoch, step)
+            / self.base.learning_rate
     }
 
     fn hidden_sizes(&self) -> [usize; 2] {
@@ -97,19 +103,19 @@ impl TowerHyperparameters {
 /// The dense weights: the user tower's, the item tower's, and the features' rows.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DenseWeights {
-    /// As [`Mlp::new`] takes them; empty without hidden units.
+    /// The user tower's weights, in the layout of [`Mlp::new`]. It is empty without hidden units.
     pub users: Vec<f32>,
-    /// Same layout as `users`.
+    /// The item tower's weights, in the same layout.
     pub items: Vec<f32>,
     /// A row of `dim` values for each feature.
     pub features: Vec<f32>,
 }
 
 impl DenseWeights {
-    /// The first weights for so many features: a function of the seed.
+    /// Returns the initial weights for this number of features. They depend only on the settings and their seed.
     ///
     /// # Errors
-    /// [`ModelError::InvalidSetting`], [`ModelError::InvalidValue`] for more than [`MAX_FEATURES`] features.
+    /// Fails if a setting is out of range or there are more than [`MAX_FEATURES`] features.
     pub fn initial(settings: &TowerHyperparameters, features: usize) -> Result<Self, ModelError> {
         settings.validate()?;
         if features > MAX_FEATURES {
@@ -123,15 +129,17 @@ impl DenseWeights {
         })
     }
 
-    /// Takes all weights as [`Self::to_vec`] puts them, for so many features.
+    /// Reverses [`Self::to_vec`] for a model with this number of features.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`], [`ModelError::InvalidValue`] for weights that are not finite.
+    /// Returns [`ModelError::ShapeMismatch`] if the number of weights is wrong, and [`ModelError::InvalidValue`] if one
+    /// is not finite.
     pub fn from_vec(settings: &TowerHyperparameters, features: usize, weights: &[f32]) -> Result<Self, ModelError> {
         let (dim, [users, items]) = (usize::from(settings.base.dim), settings.hidden_sizes());
         let [users, items] = [users, items].map(|hidden| mlp::weight_count(dim, hidden));
-        let all = features.checked_mul(dim).and_then(|of_features| of_features.checked_add(users + items));
-        check_shape("dense weights", all.unwrap_or(usize::MAX), weights.len())?;
+        let expected_len =
+            features.checked_mul(dim).and_then(|feature_values| feature_values.checked_add(users + items));
+        check_shape("dense weights", expected_len.unwrap_or(usize::MAX), weights.len())?;
         if weights.iter().any(|weight| !weight.is_finite()) {
             return Err(ModelError::InvalidValue { subject: "dense weights" });
         }
@@ -140,24 +148,24 @@ impl DenseWeights {
         Ok(Self { users: users.to_vec(), items: items.to_vec(), features: features.to_vec() })
     }
 
-    /// All weights, one after another.
+    /// Concatenates all weights.
     #[must_use]
     pub fn to_vec(&self) -> Vec<f32> {
         [&self.users[..], &self.items, &self.features].concat()
     }
 
-    /// The user tower, if it has hidden units.
+    /// Builds the user tower, or returns `None` if it has no hidden units.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for weights of other settings.
+    /// Returns [`ModelError::ShapeMismatch`] if the weights do not match the settings.
     pub fn user_tower(&self, settings: &TowerHyperparameters) -> Result<Option<Mlp>, ModelError> {
         build_mlp(settings, settings.user_hidden, &self.users)
     }
 
-    /// The item tower.
+    /// Builds the item tower.
     ///
     /// # Errors
-    /// [`ModelError::ShapeMismatch`] for weights of other settings.
+    /// Returns [`ModelError::ShapeMismatch`] if the weights do not match the settings.
     pub fn item_tower(&self, settings: &TowerHyperparameters) -> Result<items::ItemTower, ModelError> {
         let mlp = build_mlp(settings, settings.item_hidden, &self.items)?;
         items::ItemTower::new(usize::from(settings.base.dim), mlp, self.features.clone())

@@ -1,4 +1,4 @@
-//! Gradients against differences of the loss in f64, and the same bytes however a job is hosted.
+//! Checks gradients against finite differences in `f64`, and that results do not depend on the worker assignment.
 use super::{
     DenseWeights, Mlp, TowerHyperparameters,
     adam::AdamOptimizer,
@@ -15,13 +15,13 @@ use crate::{
         negatives::{GradientPush, SampledNegatives},
         plan,
         step::{SoftmaxStep, StepKey},
-        tests::{ITEMS, batches, drawn, loss, part, parts, push, rows, users_of, world},
+        tests::{ITEMS, batches, drawn, loss, part, parts, push, rows, test_data, users_of},
     },
 };
 use proptest::prelude::*;
 
-/// Weights of towers that are no longer the identity.
-fn stirred(settings: &TowerHyperparameters, features: usize) -> DenseWeights {
+/// Returns weights with added noise, so that the towers are not the identity.
+fn perturbed_weights(settings: &TowerHyperparameters, features: usize) -> DenseWeights {
     let mut weights = DenseWeights::initial(settings, features).unwrap().to_vec();
     let mut noise = vec![0.0; weights.len()];
     crate::init::fill_initial_row(3, "stirred", 0.2 * (weights.len() as f32).sqrt(), &mut noise);
@@ -29,7 +29,7 @@ fn stirred(settings: &TowerHyperparameters, features: usize) -> DenseWeights {
     DenseWeights::from_vec(settings, features, &weights).unwrap()
 }
 
-/// Two features of each third item, one of the others, none of every fifth.
+/// Gives every fifth item no feature, every third of the others two, and the rest one.
 fn bags(items: usize, features: u32) -> AdjacencyMatrix {
     let mut bags = AdjacencyMatrix::new();
     for item in 0..items as u32 {
@@ -46,8 +46,8 @@ fn direction(mut values: Vec<f64>) -> Vec<f64> {
     values
 }
 
-/// A tower in f64; none leaves its input as it is.
-fn climb(dim: usize, weights: &[f64], input: &[f64]) -> Vec<f64> {
+/// Applies a tower in `f64`. A tower without weights returns its input.
+fn forward(dim: usize, weights: &[f64], input: &[f64]) -> Vec<f64> {
     let hidden = weights.len() / (2 * dim + 1);
     if hidden == 0 {
         return input.to_vec();
@@ -62,7 +62,7 @@ fn climb(dim: usize, weights: &[f64], input: &[f64]) -> Vec<f64> {
     direction(output)
 }
 
-/// All that is trained, in f64: rows, the user tower, the item tower, features.
+/// All trainable values in `f64`: the rows, the user tower, the item tower and the features.
 #[derive(Clone)]
 struct Exact {
     rows: Vec<f64>,
@@ -84,14 +84,14 @@ impl Exact {
                 let row = &self.dense[2][*feature as usize * dim..][..dim];
                 input.iter_mut().zip(row).for_each(|(to, value)| *to += value / features.len() as f64);
             }
-            // Rows that differences move are no unit vectors; only a sum with features is made one.
-            climb(dim, &self.dense[1], &if features.is_empty() { input } else { direction(input) })
+            // Perturbed rows are not unit vectors, and the tower normalizes only rows that have features.
+            forward(dim, &self.dense[1], &if features.is_empty() { input } else { direction(input) })
         };
         self.rows.chunks(dim).enumerate().flat_map(output).collect()
     }
 }
 
-/// Whether most of the gradients are those of the formula: a difference across the corner of a ReLU is not.
+/// Checks that 99 % of the gradients match. A finite difference across the kink of a ReLU does not.
 fn agree(pairs: &[(f64, f64)]) -> Result<(), TestCaseError> {
     let largest = pairs.iter().fold(1.0f64, |most, (value, _)| most.max(value.abs()));
     let off: Vec<_> = pairs.iter().filter(|(value, exact)| (value - exact).abs() > 2e-3 * largest).collect();
@@ -102,7 +102,7 @@ fn agree(pairs: &[(f64, f64)]) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
-    fn gradients_are_the_differences_of_the_loss(
+    fn gradients_match_finite_differences_of_the_loss(
         dim in 2u16..24, folds in 2u16..4, towers in 0u8..4,
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..7),
         negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..15),
@@ -111,7 +111,7 @@ proptest! {
         let hidden = |bit: u8| if towers & bit == 0 { 0 } else { 16 };
         let settings = TowerHyperparameters { base, user_hidden: hidden(1), item_hidden: hidden(2), ..TowerHyperparameters::default() };
         let (d, kernel, bags) = (usize::from(dim), TrainingKernel::detect(), bags(30, 4));
-        let (rows, dense) = (rows(d, 30), stirred(&settings, 4));
+        let (rows, dense) = (rows(d, 30), perturbed_weights(&settings, 4));
         let (users, items) = (dense.user_tower(&settings).unwrap(), dense.item_tower(&settings).unwrap());
         let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
         let table = items.outputs(kernel, 2, of, &(0..30).collect::<Vec<_>>()).unwrap();
@@ -125,7 +125,7 @@ proptest! {
         let push = push(&step, key, &histories, &[0]);
         let parts = parts(&base, key, history.len());
         let at = |exact: &Exact| {
-            let user = |x: Vec<f64>| climb(d, &exact.dense[0], &x);
+            let user = |x: Vec<f64>| forward(d, &exact.dense[0], &x);
             loss(&user, d, &exact.table(d, &bags), &history, &parts, &drawn, (0.3, &|_| 1.0, softmax::LossKind::Softmax))
         };
         let exact = Exact::new(&rows, &dense);
@@ -182,7 +182,7 @@ struct Job {
 }
 
 impl Job {
-    /// Of all items, owner after owner.
+    /// Returns the outputs of all items, in the order of their owners.
     fn outputs(
         &self,
         kernel: TrainingKernel,
@@ -217,16 +217,16 @@ impl Job {
 
 const FEATURES: usize = 7;
 
-/// Two epochs, where virtual worker w of users is on host `hosts[w]` and the items are on `owners` hosts.
-fn train(kernel: TrainingKernel, threads: usize, hosts: &[usize], owners: usize) -> Result<Job, ModelError> {
+/// Trains for two epochs, with virtual worker w of users on worker `assignment[w]` and the items on `owners` workers.
+fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: usize) -> Result<Job, ModelError> {
     let settings = settings();
     let dim = usize::from(settings.base.dim);
-    let (workers, positives) = world();
+    let (workers, positives) = test_data();
     let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings.base, counts)).collect();
     let masses = VirtualWorkerSampler::new(&settings.base, &masses)?;
     // Whole virtual workers of items to each owner.
-    let (of_vworker, of_owner) = (positives[0].len(), positives.len().div_ceil(owners));
-    let length = of_owner * of_vworker;
+    let (items_per_virtual_worker, of_owner) = (positives[0].len(), positives.len().div_ceil(owners));
+    let length = of_owner * items_per_virtual_worker;
     let first = rows(dim, ITEMS);
     let tables = first.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec()));
     let bags: Vec<AdjacencyMatrix> = bags_of(length);
@@ -246,8 +246,10 @@ fn train(kernel: TrainingKernel, threads: usize, hosts: &[usize], owners: usize)
         let drawn = drawn(&masses, &positives, epoch, step)?;
         let negatives = SampledNegatives::new(dim, &drawn, &all)?;
         let mut roots = Vec::new();
-        for host in 0..4 {
-            let own: Vec<u16> = (0..VIRTUAL_WORKERS).filter(|vworker| hosts[usize::from(*vworker)] == host).collect();
+        for worker in 0..4 {
+            let own: Vec<u16> = (0..VIRTUAL_WORKERS)
+                .filter(|virtual_worker| assignment[usize::from(*virtual_worker)] == worker)
+                .collect();
             let users = users_of(&settings.base, &workers, &own, (epoch, step, steps));
             let of = SoftmaxStep::new(&settings.base, kernel, &all, &negatives)?.with_tower(user_tower.as_ref())?;
             roots.extend(of.compute_gradients(threads, (epoch, step), &batches(&workers, &own, &users))?);
@@ -271,7 +273,7 @@ fn train(kernel: TrainingKernel, threads: usize, hosts: &[usize], owners: usize)
             let sum = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, roots.iter().map(part_of).collect())?;
             let gradients = sum.into_gradients(dim, &own)?;
             let rate = settings.base.learning_rate_at_step(steps, epoch, step);
-            let backs = back(kernel, &item_tower, (table, bags), &gradients, (of_vworker, rate))?;
+            let backs = back(kernel, &item_tower, (table, bags), &gradients, (items_per_virtual_worker, rate))?;
             let backs = backs.into_iter().chain(std::iter::repeat(Vec::new()));
             let own = (0..of_owner).zip(backs).map(|(at, value)| ((owner * of_owner + at) as u16, value));
             let own = own.map(|(index, value)| reduction_tree::ReductionNode { level: 0, index, value });
@@ -294,9 +296,11 @@ fn back(
     gradients: &SparseGradients,
     (length, rate): (usize, f32),
 ) -> Result<Vec<Vec<f64>>, ModelError> {
-    let vworkers = bags.row_count().div_ceil(length) as u32;
+    let virtual_worker_count = bags.row_count().div_ceil(length) as u32;
     let mut dense = Vec::new();
-    for own in (0..vworkers).map(|vworker| vworker * length as u32..(vworker + 1) * length as u32) {
+    for own in (0..virtual_worker_count)
+        .map(|virtual_worker| virtual_worker * length as u32..(virtual_worker + 1) * length as u32)
+    {
         let part = gradients.select_items(|item| own.contains(&item).then_some(item));
         let back = tower.gradients(kernel, ItemTowerInput { rows: table.rows(), feature_bags: bags }, &part)?;
         table.apply(kernel, rate, &back.rows)?;
@@ -317,19 +321,23 @@ fn bags_of(length: usize) -> Vec<AdjacencyMatrix> {
 }
 
 #[test]
-fn the_bytes_are_the_same_on_any_hosts_threads_and_instruction_sets() {
-    let one_host = train(TrainingKernel::detect(), 1, &[0; 64], 1).unwrap();
-    assert!(one_host.tables[0].rows().iter().chain(one_host.items.weights()).all(|value| value.is_finite()));
+fn the_bytes_are_the_same_for_any_workers_threads_and_instruction_sets() {
+    let one_worker = train(TrainingKernel::detect(), 1, &[0; 64], 1).unwrap();
+    assert!(one_worker.tables[0].rows().iter().chain(one_worker.items.weights()).all(|value| value.is_finite()));
     let first = DenseWeights::initial(&settings(), FEATURES).unwrap();
-    assert_ne!(one_host.users.weights(), first.users, "the user tower learns");
-    assert_ne!(one_host.items.weights()[..first.items.len()], first.items, "the item tower learns");
-    assert!(one_host.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "features learn");
-    assert_eq!(one_host.hash(), FROZEN);
-    let halves: Vec<usize> = (0..64).map(|vworker| vworker / 32).collect();
-    let thirds: Vec<usize> = (0..64).map(|vworker| vworker / 22).collect();
-    let scattered: Vec<usize> = (0..64).map(|vworker| vworker * 7 % 4).collect();
-    for (threads, hosts) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
-        assert_eq!(train(TrainingKernel::detect(), threads, &hosts, threads + 1).unwrap().hash(), FROZEN, "{hosts:?}");
+    assert_ne!(one_worker.users.weights(), first.users, "the user tower learns");
+    assert_ne!(one_worker.items.weights()[..first.items.len()], first.items, "the item tower learns");
+    assert!(one_worker.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "features learn");
+    assert_eq!(one_worker.hash(), FROZEN);
+    let halves: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 32).collect();
+    let thirds: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 22).collect();
+    let scattered: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker * 7 % 4).collect();
+    for (threads, assignment) in [(3, [0; 64].to_vec()), (1, halves), (2, thirds), (2, scattered)] {
+        assert_eq!(
+            train(TrainingKernel::detect(), threads, &assignment, threads + 1).unwrap().hash(),
+            FROZEN,
+            "{assignment:?}"
+        );
     }
     for kernel in TrainingKernel::available() {
         assert_eq!(train(kernel, 2, &[0; 64], 1).unwrap().hash(), FROZEN, "{}", kernel.name());
@@ -345,7 +353,7 @@ fn towers_begin_as_the_identity() {
     let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
     let outputs = dense.item_tower(&settings).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
     let expected = [&rows[7 * dim..8 * dim], &rows[3 * dim..4 * dim]].concat();
-    assert!(outputs.iter().zip(&expected).all(|(ours, row)| (ours - row).abs() < 1e-6));
+    assert!(outputs.iter().zip(&expected).all(|(actual, row)| (actual - row).abs() < 1e-6));
     let none = TowerHyperparameters { item_hidden: 0, user_hidden: 0, ..settings };
     let dense = DenseWeights::initial(&none, 0).unwrap();
     let featureless = bags_without(30);
@@ -362,10 +370,10 @@ fn bags_without(items: usize) -> AdjacencyMatrix {
 }
 
 #[test]
-fn reasons_sum_to_the_score_less_what_the_biases_give() {
+fn contributions_sum_to_the_score_when_the_biases_are_zero() {
     let settings = settings();
     let (kernel, dim, rows) = (TrainingKernel::detect(), 20, rows(20, 6));
-    let mut dense = stirred(&settings, 0);
+    let mut dense = perturbed_weights(&settings, 0);
     let (first, hidden) = (dim * 32, 32);
     dense.users[first..first + hidden].fill(0.0);
     let tower = dense.user_tower(&settings).unwrap();
@@ -373,17 +381,17 @@ fn reasons_sum_to_the_score_less_what_the_biases_give() {
     let user = user::vector(kernel, tower.as_ref(), dim, &history).unwrap();
     let item = &rows[5 * dim..];
     let score = kernel.dot(&user, item);
-    let reasons = user::contributions(kernel, tower.as_ref(), item, &history).unwrap();
-    assert!((reasons.iter().sum::<f32>() - score).abs() < 1e-5, "{reasons:?} {score}");
+    let contributions = user::contributions(kernel, tower.as_ref(), item, &history).unwrap();
+    assert!((contributions.iter().sum::<f32>() - score).abs() < 1e-5, "{contributions:?} {score}");
     let plain = softmax::user::contributions(kernel, item, &history).unwrap();
-    assert!(reasons.iter().zip(&plain).any(|(ours, plain)| (ours - plain).abs() > 1e-3), "the tower counts");
+    assert!(contributions.iter().zip(&plain).any(|(actual, plain)| (actual - plain).abs() > 1e-3), "the tower counts");
     assert_eq!(user::vector(kernel, tower.as_ref(), dim, &[]).unwrap(), vec![0.0; dim]);
 }
 
 #[test]
-fn input_that_does_not_fit_is_refused() {
+fn invalid_input_is_rejected() {
     let settings = settings();
-    let dense = stirred(&settings, 3);
+    let dense = perturbed_weights(&settings, 3);
     assert!(DenseWeights::from_vec(&settings, 2, &dense.to_vec()).is_err());
     assert!(DenseWeights::from_vec(&settings, usize::MAX, &dense.to_vec()).is_err());
     assert!(

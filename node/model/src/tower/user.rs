@@ -1,4 +1,4 @@
-//! A user's vector at read time, and what its history adds to a score.
+//! A user's vector at query time, and the contributions of history items to a score.
 use super::Mlp;
 use crate::{ModelError, TrainingKernel, softmax};
 
@@ -7,7 +7,7 @@ use crate::{ModelError, TrainingKernel, softmax};
 /// gives the zero vector.
 ///
 /// # Errors
-/// [`ModelError::ShapeMismatch`] and [`ModelError::InvalidValue`] for rows and confidences that are not usable.
+/// Fails in the same cases as [`softmax::user::vector`].
 pub fn vector(
     kernel: TrainingKernel,
     tower: Option<&Mlp>,
@@ -21,12 +21,12 @@ pub fn vector(
     }
 }
 
-/// The contribution of each history entry to the score of `item`. The layers are linear in the bag while the same
-/// hidden units are active, so the shares are exact for this history. They sum to the score minus the biases'
+/// Returns the contribution of each history entry to the score of `item`. The layers are linear while the same hidden
+/// units are active, so the contributions are exact for this history. They sum to the score minus the biases'
 /// contribution.
 ///
 /// # Errors
-/// As [`vector`].
+/// Fails in the same cases as [`vector`].
 pub fn contributions(
     kernel: TrainingKernel,
     tower: Option<&Mlp>,
@@ -35,8 +35,8 @@ pub fn contributions(
 ) -> Result<Vec<f32>, ModelError> {
     let Some(tower) = tower else { return softmax::user::contributions(kernel, item, history) };
     let bag = softmax::user::vector(kernel, item.len(), history)?;
-    let (toward, inverse) = tower.linearize(kernel, &bag, item);
-    let mut shares = softmax::user::contributions(kernel, &toward, history)?;
-    shares.iter_mut().for_each(|share| *share *= inverse);
-    Ok(shares)
+    let (direction, inverse_norm) = tower.linearize(kernel, &bag, item);
+    let mut contributions = softmax::user::contributions(kernel, &direction, history)?;
+    contributions.iter_mut().for_each(|contribution| *contribution *= inverse_norm);
+    Ok(contributions)
 }

@@ -109,7 +109,7 @@ pub async fn verify_periodically(
             } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
                 && let Err(error) = gateway.verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
             {
-                tracing::debug!(shard = %replica.shard_id, %error, "could not compare replicas; retrying next interval");
+                tracing::debug!(shard = %replica.shard_id, %error, "could not compare the shard's replicas");
             }
         }
         tokio::select! {

@@ -136,8 +136,8 @@ fn choose_successor(status: &GroupStatus, has_free_space: impl Fn(u64) -> bool) 
 fn rejoin_instructions(dir: &Path) -> String {
     let dir = dir.display();
     format!(
-        "this node cannot rejoin under its old id: empty {dir}, remove the node with `docent nodes remove`, and join it \
-         as a new node with a token from `docent token create`; its data is on the other replicas"
+        "this node cannot rejoin under its old id: empty {dir}, remove the node with `docent nodes remove`, and \
+         join it as a new node with a token from `docent token create`; its data is on the other replicas"
     )
 }
 

@@ -102,8 +102,8 @@ impl PopularityCounter {
         known_digests: &[(u16, u64)],
         deadline: Deadline,
     ) -> Result<Vec<PopularityCountsChunk>> {
-        // Use the index of the last change to a user, so that other entries, such as stored recommendations, do not trigger
-        // a count.
+        // Use the index of the last change to a user, so that other entries, such as stored recommendations, do not
+        // trigger a count.
         let ((log_index, view), _) = replica
             .read_at_leader(deadline, |_| Ok((replica.state.changes().last_change_index(), replica.view()?)))
             .await?;

@@ -50,7 +50,7 @@ pub(crate) struct ReplicaManager {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) hasher: SlotHasher,
     pub(crate) settings: Arc<NodeSettings>,
-    /// Is told each shard's leader, so that it need not look it up.
+    /// Receives each shard's leader from the reconcilers, which saves it a lookup.
     pub(crate) gateway: Gateway,
     /// Runs the membership reconcilers.
     pub(crate) supervisor: Supervisor,
@@ -332,9 +332,10 @@ impl ReplicaManager {
         if open_id.is_some_and(|open_id| open_id != replica) {
             return Ok(true);
         }
-        // This is the target of a cancelled move. Its leader may have made it a voter before learning of the
+        // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
         // cancellation, and a voter must not be deleted.
-        if let Some(shard) = cluster_metadata.shards.get(&deletion.shard).filter(|_| deletion.may_vote)
+        if deletion.may_vote
+            && let Some(shard) = cluster_metadata.shards.get(&deletion.shard)
             && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
         {
             let placement = ReplicaPlacement { id: replica, node: self.node };
@@ -387,11 +388,8 @@ impl ReplicaManager {
         self.replicas.remove(shard);
         self.multi_raft.delete_replica(shard.group(), replica.0).await.map_err(internal_error)?;
         let store = self.store.clone();
-        self.threads
-            .run_blocking(move || store.delete_shard(shard))
-            .await
-            .map_err(internal_error)?
-            .map_err(Error::from)?;
+        let deletion = self.threads.run_blocking(move || store.delete_shard(shard)).await.map_err(internal_error)?;
+        deletion.map_err(Error::from)?;
         self.meta_store.remove(&replica_key(shard)).map_err(internal_error)?;
         self.replicas.clear_lost(shard);
         tracing::info!(%shard, %replica, "replica deleted");
@@ -555,5 +553,6 @@ fn tombstone_key(shard: ShardId) -> String {
 /// Returns true if the replica is known to have been deleted on this node.
 fn has_tombstone(meta_store: &LocalMetaStore, group: u64, replica_id: u64) -> bool {
     let Some(shard) = ShardId::from_group(group) else { return false };
-    matches!(meta_store.get::<ReplicaId>(&tombstone_key(shard)), Ok(Some(last_deleted_id)) if replica_id <= last_deleted_id.0)
+    let last_deleted = meta_store.get::<ReplicaId>(&tombstone_key(shard));
+    matches!(last_deleted, Ok(Some(last_deleted)) if replica_id <= last_deleted.0)
 }

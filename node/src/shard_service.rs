@@ -302,8 +302,8 @@ impl ShardService {
             RetrievalSource::Popular(scope) => {
                 self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
             }
-            // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes sooner
-            // than a batch would form.
+            // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
+            // sooner than a batch would form.
             RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
                 let search = PendingSearch { search, deadline };
                 self.scan_pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await

@@ -129,6 +129,7 @@ impl ModelStager {
                 self.build_index(cluster_metadata, model, &replica, items, &loaded).await?;
             }
         }
+
         let ready = self.ready_shards(version);
         self.staged.send_if_modified(|staged| {
             let previous = staged.ready_shards.insert(version, ready.clone());
@@ -182,12 +183,14 @@ impl ModelStager {
                 items.serving.retain_versions(|version| required.contains(&version));
             }
         }
+
         self.staged.send_if_modified(|staged| {
-            let previous = staged.ready_shards.len() + staged.failed_versions.len();
+            let previous_count = staged.ready_shards.len() + staged.failed_versions.len();
             staged.ready_shards.retain(|version, _| required.contains(version));
             staged.failed_versions.retain(|version, _| required.contains(version));
-            previous != staged.ready_shards.len() + staged.failed_versions.len()
+            previous_count != staged.ready_shards.len() + staged.failed_versions.len()
         });
+
         // A running job writes its parts to this disk before its model appears in the cluster metadata.
         let is_training = cluster_metadata.jobs.values().any(|job| job.state == JobState::Running);
         if is_training {

@@ -1,8 +1,8 @@
 //! Writes that were made under an alias and are applied to its account.
 //!
 //! The client of such a write may not know about the merge, and may even have sent the write before it. What it sends
-//! then describes the visitor alone. A forwarded write therefore adds to the account and never replaces its data, and it
-//! cannot lift an opt-out or a block. Otherwise a cookie banner on one device could undo what the person chose on
+//! then describes the visitor alone. A forwarded write therefore adds to the account and never replaces its data, and
+//! it cannot lift an opt-out or a block. Otherwise a cookie banner on one device could undo what the person chose on
 //! another.
 
 use crate::ApplyEffects;

@@ -62,6 +62,8 @@ impl ItemShard {
         Ok((outcome, effects))
     }
 
+    /// Applies a command without checking for a restore or for a duplicate. Commands that wrap another one recurse
+    /// here.
     pub(crate) fn execute(
         &self,
         tx: &mut Transaction<'_>,
@@ -111,6 +113,7 @@ impl ItemShard {
         Ok(Some(to_item_state(record)))
     }
 
+    /// Creates a record without metadata for each item that is neither stored nor deleted.
     fn create_stubs(
         &self,
         tx: &mut Transaction<'_>,
@@ -126,6 +129,7 @@ impl ItemShard {
         Ok((ItemOutcome::Done, effects))
     }
 
+    /// Marks items as deleted, unless they are already known.
     fn create_tombstones(
         &self,
         tx: &mut Transaction<'_>,
@@ -224,11 +228,14 @@ impl ItemShard {
             change.apply_to(&mut record.item);
             changed.insert(item_id, ChangedItem { record, last_change_index: index });
         }
+
+        // Report the invalid item whose last change comes first in the command.
         let invalid =
             changed.values().filter_map(|item| Some((item.last_change_index, item.record.item.validate().err()?)));
         if let Some((index, error)) = invalid.min_by_key(|(index, _)| *index) {
             return Ok((ItemOutcome::Rejected(index, error), effects));
         }
+
         for (item_id, ChangedItem { record, .. }) in changed {
             tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
@@ -261,6 +268,7 @@ impl ItemShard {
         Ok((ItemOutcome::Done, effects))
     }
 
+    /// Replaces an item and its undo log with a tombstone, which preserves a take-down.
     fn delete(
         &self,
         tx: &mut Transaction<'_>,

@@ -366,7 +366,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_scan_of_one_user_never_catches_another(a in adversarial_id(), b in adversarial_id(), event_id in adversarial_id()) {
+        fn a_scan_of_one_user_never_catches_another(
+            a in adversarial_id(), b in adversarial_id(), event_id in adversarial_id(),
+        ) {
             let tenant = TenantId::default();
             let user_key = |id: &str| user(Slot(7), &tenant, RecordKind::Event, &user_id(id));
             let key = event(&user_key(&b), &EventId::new(&event_id).unwrap());

@@ -229,7 +229,8 @@ mod tests {
         #[test]
         fn an_event_is_read_back(
             item in ".{1,20}", kind in ".{1,9}", value in any::<Option<i16>>(), timestamp_ms in any::<i64>(),
-            session in proptest::option::of(".{1,9}"), context in proptest::collection::btree_map(".{1,5}", ".{0,5}", 0..4),
+            session in proptest::option::of(".{1,9}"),
+            context in proptest::collection::btree_map(".{1,5}", ".{0,5}", 0..4),
         ) {
             let event = Event {
                 event_id: EventId::new("e").unwrap(),

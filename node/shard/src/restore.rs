@@ -115,11 +115,17 @@ pub fn read_backup_page(
 
 fn is_excluded_from_backup(kind: RecordKind) -> bool {
     use RecordKind::*;
-    // Stored recommendations must not outlive their retention, and refer to model versions that a backup lacks.
-    matches!(kind, StoredRecommendation | RecommendationWindow)
-        // A backup is taken when no merge or erasure is half done.
-        || matches!(kind, MergeActivity | PendingErasures)
-        || matches!(kind, IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry)
+    match kind {
+        // These must not outlive their retention period, and refer to model versions that a backup lacks.
+        StoredRecommendation | RecommendationWindow => true,
+        // A backup is taken when no merge or erasure is in progress.
+        MergeActivity | PendingErasures => true,
+        // These describe this cluster's log.
+        IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
+            true
+        }
+        User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo => false,
+    }
 }
 
 /// Appends a record to a page. The lengths fit their fields because of the limits in `docent_types::limits`.

@@ -88,6 +88,8 @@ impl UserShard {
         Ok((outcome, effects))
     }
 
+    /// Applies a command without checking for a restore or for a duplicate. Commands that wrap another one recurse
+    /// here.
     pub(crate) fn execute(
         &self,
         tx: &mut Transaction<'_>,
@@ -205,8 +207,8 @@ impl UserShard {
                 continue;
             }
 
-            // An export contains only events that were collected with consent. An unknown
-            // user was erased in the source cluster.
+            // An export contains only events that were collected with consent. If it lacks their user, that user was
+            // erased in the source cluster.
             let may_collect = if policy == AppendPolicy::FromExport {
                 state.missing_record_key.is_none()
             } else {
@@ -362,8 +364,7 @@ impl UserShard {
     }
 
     /// Returns an error, with the field `users[index].blocks`, if an import would take a user beyond the limit of
-    /// blocks.
-    /// Such a list could be neither backed up nor imported again.
+    /// blocks. Such a list could be neither backed up nor imported again.
     fn too_many_imported_blocks(
         &self,
         view: &dyn StateView,
@@ -379,7 +380,7 @@ impl UserShard {
             union.extend(user.blocks.iter().cloned());
             if union.len() > MAX_BLOCKS {
                 let message =
-                    format!("{} blocked items with those that the user has; at most {MAX_BLOCKS}", union.len());
+                    format!("{} blocked items, counting the existing ones; at most {MAX_BLOCKS}", union.len());
                 return Ok(Some(Error::invalid(format!("users[{index}].blocks"), message)));
             }
         }
@@ -393,6 +394,7 @@ impl UserShard {
         user_id: UserId,
         blocks: Vec<ItemId>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
+        // A user with blocks must have a record, so create one if necessary.
         self.update_record(tx, &tenant, &user_id, |_| ())?;
         self.put_blocks(tx, &tenant, &user_id, blocks);
         Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
@@ -408,6 +410,7 @@ impl UserShard {
         let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
         let mut blocks = self.blocks(tx, &tenant, &user_id)?;
         change.apply_to(&mut user.attributes, &mut user.consent);
+
         let old_block_count = blocks.len();
         let unblocked: BTreeSet<&ItemId> = change.unblock.iter().collect();
         blocks.retain(|item| !unblocked.contains(item));
@@ -415,6 +418,7 @@ impl UserShard {
         blocks.extend(change.block);
         blocks.sort();
         blocks.dedup();
+
         let validation = validate_attributes("attributes", &user.attributes).and_then(|()| validate_blocks(&blocks));
         if let Err(error) = validation {
             return Ok((UserOutcome::Rejected(error), ApplyEffects::for_tenant(tenant)));
@@ -426,6 +430,7 @@ impl UserShard {
         Ok((UserOutcome::Done, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::for_tenant(tenant) }))
     }
 
+    /// Replaces a user's block list. It is stored sorted and without duplicates, or deleted if it is empty.
     pub(crate) fn put_blocks(
         &self,
         tx: &mut Transaction<'_>,
@@ -468,6 +473,7 @@ impl UserShard {
                 Ok(ControlFlow::Continue(()))
             })?,
         }
+
         let deleted_count = keys.len() as u64;
         for key in keys {
             tx.delete(key);
@@ -549,6 +555,7 @@ fn handle_duplicate(
     Ok(EventOutcome::Accepted)
 }
 
+/// Returns the outcome of a batch from the indexes of its entries that were not applied.
 fn batch_outcome(erased: Vec<u32>, redirected: Vec<u32>) -> UserOutcome {
     if erased.is_empty() && redirected.is_empty() {
         UserOutcome::Done

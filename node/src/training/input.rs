@@ -80,6 +80,11 @@ impl SnapshotInput {
         }
         Err(input_error(format!("slots {first}.. of {keyspace:?} are not pinned on this node")))
     }
+
+    fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {
+        let number = items.intern(item_id, || self.hasher.slot(&TenantId::default(), item_id).0);
+        number.map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))
+    }
 }
 
 fn to_positive(pair: PositivePair) -> Positive {
@@ -96,13 +101,6 @@ fn to_user_history(user: TrainingUser) -> UserHistory {
     let has_side_features = user.side_features != UserSideFeatures::default();
     let side_features = has_side_features.then(|| Arc::new(user.side_features));
     UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, side_features }
-}
-
-impl SnapshotInput {
-    fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {
-        let number = items.intern(item_id, || self.hasher.slot(&TenantId::default(), item_id).0);
-        number.map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))
-    }
 }
 
 impl UserInput for SnapshotInput {
@@ -122,13 +120,8 @@ impl UserInput for SnapshotInput {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
         let item_number = &mut |item: &str| self.item_number(items, item);
-        let user = UserShard::new(self.hasher).training_user(
-            &*shard.view,
-            &TenantId::default(),
-            &user_id,
-            &self.schema,
-            item_number,
-        );
+        let user_shard = UserShard::new(self.hasher);
+        let user = user_shard.training_user(&*shard.view, &TenantId::default(), &user_id, &self.schema, item_number);
         Ok(user.map_err(input_error)?.map(to_user_history))
     }
 
@@ -165,10 +158,10 @@ impl ItemInput for SnapshotInput {
     fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
         let snapshot_index = shard.position.index;
-        if let Some(cached) = self.item_cache.get(virtual_worker, |cached_index| shard.is_unchanged_since(cached_index))
-        {
+        if let Some(cached) = self.item_cache.get(virtual_worker, |log_index| shard.is_unchanged_since(log_index)) {
             return Ok(cached);
         }
+
         let tenant = TenantId::default();
         let mut items = Vec::new();
         scan_item_records(&*shard.view, &tenant, slots, &mut |slot, ItemRecord { item, is_taken_down }| {

@@ -18,7 +18,8 @@ struct CachedItems {
 }
 
 impl TrainingItemCache {
-    /// Returns the cached items of a virtual worker, if `is_unchanged_since` accepts the log index at which they were read.
+    /// Returns the cached items of a virtual worker, if `is_unchanged_since` accepts the log index at which they were
+    /// read.
     pub fn get(&self, virtual_worker: u16, is_unchanged_since: impl Fn(u64) -> bool) -> Option<Vec<ItemInfo>> {
         let entries = self.0.lock();
         let cached = entries.get(&virtual_worker)?;

@@ -38,7 +38,7 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(3_000);
 /// The approximate number of users on which a model is evaluated. This gives a 95 % confidence interval of about ±3 %
 /// of the NDCG. In a large cluster, evaluating all users would take longer than training.
 const MAX_EVALUATED_USERS: u32 = 12_288;
-/// Interval at which the worker is told to drop expired state.
+/// The interval at which the worker's expired state is dropped.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for transferring one page between workers.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);

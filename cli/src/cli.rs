@@ -1,27 +1,26 @@
-//! Flags, dispatch, and the last step of every command: its message and exit code.
+//! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
-use crate::client::ClusterClient;
 use crate::commands::{
-    backup, demo, evaluate, export, features, generate, import, imports, items, member, models, placement, recommend,
-    recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    backup, completions, demo, evaluate, export, features, generate, import, imports, items, member, models, placement,
+    recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
+use crate::help;
 use crate::json;
 use crate::local_path;
 use crate::output::{self, OutputFormat};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use docent_client::ClusterClient;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The text of `--version`: nobody must take a demo build, or one with planted bugs, for a real one.
-const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
-    false if cfg!(unoptimised) => {
-        concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build: not for production or measuring; use `make build`)")
-    }
-    false => env!("CARGO_PKG_VERSION"),
-    true => {
-        concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; used to test the checkers)")
-    }
+/// The text of `--version`. It marks demo builds and builds with planted bugs, so that neither is used in production.
+const VERSION: &str = if docent_types::sabotage::IS_BUILT_IN {
+    concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; used to test the checkers)")
+} else if cfg!(unoptimised) {
+    concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build: not for production or measuring; use `make build`)")
+} else {
+    env!("CARGO_PKG_VERSION")
 };
 
 /// A recommender you run like a database: one binary, several machines, no other servers.
@@ -33,7 +32,7 @@ const VERSION: &str = match docent_types::sabotage::IS_BUILT_IN {
 )]
 pub struct Cli {
     #[command(flatten)]
-    shared: GlobalFlags,
+    flags: GlobalFlags,
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -61,15 +60,16 @@ pub struct GlobalFlags {
 }
 
 impl GlobalFlags {
-    /// The cluster that the flags name.
+    /// Creates a client for the nodes given by `--node`. It fails if an address or the timeout is invalid.
     pub fn cluster_client(&self) -> Result<ClusterClient> {
-        let timeout = Duration::try_from_secs_f64(self.timeout).ok().filter(|timeout| !timeout.is_zero());
-        let timeout = timeout
-            .ok_or_else(|| CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout)))?;
+        let timeout = match Duration::try_from_secs_f64(self.timeout) {
+            Ok(timeout) if !timeout.is_zero() => timeout,
+            _ => return Err(CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout))),
+        };
         Ok(ClusterClient::new(&self.nodes, timeout)?)
     }
 
-    /// Whether a script reads the output.
+    /// Returns true if the output should be JSON.
     pub fn is_json(&self) -> bool {
         self.output == OutputFormat::Json
     }
@@ -114,7 +114,7 @@ enum CliCommand {
     Popular(recommend::PopularArgs),
     /// List the items to ask a new user about
     Onboarding(recommend::OnboardingArgs),
-    /// Tell why an item is in a user's list, or why it is not
+    /// Explain why an item is or is not recommended to a user
     Explain(recommend::ExplainArgs),
     /// Inspect the inputs of the ranker
     #[command(subcommand)]
@@ -159,21 +159,25 @@ enum CliCommand {
     /// List past imports or undo one
     #[command(subcommand)]
     Imports(imports::ImportsCommand),
-    /// Generate a synthetic data set
+    /// Generate a synthetic dataset
     Generate(generate::GenerateArgs),
+    /// Print a shell completion script
+    Completions(completions::CompletionsArgs),
 }
 
-/// Runs the command line of this process.
+/// Parses the process's command line, runs the command and returns the exit code.
 pub fn main() -> ExitCode {
-    let matches = local_path::reject_urls(Cli::command()).get_matches();
+    let command = help::with_grouped_commands(local_path::reject_urls(Cli::command()));
+    let matches = command.get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let is_json = cli.shared.is_json();
+    let is_json = cli.flags.is_json();
     match run_in_runtime(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            match is_json {
-                true => output::print_note(json::write::error(&failure.error).to_string()),
-                false => output::print_note(format!("error: {failure}")),
+            if is_json {
+                output::print_note(json::write::error(&failure.error).to_string());
+            } else {
+                output::print_note(format!("error: {failure}"));
             }
             ExitCode::from(failure.exit_code as u8)
         }
@@ -182,7 +186,7 @@ pub fn main() -> ExitCode {
 
 fn run_in_runtime(cli: Cli) -> Result<()> {
     if matches!(cli.command, CliCommand::Coordinator(_) | CliCommand::Node(_)) {
-        // Before there are other threads: the kernel ties the request to the thread that makes it.
+        // This must happen before other threads exist, because the kernel ties the request to the calling thread.
         crate::local::children::exit_with_parent()?;
     }
     let is_server = matches!(
@@ -195,52 +199,53 @@ fn run_in_runtime(cli: Cli) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}")))?;
     let outcome = runtime.block_on(dispatch(cli));
-    // A reader thread may wait for a disk; nothing that it would still do matters.
+    // A reader thread may still be blocked on a disk. Its result is no longer needed, so do not wait for it.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
 async fn dispatch(cli: Cli) -> Result<()> {
-    let shared = &cli.shared;
+    let flags = &cli.flags;
     match cli.command {
-        CliCommand::Up(args) => up::run(shared, &args).await,
+        CliCommand::Up(args) => up::run(flags, &args).await,
         CliCommand::Demo(args) => demo::run(&args).await,
         CliCommand::Coordinator(args) => member::run_coordinator(&args).await,
         CliCommand::Node(args) => member::run_node(&args).await,
         CliCommand::Secret(command) => secret::run_secret(&command),
-        CliCommand::Token(command) => secret::run_token(shared, &command),
-        CliCommand::Status(args) => status::run(shared, &args).await,
-        CliCommand::Nodes(command) => placement::run_nodes(shared, &command).await,
-        CliCommand::Shards(command) => placement::run_shards(shared, &command).await,
-        CliCommand::Recover(args) => recover::run(shared, &args).await,
-        CliCommand::Verify(args) => verify::run(shared, &args).await,
-        CliCommand::Backup(command) => backup::run(shared, &command).await,
-        CliCommand::Recommend(args) => recommend::run_recommend(shared, &args).await,
-        CliCommand::Explain(args) => recommend::run_explain(shared, &args).await,
-        CliCommand::Features(command) => features::run(shared, &command).await,
-        CliCommand::Scenario(command) => scenario::run(shared, &command).await,
-        CliCommand::Similar(args) => recommend::run_similar(shared, &args).await,
-        CliCommand::Popular(args) => recommend::run_popular(shared, &args).await,
-        CliCommand::Onboarding(args) => recommend::run_onboarding(shared, &args).await,
-        CliCommand::Train(args) => train::run_train(shared, &args).await,
-        CliCommand::Evaluate(args) => evaluate::run(shared, &args).await,
-        CliCommand::Jobs => train::run_jobs(shared).await,
-        CliCommand::Tune(command) => tune::run(shared, &command).await,
-        CliCommand::Report(args) => report::run(shared, &args).await,
-        CliCommand::Cancel(args) => train::run_cancel(shared, &args).await,
-        CliCommand::Schedule(command) => schedule::run(shared, &command).await,
-        CliCommand::Schema(command) => schema::run(shared, &command).await,
-        CliCommand::Models { command } => models::run(shared, &command.unwrap_or(models::ModelsCommand::List)).await,
-        CliCommand::Users(command) => users::run(shared, &command).await,
-        CliCommand::Items(command) => items::run(shared, &command).await,
-        CliCommand::Export(args) => export::run(shared, &args).await,
-        CliCommand::Import(args) => import::run(shared, &args).await,
-        CliCommand::Imports(command) => imports::run(shared, &command).await,
+        CliCommand::Token(command) => secret::run_token(flags, &command),
+        CliCommand::Status(args) => status::run(flags, &args).await,
+        CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,
+        CliCommand::Shards(command) => placement::run_shards(flags, &command).await,
+        CliCommand::Recover(args) => recover::run(flags, &args).await,
+        CliCommand::Verify(args) => verify::run(flags, &args).await,
+        CliCommand::Backup(command) => backup::run(flags, &command).await,
+        CliCommand::Recommend(args) => recommend::run_recommend(flags, &args).await,
+        CliCommand::Explain(args) => recommend::run_explain(flags, &args).await,
+        CliCommand::Features(command) => features::run(flags, &command).await,
+        CliCommand::Scenario(command) => scenario::run(flags, &command).await,
+        CliCommand::Similar(args) => recommend::run_similar(flags, &args).await,
+        CliCommand::Popular(args) => recommend::run_popular(flags, &args).await,
+        CliCommand::Onboarding(args) => recommend::run_onboarding(flags, &args).await,
+        CliCommand::Train(args) => train::run_train(flags, &args).await,
+        CliCommand::Evaluate(args) => evaluate::run(flags, &args).await,
+        CliCommand::Jobs => train::run_jobs(flags).await,
+        CliCommand::Tune(command) => tune::run(flags, &command).await,
+        CliCommand::Report(args) => report::run(flags, &args).await,
+        CliCommand::Cancel(args) => train::run_cancel(flags, &args).await,
+        CliCommand::Schedule(command) => schedule::run(flags, &command).await,
+        CliCommand::Schema(command) => schema::run(flags, &command).await,
+        CliCommand::Models { command } => models::run(flags, &command.unwrap_or(models::ModelsCommand::List)).await,
+        CliCommand::Users(command) => users::run(flags, &command).await,
+        CliCommand::Items(command) => items::run(flags, &command).await,
+        CliCommand::Export(args) => export::run(flags, &args).await,
+        CliCommand::Import(args) => import::run(flags, &args).await,
+        CliCommand::Imports(command) => imports::run(flags, &command).await,
         CliCommand::Generate(args) => generate::run(&args),
+        CliCommand::Completions(args) => completions::run(&args),
     }
 }
 
-// clap ends a process of wrong usage by itself, with the code that we promise.
+// clap exits by itself on a usage error. Its exit code must be the documented one.
 const _: () = assert!(ExitStatusCode::Usage as u8 == 2);
 
 #[cfg(test)]
@@ -255,9 +260,9 @@ mod tests {
     #[test]
     fn nodes_may_be_repeated_or_separated_by_commas() {
         let cli = Cli::try_parse_from(["docent", "jobs", "--node", "a:1,b:2", "--node", "c:3"]).unwrap();
-        assert_eq!(cli.shared.nodes, ["a:1", "b:2", "c:3"]);
+        assert_eq!(cli.flags.nodes, ["a:1", "b:2", "c:3"]);
         assert!(Cli::try_parse_from(["docent", "jobs", "--timeout", "x"]).is_err());
-        // A global flag must not share its id with a command's own: clap notices only when both are read.
+        // A global flag must not share its id with a command's flag. clap detects that only when both are parsed.
         assert!(Cli::try_parse_from(["docent", "up", "--nodes", "3", "--node", "a:1"]).is_ok());
     }
 }

@@ -3,15 +3,15 @@
 //! Without it, an erased user's old events would be accepted again after a move, and their opt-outs would be lifted.
 
 use crate::backup::{decode_hex, encode_hex};
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
 use crate::import::file::InputFile;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::user::Consent;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// Marks in one request. A mark has at most 4 KiB.
+/// The number of erasure marks in one request. A mark takes at most 4 KiB.
 const BATCH_SIZE: usize = 250;
 
 /// A line of the file. Hashes and keys are hexadecimal.
@@ -25,7 +25,7 @@ struct ErasureLine {
     event_hashes: Vec<String>,
 }
 
-/// Returns the line of a mark, without a line break.
+/// Formats an erasure mark as a line of the file, without a line break.
 pub fn format_line(mark: &v1::Erasure) -> String {
     let line = ErasureLine {
         hash_key: encode_hex(&mark.hash_key),
@@ -54,40 +54,40 @@ fn parse_line(bytes: &[u8]) -> Result<v1::Erasure, String> {
 /// Sends the marks of a file to the cluster and returns their number. A dry run only reads the file.
 ///
 /// # Errors
-/// A line that cannot be read ends the import, because going on would bring back what that user had erased.
+/// An invalid line aborts the import, because continuing could bring back that user's erased data.
 pub async fn import(cluster: &ClusterClient, path: &Path, is_dry_run: bool) -> Result<u64> {
     let mut lines = InputFile::open_or_empty(path)?.lines()?;
     let mut count = 0;
     let mut batch = Vec::new();
     loop {
         let line = lines.next_line().map_err(|error| CliError::io("read", path, &error))?;
-        if let Some(line) = line.as_ref().filter(|line| !line.is_blank()) {
-            let unreadable = |reason: String| {
-                CliError::failed(format!("{}, line {}: {reason}", path.display(), line.number))
-                    .with_hint("no users or events were imported; export again")
-            };
-            batch.push(parse_line(&line.bytes).map_err(unreadable)?);
-            count += 1;
+        let Some(line) = line else { break };
+        if line.is_blank() {
+            continue;
         }
-        if line.is_none() || batch.len() == BATCH_SIZE {
-            let erasures = std::mem::take(&mut batch);
-            if !is_dry_run && !erasures.is_empty() {
-                send(cluster, erasures).await?;
-            }
+
+        let mark = parse_line(&line.bytes).map_err(|reason| {
+            CliError::failed(format!("{}, line {}: {reason}", path.display(), line.number))
+                .with_hint("no users or events were imported; export again")
+        })?;
+        count += 1;
+        if !is_dry_run {
+            batch.push(mark);
         }
-        if line.is_none() {
-            return Ok(count);
+        if batch.len() == BATCH_SIZE {
+            send(cluster, std::mem::take(&mut batch)).await?;
         }
     }
+    if !batch.is_empty() {
+        send(cluster, batch).await?;
+    }
+    Ok(count)
 }
 
 async fn send(cluster: &ClusterClient, erasures: Vec<v1::Erasure>) -> Result<()> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::ErasurePage { erasures: erasures.clone() };
-        async move { client.import_erasures(request).await }
-    };
-    let failure =
-        |error| client::to_cli_error(error).with_hint("no users or events were imported; run the import again");
-    cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(failure)?;
+    cluster
+        .call_idempotent(GrpcClient::import_erasures, v1::ErasurePage { erasures })
+        .await
+        .map_err(|error| CliError::from(error).with_hint("no users or events were imported; run the import again"))?;
     Ok(())
 }

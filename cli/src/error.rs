@@ -70,6 +70,11 @@ impl CliError {
     }
 }
 
+/// Returns true if repeating an idempotent request later may succeed, as after an election or a timeout.
+pub fn is_transient(error: &Error) -> bool {
+    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
+}
+
 impl From<Error> for CliError {
     fn from(error: Error) -> CliError {
         if docent_client::is_cluster_unreachable(&error) {

@@ -1,28 +1,26 @@
-//! The operator's tool and the composition root: `docent up`, `node`, `coordinator`, `import`, `train`, `recommend`, ...
+//! The `docent` command-line tool, which also starts the servers: `docent up`, `node`, `coordinator`, `import`,
+//! `train`, `recommend` and so on.
 //!
-//! The only place that reads flags and the environment, writes to the terminal and starts processes. The commands that talk to a
-//! cluster use the public interface `docent.v1` alone: whatever the tool can do, a client can do.
+//! This is the only crate that reads flags and environment variables, writes to the terminal or starts processes.
+//! Commands talk to a cluster only through the public `docent.v1` API, so any client can do what the CLI does.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`cli`] | flags, dispatch, exit codes' last step |
-//! | [`failure`] | what a command that fails says, and its exit code |
-//! | [`client`] | calls to any node of the cluster, with fail-over |
-//! | [`show`] | tables for people, JSON for scripts, progress |
-//! | `local_path` | paths on the command line, which must not be URLs |
-//! | [`target`] | files that are complete or absent |
-//! | `settings_file` | small text files, read within a limit |
-//! | [`schema`] | what events mean, as a file |
-//! | [`scenarios`] | stored steering, as a file |
-//! | [`schedules`] | training schedules, as a file |
-//! | [`omissions`] | what backups and exports leave out |
-//! | [`json`] | events, items, profiles and answers as JSON |
-//! | [`import`] | readers of every source format, and the pipeline into the cluster |
-//! | [`backup`] | backups: their files, creation, restoration |
+//! | [`cli`], `help` | global flags, dispatch and the help page |
+//! | [`commands`] | one file for each command |
+//! | [`error`] | error messages, hints and exit codes |
+//! | [`client`] | the cluster client, from `docent-client` |
+//! | [`output`], `job_progress` | tables, JSON output and progress reports |
+//! | [`output_file`] | files that are either complete or absent |
+//! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
+//! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
+//! | [`json`] | the JSON form of the API's messages |
+//! | [`import`] | the pipeline that sends files to a cluster |
+//! | [`backup`] | creating, verifying and restoring backups |
+//! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
 //! | [`generate`] | the deterministic data generator |
-//! | [`local`] | a local cluster of separate processes: `docent up` |
-//! | [`report`] | a training job as a page |
-//! | [`commands`] | one file a command |
+//! | [`local`] | the local cluster of `docent up` and `docent demo` |
+//! | [`report`] | the HTML report on a training job |
 
 pub mod backup;
 pub mod cli;
@@ -31,7 +29,9 @@ pub mod commands;
 pub mod erasures;
 pub mod error;
 pub mod generate;
+mod help;
 pub mod import;
+mod job_progress;
 pub mod json;
 pub mod local;
 mod local_path;

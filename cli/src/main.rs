@@ -1,6 +1,6 @@
-//! The `docent` binary: everything is in the library beside it.
+//! The entry point of the `docent` binary. All logic is in the library of the same package.
 
-/// A sixth of an import's CPU went into glibc's allocator (perf, gowalla at RF 3); mimalloc takes less of it.
+/// With glibc's allocator, allocation took a sixth of an import's CPU time (Gowalla, 3 replicas). mimalloc needs less.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

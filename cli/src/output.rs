@@ -1,10 +1,17 @@
 //! Command output: tables, JSON and progress.
 
-use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The maximum width of a table in characters, both on a terminal and in a pipe.
+const MAX_TABLE_WIDTH: u16 = 120;
+/// Cells up to this many characters are never wrapped. That covers timestamps, addresses and states.
+const MAX_UNWRAPPED_CELL_WIDTH: usize = 22;
+/// The spaces on both sides of a cell, which count towards a column's width.
+const CELL_PADDING: usize = 2;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -16,13 +23,13 @@ pub enum OutputFormat {
     Json,
 }
 
-/// Writes a line to stdout. A closed pipe (`docent ... | head`) is nobody's error.
+/// Writes a line to stdout. Write errors are ignored, because a closed pipe (`docent ... | head`) is not a failure.
 pub fn print_line(text: impl AsRef<str>) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{}", text.as_ref());
 }
 
-/// Writes a line to stderr: progress, notes, errors.
+/// Writes a line to stderr, which carries progress, notes and errors.
 pub fn print_note(text: impl AsRef<str>) {
     let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
 }
@@ -32,30 +39,52 @@ pub fn print_json(value: &serde_json::Value) {
     print_line(format!("{value:#}"));
 }
 
-/// A table with a header; columns named in `right` are aligned to the right.
-pub fn build_table(header: &[&str], right: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+/// Builds a table whose columns named in `right_aligned` are aligned to the right.
+///
+/// Long text is wrapped at spaces, so that the table fits 120 columns or a narrower terminal. Words are never split,
+/// because ids and paths must stay intact for copying and searching; very long ones can make the table wider.
+pub fn build_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_width(table.width().map_or(MAX_TABLE_WIDTH, |terminal_width| terminal_width.min(MAX_TABLE_WIDTH)));
     table.set_header(header.to_vec());
+
+    let mut min_widths: Vec<usize> = header.iter().map(|name| min_cell_width(name)).collect();
     for row in rows {
-        table.add_row(row.into_iter().map(Cell::new));
+        for (min_width, cell) in min_widths.iter_mut().zip(&row) {
+            *min_width = min_cell_width(cell).max(*min_width);
+        }
+        table.add_row(row);
     }
-    for (i, name) in header.iter().enumerate() {
-        if right.contains(name)
-            && let Some(column) = table.column_mut(i)
-        {
+
+    for ((column, name), min_width) in table.column_iter_mut().zip(header).zip(min_widths) {
+        let min_width = u16::try_from(min_width + CELL_PADDING).unwrap_or(MAX_TABLE_WIDTH);
+        column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(min_width)));
+        if right_aligned.contains(name) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
     table
 }
 
-/// A number with thousands separated: `1,234,567`.
-pub fn format_count(n: u64) -> String {
-    let digits = n.to_string();
+/// Prints a table to stdout. See [`build_table`].
+pub fn print_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+    print_line(build_table(header, right_aligned, rows).to_string());
+}
+
+/// Returns the width in characters below which a cell must not be wrapped.
+fn min_cell_width(text: &str) -> usize {
+    let longest_line = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
+    let longest_word = text.split_whitespace().map(|word| word.chars().count()).max().unwrap_or(0);
+    longest_line.min(MAX_UNWRAPPED_CELL_WIDTH).max(longest_word)
+}
+
+/// Formats a number with thousands separators, as in `1,234,567`.
+pub fn format_count(count: u64) -> String {
+    let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -63,31 +92,33 @@ pub fn format_count(n: u64) -> String {
     text
 }
 
-/// `n` things, with the plural's s: `1 line`, `2 lines`.
-pub fn pluralize(n: u64, thing: &str) -> String {
-    format!("{} {thing}{}", format_count(n), if n == 1 { "" } else { "s" })
+/// Formats a count with a noun that has a regular plural, as in `1 line` and `2 lines`.
+pub fn pluralize(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", format_count(count), if count == 1 { "" } else { "s" })
 }
 
-/// Bytes for people: `12.3 MiB`.
-pub fn format_bytes(n: u64) -> String {
-    indicatif::BinaryBytes(n).to_string()
+/// Formats a size in binary units, as in `12.30 MiB`.
+pub fn format_bytes(bytes: u64) -> String {
+    indicatif::BinaryBytes(bytes).to_string()
 }
 
-/// `yes` or `no`.
-pub fn yes_no(is: bool) -> String {
-    if is { "yes" } else { "no" }.to_owned()
+/// Formats a boolean as `yes` or `no`.
+pub fn yes_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
 }
 
-/// A time in the form of RFC 3339; the number where it lies outside the calendar.
-pub fn format_time(ms: i64) -> String {
-    jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| format!("{time:.0}"))
+/// Formats milliseconds since 1970 as an RFC 3339 time, or as a plain number if they are out of the calendar's range.
+pub fn format_time(timestamp_ms: i64) -> String {
+    jiff::Timestamp::from_millisecond(timestamp_ms)
+        .map_or_else(|_| timestamp_ms.to_string(), |time| format!("{time:.0}"))
 }
 
-/// A progress bar on a terminal; in a log, a line every few seconds.
+/// Reports progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds if it has changed.
 pub struct ProgressReporter {
     bar: ProgressBar,
     label: String,
     last_logged_at: Instant,
+    last_logged_text: String,
     is_terminal: bool,
 }
 
@@ -95,8 +126,8 @@ pub struct ProgressReporter {
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ProgressReporter {
-    /// Progress towards `total` units (bytes of a file, events to generate); 0 where it is not known.
-    pub fn new(what: &str, total: u64) -> ProgressReporter {
+    /// Creates a reporter for work of `total` units, such as bytes or events. A `total` of 0 means that it is unknown.
+    pub fn new(label: &str, total: u64) -> ProgressReporter {
         let is_terminal = std::io::stderr().is_terminal();
         let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target((total > 0).then_some(total), target);
@@ -107,31 +138,46 @@ impl ProgressReporter {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        bar.set_prefix(what.to_owned());
-        ProgressReporter { bar, label: what.to_owned(), last_logged_at: Instant::now(), is_terminal }
+        bar.set_prefix(label.to_owned());
+        ProgressReporter {
+            bar,
+            label: label.to_owned(),
+            last_logged_at: Instant::now(),
+            last_logged_text: String::new(),
+            is_terminal,
+        }
     }
 
-    /// Moves to `position` units and says `message`.
+    /// Sets the number of finished units and the message next to the bar.
     pub fn update(&mut self, position: u64, message: String) {
         self.bar.set_position(position);
         if !self.is_terminal && self.last_logged_at.elapsed() >= LOG_INTERVAL {
-            self.last_logged_at = Instant::now();
-            match self.bar.length() {
-                Some(total) => {
-                    print_note(format!("{}: {}%, {message}", self.label, 100 * position.min(total) / total.max(1)))
-                }
-                None => print_note(format!("{}: {message}", self.label)),
+            let text = match self.bar.length() {
+                Some(total) => format!("{} %, {message}", 100 * position.min(total) / total.max(1)),
+                None => message.clone(),
+            };
+            if text != self.last_logged_text {
+                print_note(format!("   {}: {text}", self.label));
+                self.last_logged_at = Instant::now();
+                self.last_logged_text = text;
             }
         }
         self.bar.set_message(message);
     }
 
-    /// Writes a line without tearing the bar.
+    /// Prints a permanent line for a new stage of the work. An update with the same text is not logged again.
+    pub fn announce(&mut self, text: &str) {
+        self.print_note(format!("   {}: {text}", self.label));
+        self.last_logged_at = Instant::now();
+        text.clone_into(&mut self.last_logged_text);
+    }
+
+    /// Writes a line to stderr without garbling the bar.
     pub fn print_note(&self, text: impl AsRef<str>) {
         self.bar.suspend(|| print_note(text));
     }
 
-    /// Takes the bar away.
+    /// Removes the bar from the terminal.
     pub fn clear(&self) {
         self.bar.finish_and_clear();
     }
@@ -146,6 +192,19 @@ impl Drop for ProgressReporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_wraps_long_text_but_not_ids_or_short_cells() {
+        let long_id = "x".repeat(50);
+        let row = vec![long_id.clone(), "not collected".to_owned(), "some words ".repeat(40)];
+        let mut table = build_table(&["id", "state", "text"], &[], [row]);
+        if std::io::stdout().is_terminal() {
+            table.set_width(MAX_TABLE_WIDTH);
+        }
+        let text = table.to_string();
+        assert!(text.lines().all(|line| line.chars().count() <= usize::from(MAX_TABLE_WIDTH)), "{text}");
+        assert!(text.contains(&long_id) && text.contains("not collected"), "{text}");
+    }
 
     #[test]
     fn thousands_are_separated() {

@@ -4,66 +4,74 @@ use crate::error::{CliError, Result};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-/// An open output.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A buffered writer to stdout or to a file. A file that is dropped before [`OutputFile::finish`] is removed.
 pub struct OutputFile {
     out: BufWriter<Box<dyn Write + Send>>,
-    /// The file that is being written, and its final name.
-    partial: Option<(PathBuf, PathBuf)>,
+    /// `None` for stdout, and after the file has been renamed.
+    paths: Option<OutputPaths>,
+}
+
+struct OutputPaths {
+    /// The file that is being written.
+    partial: PathBuf,
+    /// The name that it gets when it is complete.
+    complete: PathBuf,
 }
 
 impl OutputFile {
-    /// `path`, or stdout.
+    /// Opens `PATH.partial` for writing, or stdout if there is no path.
     pub fn open(path: Option<&Path>) -> Result<OutputFile> {
         let Some(path) = path else {
             return Ok(OutputFile {
-                out: BufWriter::with_capacity(1 << 18, Box::new(std::io::stdout())),
-                partial: None,
+                out: BufWriter::with_capacity(BUFFER_BYTES, Box::new(std::io::stdout())),
+                paths: None,
             });
         };
         let mut partial = path.as_os_str().to_owned();
         partial.push(".partial");
         let partial = PathBuf::from(partial);
         let file = std::fs::File::create(&partial).map_err(|error| CliError::io("write", &partial, &error))?;
-        let out: Box<dyn Write + Send> = Box::new(file);
-        Ok(OutputFile { out: BufWriter::with_capacity(1 << 18, out), partial: Some((partial, path.to_owned())) })
+        let paths = OutputPaths { partial, complete: path.to_owned() };
+        Ok(OutputFile { out: BufWriter::with_capacity(BUFFER_BYTES, Box::new(file)), paths: Some(paths) })
     }
 
-    /// The path, or `stdout`, for use in messages.
+    /// Returns the final path, or `stdout`, for use in messages.
     pub fn name(&self) -> String {
-        self.partial.as_ref().map_or_else(|| "stdout".to_owned(), |(_, path)| path.display().to_string())
+        self.paths.as_ref().map_or_else(|| "stdout".to_owned(), |paths| paths.complete.display().to_string())
     }
 
-    /// Writes a part; the failure names the file.
+    /// Runs `write` on the output, and adds the file's name to any error.
     pub fn write(&mut self, write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> Result<()> {
         write(&mut self.out).map_err(|error| match error.kind() {
-            // `docent export ... | head` has what it wants; there is nobody left to tell.
-            std::io::ErrorKind::BrokenPipe if self.partial.is_none() => CliError::failed("stdout was closed"),
+            // The reader has gone, as in `docent export ... | head`.
+            std::io::ErrorKind::BrokenPipe if self.paths.is_none() => CliError::failed("stdout was closed"),
             _ => CliError::failed(format!("cannot write {}: {error}", self.name())),
         })
     }
 
-    /// Gives the file its name.
+    /// Flushes the output. A file is also synced and renamed to its final name.
     pub fn finish(mut self) -> Result<()> {
         self.write(|out| out.flush())?;
-        if let Some((partial, _)) = &self.partial {
-            // Without this, a power loss could leave a file that is cut short under the final name.
-            let synced = std::fs::File::open(partial).and_then(|file| file.sync_all());
-            synced.map_err(|error| CliError::io("write", partial, &error))?;
-        }
-        match self.partial.take() {
-            None => Ok(()),
-            Some((partial, path)) => {
-                std::fs::rename(&partial, &path).map_err(|error| CliError::io("write", &path, &error))
-            }
-        }
+        let Some(OutputPaths { partial, complete }) = &self.paths else { return Ok(()) };
+
+        // Without the sync, a power loss could leave a truncated file under the final name.
+        let synced = std::fs::File::open(partial).and_then(|file| file.sync_all());
+        synced.map_err(|error| CliError::io("write", partial, &error))?;
+
+        // If the rename fails, the complete data stays under its temporary name.
+        let renamed = std::fs::rename(partial, complete).map_err(|error| CliError::io("write", complete, &error));
+        self.paths = None;
+        renamed
     }
 }
 
 impl Drop for OutputFile {
     fn drop(&mut self) {
-        if let Some((partial, _)) = &self.partial {
-            // The failure that brings us here is the one to tell.
-            let _ = std::fs::remove_file(partial);
+        if let Some(paths) = &self.paths {
+            // Ignore a failure: the error that caused this cleanup is the one to report.
+            let _ = std::fs::remove_file(&paths.partial);
         }
     }
 }

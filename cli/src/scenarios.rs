@@ -1,55 +1,57 @@
-//! Scenarios as a TOML file with a table for each, and their way from and to a cluster.
+//! Reads and writes scenarios as TOML, with one table for each, and transfers them to and from a cluster.
 
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
 use docent_api::rules::Scenario;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::rules;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A restore sends this many at a time. All of a cluster's scenarios may be larger than one log entry of the coordinators.
+/// The batch size of a restore. All scenarios together may exceed the size limit of one coordinator log entry.
 const SCENARIOS_PER_REQUEST: usize = 20;
 
 /// Scenarios by name.
 pub type ScenariosByName = BTreeMap<String, Scenario>;
 
-/// A cluster's scenarios.
+/// Fetches all scenarios of a cluster.
 pub async fn fetch(cluster: &ClusterClient) -> Result<ScenariosByName> {
-    let call = |mut client: GrpcClient| async move { client.list_scenarios(v1::ListScenariosRequest {}).await };
-    from_response(cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?)
+    from_response(cluster.call_idempotent(GrpcClient::list_scenarios, v1::ListScenariosRequest {}).await?)
 }
 
-/// Makes all changes or none, and gives the scenarios as they are then.
+/// Applies the changes atomically and returns all scenarios as they are afterwards.
 pub async fn change(cluster: &ClusterClient, request: &v1::ChangeScenariosRequest) -> Result<ScenariosByName> {
-    let call = |mut client: GrpcClient| async move { client.change_scenarios(request.clone()).await };
-    from_response(cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?)
+    from_response(cluster.call_idempotent(GrpcClient::change_scenarios, request.clone()).await?)
 }
 
-fn from_response(all: v1::Scenarios) -> Result<ScenariosByName> {
-    let one = |(name, scenario): (String, v1::Scenario)| {
-        Ok((name, rules::Scenario { revision: scenario.revision, rules: scenario.try_into()? }.into()))
-    };
-    all.scenarios.into_iter().map(one).collect()
+fn from_response(response: v1::Scenarios) -> Result<ScenariosByName> {
+    let mut scenarios = ScenariosByName::new();
+    for (name, scenario) in response.scenarios {
+        let scenario = rules::Scenario { revision: scenario.revision, rules: scenario.try_into()? };
+        scenarios.insert(name, scenario.into());
+    }
+    Ok(scenarios)
 }
 
-/// The request that sets the scenarios of a file.
+/// Parses a scenario file into the request that sets its scenarios. `file` is used only in error messages.
 ///
 /// # Errors
-/// Bad TOML or an unknown key, with its line.
+/// Invalid TOML or an unknown key is reported with its line number.
 pub fn parse(file: &Path, text: &str) -> Result<v1::ChangeScenariosRequest> {
     let scenarios: ScenariosByName = toml::from_str(text).map_err(|error| {
-        let line =
-            1 + error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
+        let text_before_error = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = 1 + text_before_error.matches('\n').count();
         CliError::usage(format!("{}:{line}: {}", file.display(), error.message().trim()))
             .with_hint("write a table such as [home] for each scenario, as in docs/steering.md; nothing was changed")
     })?;
-    let sent = |scenario: Scenario| rules::Scenario { revision: 0, rules: scenario.into() }.into();
-    let set = scenarios.into_iter().map(|(name, scenario)| (name, sent(scenario))).collect();
-    Ok(v1::ChangeScenariosRequest { set, ..Default::default() })
+    let mut request = v1::ChangeScenariosRequest::default();
+    for (name, scenario) in scenarios {
+        request.set.insert(name, rules::Scenario { revision: 0, rules: scenario.into() }.into());
+    }
+    Ok(request)
 }
 
-/// Scenarios in the form that [`parse`] reads.
+/// Formats scenarios as the TOML that [`parse`] reads.
 pub fn to_toml(scenarios: &ScenariosByName) -> Result<String> {
     toml::to_string(scenarios).map_err(|error| CliError::failed(format!("cannot write the scenarios: {error}")))
 }

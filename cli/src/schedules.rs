@@ -1,17 +1,17 @@
-//! Training schedules as the JSON text that backups and exports carry, and their way from and to a cluster.
+//! Saves training schedules as JSON for backups and exports, and restores them.
 //!
-//! The text is not TOML like its neighbours, because a seed may be larger than TOML's integers.
+//! Unlike the schema and scenarios they are not saved as TOML, because a seed may exceed the range of TOML's integers.
 
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
 use crate::output;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::convert::metadata;
 use docent_proto::v1;
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// What a schedule does, without the history of its jobs, which another cluster does not have.
+/// A schedule's definition. Its job history is omitted, because those jobs do not exist in another cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedSchedule {
@@ -48,8 +48,7 @@ impl From<SavedSchedule> for v1::Schedule {
 }
 
 async fn fetch(cluster: &ClusterClient) -> Result<Vec<SavedSchedule>> {
-    let call = |mut client: GrpcClient| async move { client.list_schedules(v1::ListSchedulesRequest {}).await };
-    let listed = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let listed = cluster.call_idempotent(GrpcClient::list_schedules, v1::ListSchedulesRequest {}).await?;
     Ok(listed.schedules.into_iter().map(Into::into).collect())
 }
 
@@ -65,19 +64,19 @@ pub fn parse(file: &Path, text: &str) -> Result<Vec<SavedSchedule>> {
         .map_err(|error| CliError::usage(format!("{}: cannot read the schedules: {error}", file.display())))
 }
 
-/// Reads the schedules of an export. One that an earlier version wrote has no such file.
+/// Reads the schedules of an export. Exports from earlier versions have no such file, which yields an empty list.
 pub fn read_file(file: &Path) -> Result<Vec<SavedSchedule>> {
     if !file.exists() {
-        output::print_note(format!("{} is not there: no schedule is restored", file.display()));
+        output::print_note(format!("{} does not exist, so no schedule is restored", file.display()));
         return Ok(Vec::new());
     }
     let text = std::fs::read_to_string(file).map_err(|error| CliError::io("read", file, &error))?;
     parse(file, &text)
 }
 
-/// Sets the schedules that the cluster lacks, and returns a line for each that was set or differs.
+/// Creates the schedules that the cluster does not have. Returns a message for each one that was created or conflicts.
 ///
-/// Call it when all data is in: a schedule may start a job at once.
+/// Call this only after all data has been restored, because a schedule may start a job immediately.
 pub async fn restore(cluster: &ClusterClient, saved: Vec<SavedSchedule>) -> Result<Vec<String>> {
     let existing = fetch(cluster).await?;
     let mut notes = Vec::new();
@@ -90,13 +89,9 @@ pub async fn restore(cluster: &ClusterClient, saved: Vec<SavedSchedule>) -> Resu
             continue;
         }
         let request = v1::SetScheduleRequest { schedule: Some(schedule.into()) };
-        let call = |mut client: GrpcClient| {
-            let request = request.clone();
-            async move { client.set_schedule(request).await }
-        };
-        cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(|error| {
-            client::to_cli_error(error)
-                .with_hint(format!("the data is in, but schedule {name} is not; run the same command again"))
+        cluster.call_idempotent(GrpcClient::set_schedule, request).await.map_err(|error| {
+            CliError::from(error)
+                .with_hint(format!("the data is restored, but schedule {name} is not; run the same command again"))
         })?;
         notes.push(format!("restored schedule {name}; its interval starts now"));
     }

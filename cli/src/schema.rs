@@ -1,7 +1,7 @@
-//! The schema of events as a TOML file, and its way from and to a cluster.
+//! Reads and writes the schema as TOML, and transfers it to and from a cluster.
 
-use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::Error;
 use docent_types::schema::feature::FeatureSpec;
@@ -11,39 +11,28 @@ use serde_json::json;
 use std::fmt::Write;
 use std::path::Path;
 
-/// The schema of a cluster, with its revision.
-///
-/// # Errors
-/// The cluster's.
+/// Fetches a cluster's schema, including its revision.
 pub async fn fetch(cluster: &ClusterClient) -> Result<SchemaSpec, Error> {
-    let call = |mut client: GrpcClient| async move { client.get_schema(v1::GetSchemaRequest {}).await };
-    cluster.call(CallRetryPolicy::Idempotent, call).await?.try_into()
+    cluster.call_idempotent(GrpcClient::get_schema, v1::GetSchemaRequest {}).await?.try_into()
 }
 
-/// Replaces the schema of a cluster, or with `dry_run` tells what would come of it.
-///
-/// # Errors
-/// The cluster's.
-pub async fn apply(cluster: &ClusterClient, form: SchemaSpec, dry_run: bool) -> Result<v1::SchemaChange, Error> {
-    let request = v1::ApplySchemaRequest { schema: Some(form.into()), dry_run };
-    let call = |mut client: GrpcClient| {
-        let request = request.clone();
-        async move { client.apply_schema(request).await }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await
+/// Replaces a cluster's schema and returns the changes. With `dry_run`, it only reports what would change.
+pub async fn apply(cluster: &ClusterClient, spec: SchemaSpec, dry_run: bool) -> Result<v1::SchemaChange, Error> {
+    let request = v1::ApplySchemaRequest { schema: Some(spec.into()), dry_run };
+    cluster.call_idempotent(GrpcClient::apply_schema, request).await
 }
 
-/// The schema of a file.
+/// Parses and validates a schema file. `file` is used only in error messages.
 ///
 /// # Errors
-/// What is wrong, with its line and field.
+/// A mistake is reported as a usage error with its line and field.
 pub fn parse(file: &Path, text: &str) -> Result<SchemaSpec> {
-    let form: SchemaSpec = toml::from_str(text).map_err(|error| {
+    let spec: SchemaSpec = toml::from_str(text).map_err(|error| {
         let line = error.span().map(|span| 1 + text[..span.start.min(text.len())].matches('\n').count());
         invalid_schema_error(file, line, error.message())
     })?;
-    match form.clone().into_schema() {
-        Ok(_) => Ok(form),
+    match spec.clone().into_schema() {
+        Ok(_) => Ok(spec),
         Err(error) => {
             let field = error.field.as_deref().unwrap_or_default();
             let message = if error.message.contains(field) {
@@ -63,28 +52,41 @@ fn invalid_schema_error(file: &Path, line: Option<usize>, message: &str) -> CliE
         .with_hint("`docent schema show` prints the format; nothing was changed")
 }
 
-/// The line of a field such as `types.rating.weight`, or of its entry: written as one line or as a table of its own.
+/// Returns the line, counted from 1, of a field such as `types.rating.weight`.
+///
+/// The entry (`rating`) may be an inline table or a table of its own. If the field is absent, the result is the line of
+/// the entry.
 fn find_field_line(text: &str, field: &str) -> Option<usize> {
-    let (section, rest) = field.split_once('.')?;
-    let (name, key) = rest.rsplit_once('.').unwrap_or((rest, ""));
-    let plain = |text: &str| text.replace(['"', '\'', ' '], "");
-    let (mut table, mut found) = (String::new(), None);
-    for (line, text) in (1..).zip(text.lines()) {
-        if let Some(header) = text.trim().strip_prefix('[') {
-            table = plain(header.split(']').next().unwrap_or_default());
-            found = found.or_else(|| (table == format!("{section}.{}", plain(name))).then_some(line));
-        } else if let Some((left, _)) = text.split_once('=') {
-            let path = format!("{table}.{}", plain(left));
-            if path == format!("{section}.{}.{key}", plain(name)) || path == format!("{section}.{}", plain(name)) {
-                return Some(line);
+    let (section, entry_and_key) = field.split_once('.')?;
+    let (entry, key) = entry_and_key.rsplit_once('.').unwrap_or((entry_and_key, ""));
+    let entry_path = format!("{section}.{}", unquote(entry));
+    let field_path = format!("{entry_path}.{key}");
+
+    let mut current_table = String::new();
+    let mut header_line = None;
+    for (line_number, line) in (1..).zip(text.lines()) {
+        if let Some(header) = line.trim().strip_prefix('[') {
+            current_table = unquote(header.split(']').next().unwrap_or_default());
+            if header_line.is_none() && current_table == entry_path {
+                header_line = Some(line_number);
+            }
+        } else if let Some((line_key, _)) = line.split_once('=') {
+            let path = format!("{current_table}.{}", unquote(line_key));
+            if path == field_path || path == entry_path {
+                return Some(line_number);
             }
         }
     }
-    found
+    header_line
 }
 
-/// The schema as a file, a line for each type.
-pub fn to_toml(form: &SchemaSpec) -> String {
+/// Removes quotes and spaces, so that different spellings of a TOML key compare equal.
+fn unquote(key: &str) -> String {
+    key.replace(['"', '\'', ' '], "")
+}
+
+/// Formats the schema as a commented TOML file with one line for each event type.
+pub fn to_toml(spec: &SchemaSpec) -> String {
     let mut text = format!(
         "# What events mean, revision {}. `docent schema apply FILE` replaces the whole schema with a file in this \
          format.\n\
@@ -92,35 +94,36 @@ pub fn to_toml(form: &SchemaSpec) -> String {
          # Optional: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (derived from the scale), \
          counts_as_popular.\n\n\
          [types]\n",
-        form.revision.unwrap_or_default()
+        spec.revision.unwrap_or_default()
     );
-    let names: Vec<String> = form.types.keys().map(|name| toml_key(name)).collect();
+    let names: Vec<String> = spec.types.keys().map(|name| toml_key(name)).collect();
     let width = names.iter().map(String::len).max().unwrap_or(0).min(MAX_NAME_WIDTH);
-    for (name, declared) in names.iter().zip(form.types.values()) {
+    for (name, event_type) in names.iter().zip(spec.types.values()) {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{name:width$} = {{ {} }}", event_type_fields(declared).join(", "));
+        let _ = writeln!(text, "{name:width$} = {{ {} }}", event_type_fields(event_type).join(", "));
     }
     text.push_str(
         "\n# What attributes hold: text, tags, number, time, flag, place or \"vector N\". Other values are refused. Undeclared attributes hold any text.\n",
     );
-    for (table, declared) in [("item_attributes", &form.item_attributes), ("user_attributes", &form.user_attributes)] {
+    for (table, attributes) in [("item_attributes", &spec.item_attributes), ("user_attributes", &spec.user_attributes)]
+    {
         let _ = writeln!(text, "[{table}]");
-        for (name, holding) in declared {
-            let _ = writeln!(text, "{} = \"{}\"", toml_key(name), holding.0);
+        for (name, attribute_type) in attributes {
+            let _ = writeln!(text, "{} = \"{}\"", toml_key(name), attribute_type.0);
         }
     }
-    if !form.features.is_empty() {
+    if !spec.features.is_empty() {
         text.push_str("\n[features]\n");
     }
-    for (name, FeatureSpec { scope: of, measure, days }) in &form.features {
+    for (name, FeatureSpec { scope, measure, days }) in &spec.features {
         let _ = writeln!(
             text,
             "{} = {{ scope = {}, measure = \"{measure}\", days = {days} }}",
             toml_key(name),
-            toml_string(of)
+            toml_string(scope)
         );
     }
-    if let Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) = &form.recommendations {
+    if let Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) = &spec.recommendations {
         let purchases = toml::Value::from(purchases.clone());
         let _ = writeln!(text, "\n[recommendations]\nkeep_days = {keep_days}\nfatigue = {fatigue}");
         let _ = writeln!(text, "purchases = {purchases}");
@@ -128,30 +131,30 @@ pub fn to_toml(form: &SchemaSpec) -> String {
     text
 }
 
-/// Longer names stand out of their column.
+/// Event type names are padded to a common width, up to this many characters.
 const MAX_NAME_WIDTH: usize = 24;
 
-/// A key of TOML: bare where it may be.
+/// Formats a TOML key, with quotes only if it needs them.
 fn toml_key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
     if is_bare { name.to_owned() } else { toml_string(name) }
 }
 
 fn toml_string(text: &str) -> String {
-    // JSON's escapes are TOML's as well; it leaves DEL as it is, and TOML does not.
+    // Every JSON escape is valid in TOML. The only difference is that TOML also requires DEL to be escaped.
     json!(text).to_string().replace('\u{7f}', "\\u007f")
 }
 
-fn event_type_fields(declared: &EventTypeSpec) -> Vec<String> {
+fn event_type_fields(event_type: &EventTypeSpec) -> Vec<String> {
     let number = |name: &'static str, value: Option<f64>| value.map(|value| format!("{name} = {value:?}"));
     let fields = [
-        Some(format!("meaning = \"{}\"", declared.meaning.name())),
-        number("weight", declared.weight),
-        declared.scale.map(|[min, max]| format!("scale = [{min:?}, {max:?}]")),
-        number("likes_from", declared.likes_from),
-        number("dislikes_below", declared.dislikes_below),
-        declared.hides.map(|hides| format!("hides = \"{}\"", hides.0)),
-        declared.counts_as_popular.map(|counts| format!("counts_as_popular = {counts}")),
+        Some(format!("meaning = \"{}\"", event_type.meaning.name())),
+        number("weight", event_type.weight),
+        event_type.scale.map(|[min, max]| format!("scale = [{min:?}, {max:?}]")),
+        number("likes_from", event_type.likes_from),
+        number("dislikes_below", event_type.dislikes_below),
+        event_type.hides.map(|hides| format!("hides = \"{}\"", hides.0)),
+        event_type.counts_as_popular.map(|counts| format!("counts_as_popular = {counts}")),
     ];
     fields.into_iter().flatten().collect()
 }
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_show_prints_is_what_apply_reads() {
+    fn a_printed_schema_parses_back_unchanged() {
         let mut schema = Declared::default();
         for name in ["a b", "say \"x\"\n", "ü", "\u{7f}"] {
             schema.types.insert(name.into(), EventType::new(FeedbackKind::Neutral, HidePolicy::Days(3)));
@@ -188,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_told_with_its_line_and_field() {
-        for (text, said) in [
+    fn a_mistake_is_reported_with_its_line_and_field() {
+        for (text, expected) in [
             ("[types]\nview = { meaning = \"positive\", colour = 1 }", "s.toml:2: unknown field `colour`"),
             (
                 "[types]\n[features]\nf = { scope = \"item\", measure = \"sum\", days = 1 }",
@@ -209,7 +212,7 @@ mod tests {
             ("[types]\n[item_attributes]\nprice = \"int\"", "s.toml:3: \"int\" is not text, tags, number"),
             ("[types]\nview = ", "s.toml:2:"),
         ] {
-            assert!(refused(text).starts_with(said), "{} is not {said}", refused(text));
+            assert!(refused(text).starts_with(expected), "{} is not {expected}", refused(text));
         }
     }
 }

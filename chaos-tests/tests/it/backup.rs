@@ -242,7 +242,7 @@ fn a_backup_is_refused_by_a_cluster_of_another_key_or_layout() {
         let lab = TestCluster::start(&small()).unwrap();
         send(&lab.client(0), 0..50, &mut AckedEvents::default());
         lab.run_cli(&["backup", "create", path, "--name", "b"]).unwrap();
-        assert!(refusal(&lab, &["backup", "create", path, "--name", "b"]).contains("is there already"));
+        assert!(refusal(&lab, &["backup", "create", path, "--name", "b"]).contains("already exists"));
         assert!(refusal(&lab, &["backup", "create", path, "--name", "../x"]).contains("--name"));
         let listed: Value =
             serde_json::from_str(&lab.run_cli(&["backup", "list", path, "--output", "json"]).unwrap()).unwrap();

@@ -324,7 +324,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
             .push(shell.start(&of_machine(coordinator, machine, dir), &format!("coordinator-{machine}.log")).unwrap());
     }
     let printed = shell.run(&["bash", "-euo", "pipefail", "-c"], &of_machine(status, 1, dir)).unwrap();
-    for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "rack-3 ┆ alive"] {
+    for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "rack-3 ┆ up"] {
         assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
     for mut member in nodes.into_iter().chain(coordinators) {

@@ -1,46 +1,46 @@
-//! A cluster into a directory: written beside, synced, and renamed when it is complete.
+//! Creates a backup. It is written to a hidden directory, synced, and renamed when it is complete.
 
 use crate::backup::manifest::{self, BackupManifest, ManifestModel, ShardFile};
 use crate::backup::{encode_hex, shard_file, sync_dir};
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::training_flags;
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
 use crate::snapshot::with_snapshot;
 use crate::{omissions, scenarios, schedules, schema};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use std::fs::DirBuilder;
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
-/// Shards at once; a node streams four.
+/// The number of shards to download concurrently. A node serves up to four streams.
 const MAX_CONCURRENT_SHARDS: usize = 3;
-/// A page is a scan of at most 1 MiB.
+/// The timeout for one page, which takes a scan of at most 1 MiB.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A shard is begun anew when its leader goes away under it.
+/// The maximum number of attempts for one shard. A download restarts when the shard's leader fails.
 const MAX_ATTEMPTS: u32 = 5;
-/// Before a shard is begun anew: an election takes about two seconds.
+/// The delay before a download restarts. An election takes about two seconds.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// A directory that goes unless it is kept.
+/// Removes an incomplete backup's directory on drop, unless the path has been cleared.
 struct PartialDirGuard(Option<PathBuf>);
 
 impl Drop for PartialDirGuard {
     fn drop(&mut self) {
         if let Some(dir) = &self.0 {
-            // The failure that brings us here is the one to tell.
+            // Ignore a failure: the error that caused this cleanup is the one to report.
             let _ = std::fs::remove_dir_all(dir);
         }
     }
 }
 
-/// Backs up everything into `dir/name`; the backup's directory and its manifest.
+/// Backs up the cluster into `dir/name`, and returns that path and the manifest. A failure leaves no partial backup.
 pub async fn create_backup(
     cluster: &ClusterClient,
     dir: &Path,
@@ -48,32 +48,32 @@ pub async fn create_backup(
     created_ms: i64,
 ) -> Result<(PathBuf, BackupManifest)> {
     check_name(name)?;
-    let io = |error: std::io::Error| CliError::io("use", dir, &error);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| CliError::io("use", dir, &error))?;
     let target = dir.join(name);
     if target.exists() {
-        let message = format!("{} is there already", target.display());
+        let message = format!("{} already exists", target.display());
         return Err(CliError::usage(message).with_hint("choose another --name; a backup is never overwritten"));
     }
-    let call = |mut client: GrpcClient| async move {
-        client.describe_placement(v1::DescribePlacementRequest { with_key: true }).await
-    };
-    let placement = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+
+    let placement = cluster
+        .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: true })
+        .await?;
     let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
-    let schema = schema::fetch(cluster).await.map_err(client::to_cli_error)?;
+    let schema = schema::fetch(cluster).await?;
     let omissions = omissions::describe(cluster, &schema).await?;
-    let mut partial = PartialDirGuard(Some(dir.join(format!(".{name}.{}.partial", std::process::id()))));
-    let beside = partial.0.clone().unwrap_or_default();
-    DirBuilder::new().mode(0o700).create(&beside).map_err(|error| CliError::io("create", &beside, &error))?;
+
+    let partial_dir = dir.join(format!(".{name}.{}.partial", std::process::id()));
+    let mut cleanup = PartialDirGuard(Some(partial_dir.clone()));
+    DirBuilder::new().mode(0o700).create(&partial_dir).map_err(|error| CliError::io("create", &partial_dir, &error))?;
 
     let shards = with_snapshot(cluster, async |snapshot| {
-        download_all_shards(cluster, &beside, &placement.shards, snapshot).await
+        download_all_shards(cluster, &partial_dir, &placement.shards, snapshot).await
     })
     .await?;
-    // Last: whatever number an event of the backup has is in it, and is not given again after a restore.
-    let imports =
-        registry::list_imports(cluster).await.map_err(client::to_cli_error)?.into_iter().map(Into::into).collect();
+    // Read the import registry last. It then covers every import number in the backup's events, so none of them is
+    // reused after a restore.
+    let imports = registry::list_imports(cluster).await?.into_iter().map(Into::into).collect();
     let manifest = BackupManifest {
         format: manifest::BACKUP_FORMAT_VERSION,
         name: name.to_owned(),
@@ -89,10 +89,10 @@ pub async fn create_backup(
         imports,
         shards,
     };
-    write_manifest(&beside, &manifest)?;
-    sync_dir(&beside)?;
-    std::fs::rename(&beside, &target).map_err(|error| CliError::io("write", &target, &error))?;
-    partial.0 = None;
+    write_manifest(&partial_dir, &manifest)?;
+    sync_dir(&partial_dir)?;
+    std::fs::rename(&partial_dir, &target).map_err(|error| CliError::io("write", &target, &error))?;
+    cleanup.0 = None;
     sync_dir(dir)?;
     Ok((target, manifest))
 }
@@ -107,26 +107,26 @@ async fn download_all_shards(
     let progress =
         Mutex::new(BackupProgress { progress: ProgressReporter::new("backing up", 0), bytes: 0, finished_shards: 0 });
     let (users, items): (Vec<_>, Vec<_>) = shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
-    let mut parts = Vec::new();
-    // Items last: an item is there before the first event with it.
+    let mut files = Vec::new();
+    // Download items last, so that the backup has every item that its events refer to.
     for group in [users, items] {
         let downloads =
             futures::stream::iter(group).map(|shard| download_shard(cluster, dir, shard, snapshot, &progress));
         let mut downloaded: Vec<ShardFile> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
-        parts.append(&mut downloaded);
+        files.append(&mut downloaded);
     }
-    Ok(parts)
+    Ok(files)
 }
 
-/// A name is one plain component of a path, and no hidden one.
+/// Checks that a backup's name is a single path component and does not make a hidden directory.
 fn check_name(name: &str) -> Result<()> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    match !name.is_empty() && name.len() <= 100 && name.chars().all(is_plain) && !name.starts_with('.') {
-        true => Ok(()),
-        false => Err(CliError::usage(format!(
+    let has_valid_characters = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
+    if !(1..=100).contains(&name.len()) || !has_valid_characters || name.starts_with('.') {
+        return Err(CliError::usage(format!(
             "--name {name:?}: must be 1 to 100 characters from a-z A-Z 0-9 - _ . and not begin with ."
-        ))),
+        )));
     }
+    Ok(())
 }
 
 fn to_manifest_model(model: v1::Model) -> ManifestModel {
@@ -168,11 +168,7 @@ impl BackupProgress {
     }
 }
 
-fn record_progress(progress: &Mutex<BackupProgress>, bytes: u64, shards: u64) {
-    progress.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(bytes, shards);
-}
-
-/// One shard into its file, anew when its leader changes meanwhile.
+/// Downloads one shard into its file. The download restarts after a transient error, such as a change of leader.
 async fn download_shard(
     cluster: &ClusterClient,
     dir: &Path,
@@ -180,25 +176,26 @@ async fn download_shard(
     snapshot: &v1::Snapshot,
     progress: &Mutex<BackupProgress>,
 ) -> Result<ShardFile> {
-    let bad = || CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id));
-    let file = manifest::shard_file_name(&shard.id).ok_or_else(bad)?;
-    let mut tries = 0;
+    let Some(file) = manifest::shard_file_name(&shard.id) else {
+        return Err(CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
+    };
+    let mut attempt = 0;
     let (written, end) = loop {
-        tries += 1;
+        attempt += 1;
         let mut writer = shard_file::ShardFileWriter::create(&dir.join(&file))?;
         match stream_shard_to_file(cluster, &shard.id, snapshot, &mut writer, progress).await {
             Ok(end) => break (writer.finish()?, end),
-            Err(DownloadError::Stream(error)) if tries < MAX_ATTEMPTS && is_transient(&error) => {
-                output::print_note(format!("{}: {}; once more", shard.id, error.message));
-                tokio::time::sleep(RETRY_DELAY).await; // an election, or a busy node
+            Err(DownloadError::Stream(error)) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
+                output::print_note(format!("{}: {}; retrying", shard.id, error.message));
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(DownloadError::Stream(error)) => {
-                return Err(client::to_cli_error(error).with_hint("nothing was kept; create the backup again"));
+                return Err(CliError::from(error).with_hint("no backup was written; run the command again"));
             }
             Err(DownloadError::File(failure)) => return Err(failure),
         }
     };
-    record_progress(progress, 0, 1);
+    progress.lock().add(0, 1);
     Ok(ShardFile {
         shard: shard.id,
         slot_first: shard.slot_first,
@@ -214,10 +211,6 @@ async fn download_shard(
     })
 }
 
-fn is_transient(error: &Error) -> bool {
-    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
-}
-
 /// The side that failed while a shard was streamed to its file.
 enum DownloadError {
     Stream(Error),
@@ -231,23 +224,28 @@ async fn stream_shard_to_file(
     writer: &mut shard_file::ShardFileWriter,
     progress: &Mutex<BackupProgress>,
 ) -> Result<v1::BackupEnd, DownloadError> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::BackupShardRequest { shard: shard.to_owned(), snapshot: Some(snapshot.clone()) };
-        async move { client.backup_shard(request).await }
-    };
-    let mut pages = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(DownloadError::Stream)?;
+    let request = v1::BackupShardRequest { shard: shard.to_owned(), snapshot: Some(snapshot.clone()) };
+    let mut pages = cluster.call_idempotent(GrpcClient::backup_shard, request).await.map_err(DownloadError::Stream)?;
     loop {
-        let next = tokio::time::timeout(PAGE_TIMEOUT, pages.message()).await;
-        let late = || Error::new(ErrorKind::DeadlineExceeded, format!("timed out waiting for a page of shard {shard}"));
-        let next = next.map_err(|_| DownloadError::Stream(late()))?;
-        let status = |status| DownloadError::Stream(docent_proto::convert::error::from_status(&status));
-        let short =
-            || Error::new(ErrorKind::Unavailable, format!("the stream of shard {shard} ended before its last page"));
-        let page = next.map_err(status)?.ok_or_else(|| DownloadError::Stream(short()))?;
+        let page = next_page(&mut pages, shard).await.map_err(DownloadError::Stream)?;
         writer.write_page(&page.records).map_err(DownloadError::File)?;
-        record_progress(progress, page.records.len() as u64, 0);
+        progress.lock().add(page.records.len() as u64, 0);
         if let Some(end) = page.end {
             return Ok(end);
+        }
+    }
+}
+
+/// Receives the next page of a shard. The last page carries a trailer, so the end of the stream is an error.
+async fn next_page(pages: &mut tonic::Streaming<v1::BackupPage>, shard: &str) -> Result<v1::BackupPage, Error> {
+    match tokio::time::timeout(PAGE_TIMEOUT, pages.message()).await {
+        Ok(Ok(Some(page))) => Ok(page),
+        Ok(Ok(None)) => {
+            Err(Error::new(ErrorKind::Unavailable, format!("the stream of shard {shard} ended before its last page")))
+        }
+        Ok(Err(status)) => Err(docent_proto::convert::error::from_status(&status)),
+        Err(_) => {
+            Err(Error::new(ErrorKind::DeadlineExceeded, format!("timed out waiting for a page of shard {shard}")))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The manifest of a backup. Pure but for [`read`] and [`BackupManifest::verify`], which read the backup's directory.
+//! The manifest of a backup, and the functions that find, read and verify backups on disk.
 
 use crate::backup::{decode_hex, encode_hex, shard_file};
 use crate::error::{CliError, Result};
@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The manifest's file.
+/// The name of the manifest's file.
 pub const MANIFEST_FILE: &str = "manifest.json";
-/// The file with its hash.
+/// The name of the file that holds the manifest's hash.
 pub const HASH_FILE: &str = "manifest.blake3";
-/// Of the manifest and of the records beside it.
+/// The format version of the manifest and of the records in the shard files.
 pub const BACKUP_FORMAT_VERSION: u32 = FORMAT_VERSION as u32;
-/// A manifest has a few hundred bytes a shard. The most scenarios of the largest size have 4 MB, and seven times as many
-/// when every character is escaped.
+/// The size limit of a manifest. A shard takes only a few hundred bytes, but scenarios can take 4 MB, or seven times
+/// that if every character must be escaped.
 const MAX_MANIFEST_BYTES: u64 = 64 << 20;
 
-/// A backup's metadata and list of parts.
+/// A backup's metadata and the list of its shard files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupManifest {
@@ -27,11 +27,11 @@ pub struct BackupManifest {
     pub format: u32,
     /// The backup's name.
     pub name: String,
-    /// The cluster that it is of.
+    /// The id of the cluster that was backed up.
     pub cluster_id: String,
     /// Start time in milliseconds since 1970.
     pub created_ms: i64,
-    /// The key of the slot hash, hexadecimal: only a cluster with this key can take the records.
+    /// The key of the slot hash, in hexadecimal. The backup can be restored only into a cluster with the same key.
     pub placement_key: String,
     /// Lets two clusters check that they have the same placement key.
     pub placement_key_fingerprint: String,
@@ -43,21 +43,21 @@ pub struct BackupManifest {
     pub scenarios: String,
     /// The training schedules, as JSON.
     pub schedules: String,
-    /// What the cluster had that the backup lacks, one sentence each.
+    /// The state that the backup does not include, as one sentence for each omission.
     pub omissions: Vec<String>,
-    /// The register of imports: events have their numbers.
+    /// The registry of imports. It is needed because events refer to their import by number.
     pub imports: Vec<ImportEntry>,
-    /// One part per shard.
+    /// One file per shard.
     pub shards: Vec<ShardFile>,
 }
 
-/// A model as the registry had it.
+/// Identifies the model that was live when the backup was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ManifestModel {
     pub version: u64,
     pub algorithm: String,
-    /// blake3 of each part, hexadecimal; the last one is of no slots.
+    /// The BLAKE3 hash of each model part, in hexadecimal. The last one is the global part.
     pub parts: Vec<String>,
     /// Bytes of all parts.
     pub bytes: u64,
@@ -71,92 +71,99 @@ pub struct ShardFile {
     pub shard: String,
     /// The shard's first slot.
     pub slot_first: u32,
-    /// One past the last.
+    /// The end of the shard's slot range, exclusive.
     pub slot_end: u32,
     /// The file's name.
     pub file: String,
-    /// The log index that the state is of.
+    /// The log index at which the shard's state was read.
     pub log_index: u64,
-    /// The newest stamp that a record can have.
+    /// An upper bound on the sequence numbers in the records.
     pub max_sequence: u64,
-    /// Records of content.
+    /// The number of records.
     pub records: u64,
-    /// Pages of the file.
+    /// The number of pages in the file.
     pub pages: u64,
     /// The file's length.
     pub bytes: u64,
-    /// blake3 of the file, hexadecimal.
+    /// The BLAKE3 hash of the file, in hexadecimal.
     pub blake3: String,
-    /// The digest of the content, as `docent verify` tells it.
+    /// The digest of the shard's content, as `docent verify` reports it.
     pub content: String,
 }
 
 impl ShardFile {
-    /// Whether it is of a user shard.
+    /// Returns true for a user shard and false for an item shard.
     pub fn is_user_shard(&self) -> bool {
         self.shard.starts_with("users/")
     }
 }
 
 impl BackupManifest {
-    /// User and item shards.
+    /// Returns the numbers of user shards and of item shards.
     pub fn shard_counts(&self) -> (usize, usize) {
-        let users = self.shards.iter().filter(|part| part.is_user_shard()).count();
+        let users = self.shards.iter().filter(|file| file.is_user_shard()).count();
         (users, self.shards.len() - users)
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of the shard files.
     pub fn total_bytes(&self) -> u64 {
-        self.shards.iter().map(|part| part.bytes).sum()
+        self.shards.iter().map(|file| file.bytes).sum()
     }
 
-    /// Records of content of all shards.
+    /// Returns the total number of records.
     pub fn total_records(&self) -> u64 {
-        self.shards.iter().map(|part| part.records).sum()
+        self.shards.iter().map(|file| file.records).sum()
     }
 
-    /// The text of `manifest.json` and the backup's identity.
+    /// Returns the text of `manifest.json` and the backup's id, which is derived from that text.
     pub fn encode(&self) -> Result<(String, BackupId)> {
         let text = serde_json::to_string_pretty(self).map_err(|error| CliError::failed(error.to_string()))?;
         let text = format!("{text}\n");
         if text.len() as u64 > MAX_MANIFEST_BYTES {
             let message =
                 format!("the manifest has {} bytes, and a restore reads at most {MAX_MANIFEST_BYTES}", text.len());
-            return Err(CliError::failed(message).with_hint("nothing was kept; remove large scenarios and try again"));
+            return Err(
+                CliError::failed(message).with_hint("no backup was written; remove large scenarios and try again")
+            );
         }
         let id = compute_backup_id(text.as_bytes());
         Ok((text, id))
     }
 
-    /// Checks what serde cannot; the failure names the field.
+    /// Checks the constraints that deserialization does not. In particular, no file name can point outside the backup.
     fn validate(&self, path: &Path) -> Result<()> {
-        let bad = |what: String| Err(corruption_error(path, &what));
         if decode_hex::<16>(&self.placement_key).is_none() {
-            return bad("its placement_key is not 32 hexadecimal digits".to_owned());
+            return Err(corruption_error(path, "its placement_key is not 32 hexadecimal digits"));
         }
-        let mut shards = BTreeSet::new();
-        for part in &self.shards {
-            let name = shard_file_name(&part.shard);
-            if name.as_deref() != Some(part.file.as_str()) || !shards.insert(&part.shard) {
-                return bad(format!("shard {:?} is named twice or has the wrong file", part.shard));
+        if self.shards.is_empty() {
+            return Err(corruption_error(path, "it names no shard"));
+        }
+
+        let mut shard_ids = BTreeSet::new();
+        for file in &self.shards {
+            let expected_name = shard_file_name(&file.shard);
+            if expected_name.as_deref() != Some(file.file.as_str()) || !shard_ids.insert(&file.shard) {
+                let reason = format!("shard {:?} is named twice or has the wrong file", file.shard);
+                return Err(corruption_error(path, &reason));
             }
-            if decode_hex::<32>(&part.content).is_none() || decode_hex::<32>(&part.blake3).is_none() {
-                return bad(format!("a hash of shard {} is not 64 hexadecimal digits", part.shard));
+            if decode_hex::<32>(&file.content).is_none() || decode_hex::<32>(&file.blake3).is_none() {
+                let reason = format!("a hash of shard {} is not 64 hexadecimal digits", file.shard);
+                return Err(corruption_error(path, &reason));
             }
         }
-        match shards.is_empty() {
-            true => bad("it names no shard".to_owned()),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Reads every file and compares it with what is said here; the failure names the file. `progress` is told the bytes read.
+    /// Checks the size and hash of every shard file in `dir`, calling `progress` with the bytes of each read.
+    ///
+    /// # Errors
+    /// Names the first file that is missing or differs from the manifest.
     pub fn verify_files(&self, dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        self.shards.iter().try_for_each(|part| shard_file::verify(dir, part, progress))
+        self.shards.iter().try_for_each(|file| shard_file::verify(dir, file, progress))
     }
 }
 
-/// The file of a shard, by its name; `None` where that is no shard's.
+/// Returns a shard's file name, such as `users-3.part` for `users/3`, or `None` if `shard` is not a valid shard id.
 pub fn shard_file_name(shard: &str) -> Option<String> {
     let shard = docent_proto::convert::parse_shard_id(shard).ok()?;
     Some(format!("{}.part", shard.to_string().replace('/', "-")))
@@ -168,18 +175,19 @@ fn compute_backup_id(manifest: &[u8]) -> BackupId {
     id
 }
 
-fn corruption_error(path: &Path, what: &str) -> CliError {
-    CliError::failed(format!("{} is damaged: {what}", path.display())).with_hint("use another backup; nothing was sent")
+fn corruption_error(path: &Path, reason: &str) -> CliError {
+    CliError::failed(format!("{} is damaged: {reason}", path.display()))
+        .with_hint("use another backup; nothing was sent")
 }
 
-/// The one backup in `dir`: it is the backup, or a directory that holds exactly one.
+/// Returns `dir` if it is a backup, or else the only backup in it. It fails if there is none or more than one.
 pub fn locate_backup(dir: &Path) -> Result<PathBuf> {
     if dir.join(MANIFEST_FILE).is_file() {
         return Ok(dir.to_owned());
     }
     let found = list_backups(dir)?;
     match found.as_slice() {
-        [one] => Ok(one.clone()),
+        [backup] => Ok(backup.clone()),
         [] => Err(CliError::usage(format!("{} holds no backup (no {MANIFEST_FILE})", dir.display()))),
         several => {
             let names: Vec<String> = several.iter().map(|path| path.display().to_string()).collect();
@@ -189,7 +197,7 @@ pub fn locate_backup(dir: &Path) -> Result<PathBuf> {
     }
 }
 
-/// The backups in `dir`, by name; itself where it is one.
+/// Lists the backups in `dir`, sorted by name. If `dir` is itself a backup, it is the only result.
 pub fn list_backups(dir: &Path) -> Result<Vec<PathBuf>> {
     if dir.join(MANIFEST_FILE).is_file() {
         return Ok(vec![dir.to_owned()]);
@@ -198,7 +206,7 @@ pub fn list_backups(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|error| CliError::io("read", dir, &error))?;
-        // What is being written has a dot before its name.
+        // Skip hidden directories, which hold backups that are still being written.
         if !entry.file_name().to_string_lossy().starts_with('.') && entry.path().join(MANIFEST_FILE).is_file() {
             found.push(entry.path());
         }
@@ -207,25 +215,28 @@ pub fn list_backups(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The manifest of the backup in `dir`, as its hash says it has to be.
+/// Reads and validates the manifest of the backup in `dir`, and returns it with the backup's id. The shard files are
+/// not read.
 pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
     let path = dir.join(MANIFEST_FILE);
     let bytes = read_bounded(&path)?;
     let hash_path = dir.join(HASH_FILE);
     let expected = read_bounded(&hash_path)?;
     let expected = String::from_utf8_lossy(&expected);
-    let found = encode_hex(blake3::hash(&bytes).as_bytes());
-    if expected.split_whitespace().next() != Some(found.as_str()) {
+    let actual = encode_hex(blake3::hash(&bytes).as_bytes());
+    if expected.split_whitespace().next() != Some(actual.as_str()) {
         return Err(corruption_error(&path, &format!("its hash is not the one in {HASH_FILE}")));
     }
+
+    // Read the version first, so that a backup in another format is not reported as damaged.
     #[derive(Deserialize)]
     struct ManifestHeader {
         format: u32,
     }
-    let head: ManifestHeader =
+    let header: ManifestHeader =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
-    if head.format != BACKUP_FORMAT_VERSION {
-        return Err(CliError::usage(unsupported_format_error(&path.display().to_string(), head.format).message));
+    if header.format != BACKUP_FORMAT_VERSION {
+        return Err(CliError::usage(unsupported_format_error(&path.display().to_string(), header.format).message));
     }
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
@@ -286,7 +297,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_manifest_is_read_back_and_an_altered_one_is_refused_by_name() {
+    fn a_manifest_is_read_back_and_an_altered_one_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let manifest = sample();
         let id = write(dir.path(), &manifest);
@@ -294,7 +305,7 @@ pub(crate) mod tests {
         assert_eq!(locate_backup(dir.path()).unwrap(), dir.path());
         let path = dir.path().join(MANIFEST_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, text.replace("\"position\": 7", "\"position\": 8")).unwrap();
+        std::fs::write(&path, text.replace("\"log_index\": 7", "\"log_index\": 8")).unwrap();
         let refused = read(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("manifest.json is damaged") && refused.contains("manifest.blake3"), "{refused}");
         write(dir.path(), &BackupManifest { format: BACKUP_FORMAT_VERSION + 1, ..manifest.clone() });

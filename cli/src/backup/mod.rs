@@ -1,20 +1,21 @@
-//! Backups: a directory each, with a file a shard and a manifest that names and hashes them all.
+//! Backups. Each is a directory with one file per shard and a manifest that lists the files with their hashes.
 //!
 //! ```text
-//! D/NAME/manifest.json     format, cluster, placement key, layout; of each shard: position, records, bytes, hashes
-//! D/NAME/manifest.blake3   the hash of manifest.json: the backup's identity
-//! D/NAME/users-0.part ...  raw records of one shard
+//! DIR/NAME/manifest.json     format, cluster, placement key, schema; per shard: log index, size, hashes
+//! DIR/NAME/manifest.blake3   the hash of manifest.json, which identifies the backup
+//! DIR/NAME/users-0.part ...  the raw records of one shard
 //! ```
-//! Each shard is exactly its state at one position of its log. Across shards there is no common moment: user shards are taken first and
-//! item shards after them, so that every event's item is there. Directories have mode 0700 and files 0600: they hold personal data
-//! and the placement key.
 //!
-//! | module | owns |
+//! Each file holds the exact state of a shard at one index of its log. User shards are read from one snapshot, and item
+//! shards afterwards, so that the backup has every item that its events refer to. Directories have mode 0700 and files
+//! 0600, because they hold personal data and the placement key.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`manifest`] | the manifest, and its verification against the files |
-//! | [`part`] | the file of one shard |
-//! | [`create`] | a cluster into a directory |
-//! | [`restore`] | a directory into an empty cluster |
+//! | [`manifest`] | the manifest, and the verification of the files against it |
+//! | [`shard_file`] | the format of one shard's file |
+//! | [`create`] | backing up a cluster into a directory |
+//! | [`restore`] | restoring a backup into an empty cluster |
 
 pub mod create;
 pub mod manifest;
@@ -24,18 +25,18 @@ pub mod shard_file;
 use crate::error::{CliError, Result};
 use std::path::Path;
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, so that the files created or renamed in it survive a power loss.
 fn sync_dir(dir: &Path) -> Result<()> {
     let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| CliError::io("sync", dir, &error))
 }
 
-/// Bytes as hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal digits.
 pub fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The inverse of [`hex`].
+/// Decodes exactly `N` bytes from hexadecimal digits. Returns `None` for any other text.
 pub fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     if text.len() != 2 * N || !text.is_ascii() {

@@ -1,4 +1,5 @@
-//! The file of one shard: a mark, pages `[bytes u32 LE][records]`, and a page of 0 bytes at the end.
+//! The file that holds one shard's records: a magic number, pages of the form `[length: u32 LE][records]`, and a final
+//! page of length 0.
 
 use crate::backup::{encode_hex, manifest};
 use crate::error::{CliError, Result};
@@ -7,12 +8,12 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Begins every file; its last byte is the version.
+/// The first bytes of every file. The last of them is the format version.
 const MAGIC: &[u8; 8] = b"docentB\x01";
-/// One page: a record may be larger than the 1 MiB that a page is cut at.
+/// The size limit of a page. Nodes end a page after 1 MiB, but its last record can exceed that.
 const MAX_PAGE_BYTES: u32 = 4 << 20;
 
-/// A file that is being written.
+/// Writes a shard file and hashes it along the way.
 pub struct ShardFileWriter {
     path: PathBuf,
     out: BufWriter<File>,
@@ -21,7 +22,7 @@ pub struct ShardFileWriter {
     pages: u64,
 }
 
-/// A file that was written.
+/// The size and hash of a finished file, for the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardFileSummary {
     pub bytes: u64,
@@ -31,7 +32,7 @@ pub struct ShardFileSummary {
 }
 
 impl ShardFileWriter {
-    /// Begins a file of mode 0600; what an earlier attempt left of it goes.
+    /// Creates a file with mode 0600, truncating what an earlier attempt may have left.
     pub fn create(path: &Path) -> Result<ShardFileWriter> {
         let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
         let file = open.map_err(|error| CliError::io("write", path, &error))?;
@@ -48,7 +49,7 @@ impl ShardFileWriter {
         self.out.write_all(bytes).map_err(|error| CliError::io("write", &self.path, &error))
     }
 
-    /// Writes a page; an empty one is left out.
+    /// Writes a page. An empty page is skipped, because it would mark the end of the file.
     pub fn write_page(&mut self, records: &[u8]) -> Result<()> {
         if records.is_empty() {
             return Ok(());
@@ -60,7 +61,7 @@ impl ShardFileWriter {
         self.write(records)
     }
 
-    /// Ends the file; it is on the disk when this returns.
+    /// Writes the end marker and syncs the file to disk.
     pub fn finish(mut self) -> Result<ShardFileSummary> {
         self.write(&0u32.to_le_bytes())?;
         let io = |error: std::io::Error| CliError::io("write", &self.path, &error);
@@ -70,36 +71,36 @@ impl ShardFileWriter {
     }
 }
 
-/// Pages of a file, in order.
+/// Reads the pages of a shard file in order.
 pub struct ShardFileReader {
     path: PathBuf,
     input: BufReader<File>,
-    /// Pages read or passed over.
+    /// The number of pages read or skipped so far.
     page_number: u64,
 }
 
-fn corruption_error(path: &Path, what: &str) -> CliError {
-    CliError::failed(format!("{} is not as the manifest says: {what}", path.display()))
+fn corruption_error(path: &Path, reason: &str) -> CliError {
+    CliError::failed(format!("{} does not match the manifest: {reason}", path.display()))
         .with_hint("use another backup; a restore sends nothing before every file is verified")
 }
 
 impl ShardFileReader {
-    /// Opens a file.
+    /// Opens a file and checks its magic number.
     pub fn open(path: &Path) -> Result<ShardFileReader> {
         let file = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
         let mut reader =
             ShardFileReader { path: path.to_owned(), input: BufReader::with_capacity(1 << 18, file), page_number: 0 };
-        let mut mark = [0; MAGIC.len()];
-        reader.read_exact(&mut mark)?;
-        match mark == *MAGIC {
-            true => Ok(reader),
-            false => Err(corruption_error(path, "its header is not in a backup format that this docent reads")),
+        let mut magic = [0; MAGIC.len()];
+        reader.read_exact(&mut magic)?;
+        if magic != *MAGIC {
+            return Err(corruption_error(path, "its header is not in a backup format that this Docent binary reads"));
         }
+        Ok(reader)
     }
 
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<()> {
         self.input.read_exact(bytes).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => corruption_error(&self.path, "it is cut short"),
+            std::io::ErrorKind::UnexpectedEof => corruption_error(&self.path, "it is truncated"),
             _ => CliError::io("read", &self.path, &error),
         })
     }
@@ -114,13 +115,13 @@ impl ShardFileReader {
         }
     }
 
-    /// Passes over the next page.
+    /// Skips the next page without reading its records.
     pub fn skip_page(&mut self) -> Result<()> {
         let bytes = self.read_page_length()?;
         self.input.seek_relative(i64::from(bytes)).map_err(|error| CliError::io("read", &self.path, &error))
     }
 
-    /// The next page; `None` at the end.
+    /// Returns the records of the next page, or `None` at the end of the file.
     pub fn next_page(&mut self) -> Result<Option<Vec<u8>>> {
         let bytes = self.read_page_length()?;
         if bytes == 0 {
@@ -132,9 +133,9 @@ impl ShardFileReader {
     }
 }
 
-/// Compares a file with what the manifest says of it.
-pub fn verify(dir: &Path, part: &manifest::ShardFile, progress: &mut dyn FnMut(u64)) -> Result<()> {
-    let path = dir.join(&part.file);
+/// Checks a file's size and hash against its manifest entry, calling `progress` with the bytes of each read.
+pub fn verify(dir: &Path, entry: &manifest::ShardFile, progress: &mut dyn FnMut(u64)) -> Result<()> {
+    let path = dir.join(&entry.file);
     let mut file = File::open(&path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => corruption_error(&path, "it is missing"),
         _ => CliError::io("read", &path, &error),
@@ -143,21 +144,21 @@ pub fn verify(dir: &Path, part: &manifest::ShardFile, progress: &mut dyn FnMut(u
     let mut bytes = 0;
     let mut buffer = vec![0; 1 << 18];
     loop {
-        let n = file.read(&mut buffer).map_err(|error| CliError::io("read", &path, &error))?;
-        if n == 0 {
+        let read_count = file.read(&mut buffer).map_err(|error| CliError::io("read", &path, &error))?;
+        if read_count == 0 {
             break;
         }
-        hasher.update(&buffer[..n]);
-        bytes += n as u64;
-        progress(n as u64);
+        hasher.update(&buffer[..read_count]);
+        bytes += read_count as u64;
+        progress(read_count as u64);
     }
-    if bytes != part.bytes {
-        return Err(corruption_error(&path, &format!("it has {bytes} bytes, not {}", part.bytes)));
+    if bytes != entry.bytes {
+        return Err(corruption_error(&path, &format!("it has {bytes} bytes, not {}", entry.bytes)));
     }
-    match encode_hex(hasher.finalize().as_bytes()) == part.blake3 {
-        true => Ok(()),
-        false => Err(corruption_error(&path, "its bytes were altered")),
+    if encode_hex(hasher.finalize().as_bytes()) != entry.blake3 {
+        return Err(corruption_error(&path, "its bytes were altered"));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -189,12 +190,12 @@ mod tests {
         let mut altered = whole.clone();
         altered[14] ^= 1;
         std::fs::write(&path, altered).unwrap();
-        assert!(check().unwrap().contains("users-0.part is not as the manifest says: its bytes were altered"));
+        assert!(check().unwrap().contains("users-0.part does not match the manifest: its bytes were altered"));
         std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
         assert!(check().unwrap().contains("bytes, not"));
         let mut cut = ShardFileReader::open(&path).unwrap();
         let pages: Vec<_> = std::iter::from_fn(|| cut.next_page().transpose()).take(3).collect();
-        assert!(pages.last().unwrap().as_ref().unwrap_err().to_string().contains("cut short"));
+        assert!(pages.last().unwrap().as_ref().unwrap_err().to_string().contains("truncated"));
         std::fs::remove_file(&path).unwrap();
         assert!(check().unwrap().contains("it is missing"));
     }

@@ -1,6 +1,6 @@
-//! `docent demo`: the product in a minute. Starts a cluster of separate processes, imports, trains, recommends from every node, stops.
+//! `docent demo`: starts a local cluster, imports data, trains a model, requests recommendations from every node and
+//! stops the cluster.
 
-use crate::client::ClusterClient;
 use crate::commands::generate::DatasetSizeFlags;
 use crate::commands::member::ShutdownSignals;
 use crate::commands::up::{self, STOP_TIMEOUT};
@@ -13,6 +13,7 @@ use crate::local::children::MemberProcesses;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::readiness;
 use crate::output;
+use docent_client::ClusterClient;
 use docent_proto::v1;
 use docent_types::training::{RawSettings, SettingValue};
 use std::path::PathBuf;
@@ -21,15 +22,15 @@ use tokio::time::Instant;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A user with this many events has a taste to show.
+/// The number of events that a user needs for the recommendations to be visibly personal.
 const MIN_USER_EVENTS: u64 = 20;
-/// Users looked at for one with a taste.
+/// The number of users to inspect when searching for one with enough events.
 const MAX_CANDIDATE_USERS: u64 = 50;
 
 /// Flags of `docent demo`.
 #[derive(Debug, clap::Args)]
 pub struct DemoArgs {
-    /// MovieLens directory to import [default: a generated data set]
+    /// MovieLens directory to import [default: a generated dataset]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Leave the cluster running (in the foreground) and its directory in place
@@ -51,7 +52,7 @@ pub struct DemoArgs {
     size: DatasetSizeFlags,
 }
 
-/// A temporary directory that goes away with its handle, if it is ours to remove.
+/// The cluster's data directory. A temporary one is removed on drop.
 struct DemoDirectory {
     dir: PathBuf,
     is_temporary: bool,
@@ -72,22 +73,22 @@ impl DemoDirectory {
 impl Drop for DemoDirectory {
     fn drop(&mut self) {
         if self.is_temporary {
-            // Best effort: it is in the temporary directory anyway.
+            // A failure only leaves files in the system's temporary directory.
             let _ = std::fs::remove_dir_all(&self.dir);
         }
     }
 }
 
-/// Runs the demo; whatever happens, nothing is left running.
+/// Runs the demo. No process is left running when it returns, whether it succeeds or fails.
 pub async fn run(args: &DemoArgs) -> Result<()> {
     let mut signals = ShutdownSignals::listen()?;
-    let mut place = DemoDirectory::new(args);
-    let wanted = RequestedTopology { base_port: args.base_port, ..RequestedTopology::default() };
-    let layout = LocalClusterLayout::prepare(&place.dir, &wanted)?;
-    let shape = &layout.topology;
+    let mut directory = DemoDirectory::new(args);
+    let requested = RequestedTopology { base_port: args.base_port, ..RequestedTopology::default() };
+    let layout = LocalClusterLayout::prepare(&directory.dir, &requested)?;
+    let topology = &layout.topology;
     print_heading(&format!(
-        "starting {} coordinators and {} nodes, each a process of its own",
-        shape.coordinators, shape.nodes
+        "Starting a cluster of {} coordinators and {} nodes",
+        topology.coordinators, topology.nodes
     ));
     let mut children = MemberProcesses::start(&layout)?;
     let outcome = tokio::select! {
@@ -95,56 +96,59 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
         _ = signals.next() => Err(CliError::failed("interrupted")),
     };
     if args.keep && outcome.is_ok() {
-        let node = layout.query_addr(1);
-        print_heading("the cluster keeps running; Ctrl-C stops it");
-        output::print_line(format!(
-            "  docent status --node {node}\n  docent recommend USER --explain --node {node}\n  curl -s http://{node}/v1/popular"
-        ));
-        output::print_line(format!(
-            "  its directory is {}; `docent up --data-dir` starts it again from there",
-            layout.dir.display()
-        ));
-        let watched = up::supervise_members(&layout, &mut children, &mut signals).await;
+        print_next_steps(&layout);
+        let result = up::supervise_members(&layout, &mut children, &mut signals).await;
         children.stop(STOP_TIMEOUT).await;
-        return watched;
+        return result;
     }
-    print_heading("stopping");
+    print_heading("Stopping the cluster");
     children.stop(STOP_TIMEOUT).await;
-    if outcome.is_err() && place.is_temporary {
-        place.is_temporary = false;
+    if outcome.is_err() && directory.is_temporary {
+        directory.is_temporary = false;
         output::print_note(format!("the logs are kept in {}", layout.dir.display()));
     }
     if outcome.is_ok() {
-        output::print_line(
-            "  nothing is left running; keep a cluster with `make demo KEEP=1`, or start your own with `docent up`",
-        );
+        print_indented("Done. Keep the cluster running with `make demo KEEP=1`, or start your own with `docent up`.");
     }
     outcome
+}
+
+fn print_next_steps(layout: &LocalClusterLayout) {
+    let node = layout.query_addr(1);
+    print_heading("The cluster keeps running until you press Ctrl-C. Try these in another terminal:");
+    print_indented(&format!("docent status --node {node}"));
+    print_indented(&format!("docent recommend USER --explain --node {node}"));
+    print_indented(&format!("curl -s http://{node}/v1/popular"));
+    print_indented(&format!("To restart it later: docent up --data-dir {}", layout.dir.display()));
 }
 
 async fn run_demo_steps(args: &DemoArgs, layout: &LocalClusterLayout, children: &mut MemberProcesses) -> Result<()> {
     let started = Instant::now();
     let state = readiness::wait_until_ready(layout, children, READY_TIMEOUT).await?;
-    let shards = state.shards.len();
-    let taken = started.elapsed().as_secs_f64();
-    print_indented(&format!("ready after {taken:.1} s: {shards} shards, {} replicas of each", state.replication));
+    print_indented(&format!(
+        "ready after {:.1} s: {} shards with {} replicas each",
+        started.elapsed().as_secs_f64(),
+        state.shards.len(),
+        state.replication
+    ));
+
     let nodes = layout.query_addrs();
-    let first = ClusterClient::new(&nodes[..1], CALL_TIMEOUT)?;
-    import_data(args, &first, &nodes[0]).await?;
-    train_model(args, &first).await?;
+    let first_node = ClusterClient::new(&nodes[..1], CALL_TIMEOUT)?;
+    import_data(args, &first_node, &nodes[0]).await?;
+    train_model(args, &first_node).await?;
     let user = match &args.user {
         Some(user) => user.clone(),
-        None => pick_user(&first, args.data.is_some()).await,
+        None => pick_user(&first_node, args.data.is_some()).await,
     };
     recommend_from_every_node(&nodes, &user).await
 }
 
-/// Imports through the first node.
+/// Imports the MovieLens directory, or else a generated dataset. `node` is the address that `to` connects to.
 async fn import_data(args: &DemoArgs, to: &ClusterClient, node: &str) -> Result<()> {
     let (to, mut report) = (&ImportTarget::new(to), ImportReport::new(0, None, false)?);
     match &args.data {
         Some(dir) => {
-            print_heading(&format!("importing {} through {node}", dir.display()));
+            print_heading(&format!("Importing {} through {node}", dir.display()));
             import::import_movielens(to, dir, PipelineOptions::default(), &mut report).await?;
         }
         None => {
@@ -155,7 +159,7 @@ async fn import_data(args: &DemoArgs, to: &ClusterClient, node: &str) -> Result<
                 output::format_count(items),
                 output::format_count(events)
             );
-            print_heading(&format!("importing a generated data set through {node}: {size}"));
+            print_heading(&format!("Importing a generated dataset through {node}: {size}"));
             import::import_generated(to, args.size.build_dataset()?, PipelineOptions::default(), &mut report).await?;
         }
     }
@@ -177,11 +181,13 @@ async fn import_data(args: &DemoArgs, to: &ClusterClient, node: &str) -> Result<
 }
 
 async fn train_model(args: &DemoArgs, cluster: &ClusterClient) -> Result<()> {
-    print_heading("training across the nodes, on each the users that it hosts");
-    let dim = args.dim.map(|dim| ("dim".to_owned(), SettingValue::Integer(dim.into())));
-    // In the unoptimised build, trees would take longer than all the rest of the job.
-    let trees = ("trees".to_owned(), SettingValue::Integer(0));
-    let job = train::start_job(cluster, RawSettings(dim.into_iter().chain([trees]).collect()).into()).await?;
+    print_heading("Training a model across the nodes");
+    // The ranker gets no trees, because in the unoptimized build they would take longer than the rest of the job.
+    let mut settings = RawSettings::default().with("trees", SettingValue::Integer(0));
+    if let Some(dim) = args.dim {
+        settings = settings.with("dim", SettingValue::Integer(dim.into()));
+    }
+    let job = train::start_job(cluster, settings.into()).await?;
     let (job, model) = train::wait_for_model(cluster, job.id, true).await?;
     for line in train::format_summary(&job, &model).lines() {
         print_indented(line);
@@ -189,11 +195,11 @@ async fn train_model(args: &DemoArgs, cluster: &ClusterClient) -> Result<()> {
     Ok(())
 }
 
-/// The first user with a history, of those that a data set surely has.
+/// Returns the first user with enough events. MovieLens user ids are 1, 2, ...; generated ones are u1, u2, ...
 async fn pick_user(cluster: &ClusterClient, is_movielens: bool) -> String {
     let prefix = if is_movielens { "" } else { "u" };
-    for n in 1..=MAX_CANDIDATE_USERS {
-        let user = format!("{prefix}{n}");
+    for number in 1..=MAX_CANDIDATE_USERS {
+        let user = format!("{prefix}{number}");
         if users::fetch_user(cluster, &user).await.is_ok_and(|user| user.events >= MIN_USER_EVENTS) {
             return user;
         }
@@ -201,27 +207,29 @@ async fn pick_user(cluster: &ClusterClient, is_movielens: bool) -> String {
     format!("{prefix}1")
 }
 
-/// Asks every node for the same user.
+/// Requests recommendations for the same user from every node. A list is printed only if it differs from the previous
+/// node's.
 async fn recommend_from_every_node(nodes: &[String], user: &str) -> Result<()> {
-    let mut first: Option<Vec<String>> = None;
-    let mut is_same = true;
+    print_heading(&format!("Requesting recommendations for user {user} from every node"));
+    let mut previous_ids = Vec::new();
     for (number, node) in (1..).zip(nodes) {
-        print_heading(&format!("user {user} asks node {number} ({node})"));
         let cluster = ClusterClient::new(std::slice::from_ref(node), CALL_TIMEOUT)?;
         let request =
             v1::RecommendRequest { user_id: user.to_owned(), n: 5, explain: true, ..v1::RecommendRequest::default() };
-        let answer = recommend::request_recommendations(&cluster, request).await?;
-        if answer.items.is_empty() {
+        let response = recommend::request_recommendations(&cluster, request).await?;
+        if response.items.is_empty() {
             return Err(CliError::failed(format!("node {number} returned no items for user {user}")));
         }
-        output::print_line(recommend::response_table(&answer).to_string());
-        print_indented(&recommend::format_footer(&answer));
-        let ids: Vec<String> = answer.items.into_iter().map(|item| item.id).collect();
-        is_same &= *first.get_or_insert_with(|| ids.clone()) == ids;
-    }
-    if is_same {
-        output::print_line("");
-        print_indented("any node answers, and each gave the same answer");
+
+        let ids: Vec<String> = response.items.iter().map(|item| item.id.clone()).collect();
+        let footer = recommend::format_footer(&response);
+        if ids == previous_ids {
+            print_indented(&format!("node {number} ({node}) returned the same list: {footer}"));
+        } else {
+            output::print_line(recommend::response_table(&response).to_string());
+            print_indented(&format!("node {number} ({node}) returned this list: {footer}"));
+        }
+        previous_ids = ids;
     }
     Ok(())
 }
@@ -245,11 +253,11 @@ mod tests {
 
     #[test]
     fn only_a_temporary_directory_is_removed() {
-        let place = DemoDirectory::new(&args());
-        assert!(place.dir.starts_with(std::env::temp_dir()));
-        std::fs::create_dir_all(&place.dir).unwrap();
-        let dir = place.dir.clone();
-        drop(place);
+        let directory = DemoDirectory::new(&args());
+        assert!(directory.dir.starts_with(std::env::temp_dir()));
+        std::fs::create_dir_all(&directory.dir).unwrap();
+        let dir = directory.dir.clone();
+        drop(directory);
         assert!(!dir.exists());
         let kept = tempfile::tempdir().unwrap();
         drop(DemoDirectory::new(&DemoArgs { data_dir: Some(kept.path().to_owned()), ..args() }));

@@ -1,11 +1,11 @@
 //! Commands for experiments: splits, stored recommendations and their outcomes.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
 use crate::json::write;
 use crate::output;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::ErrorKind;
 use serde_json::{Value, json};
@@ -22,27 +22,22 @@ pub struct SplitArgs {
 }
 
 fn parse_split(text: &str) -> Result<v1::SetSplitRequest, &'static str> {
-    let parsed = text.strip_suffix('%').unwrap_or(text).split_once('=').and_then(|(version, percent)| {
-        Some(v1::SetSplitRequest { version: version.parse().ok()?, percent: percent.parse().ok()? })
-    });
-    parsed.ok_or("expected a version and a whole percentage, such as 2=10%")
+    const EXPECTED: &str = "expected a version and a whole percentage, such as 2=10%";
+    let (version, percent) = text.strip_suffix('%').unwrap_or(text).split_once('=').ok_or(EXPECTED)?;
+    Ok(v1::SetSplitRequest {
+        version: version.parse().map_err(|_| EXPECTED)?,
+        percent: percent.parse().map_err(|_| EXPECTED)?,
+    })
 }
 
 /// Starts, changes or ends the split.
-pub async fn run_split(shared: &GlobalFlags, cluster: &ClusterClient, args: &SplitArgs) -> Result<()> {
-    let share = args.share;
-    let call = |mut client: GrpcClient| async move {
-        match share {
-            Some(share) => client.set_split(share).await,
-            None => client.end_split(v1::EndSplitRequest {}).await,
-        }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-    match share {
-        Some(share) => {
-            print_confirmation(shared, &format!("{}% of users get version {}", share.percent, share.version))
-        }
-        None => print_confirmation(shared, "all users get the live version"),
+pub async fn run_split(flags: &GlobalFlags, cluster: &ClusterClient, args: &SplitArgs) -> Result<()> {
+    if let Some(split) = args.share {
+        cluster.call_idempotent(GrpcClient::set_split, split).await?;
+        print_confirmation(flags, &format!("{}% of users get version {}", split.percent, split.version));
+    } else {
+        cluster.call_idempotent(GrpcClient::end_split, v1::EndSplitRequest {}).await?;
+        print_confirmation(flags, "all users get the live version");
     }
     Ok(())
 }
@@ -53,35 +48,33 @@ pub struct HistoryArgs {
     /// The user's id
     #[arg(allow_negative_numbers = true)]
     user: String,
-    /// Number of answers, newest first: 1 to 100 [default: 20]
+    /// Number of recommendations, newest first: 1 to 100 [default: 20]
     #[arg(short)]
     n: Option<u32>,
 }
 
-/// Prints a user's stored answers, one row for each item.
-pub async fn run_history(shared: &GlobalFlags, cluster: &ClusterClient, args: &HistoryArgs) -> Result<()> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::GetRecommendationHistoryRequest { user_id: args.user.clone(), n: args.n };
-        async move { client.get_recommendation_history(request).await }
-    };
-    let answers = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?.recommendations;
-    if shared.is_json() {
-        output::print_json(
-            &json!({ "recommendations": answers.iter().map(stored_recommendation_json).collect::<Value>() }),
-        );
+/// Prints a user's stored recommendations, with one row for each impression.
+pub async fn run_history(flags: &GlobalFlags, cluster: &ClusterClient, args: &HistoryArgs) -> Result<()> {
+    let request = v1::GetRecommendationHistoryRequest { user_id: args.user.clone(), n: args.n };
+    let recommendations =
+        cluster.call_idempotent(GrpcClient::get_recommendation_history, request).await?.recommendations;
+    if flags.is_json() {
+        output::print_json(&json!({ "recommendations": write::array(&recommendations, stored_recommendation_json) }));
         return Ok(());
     }
-    let rows = answers.iter().flat_map(|answer| answer.items.iter().map(move |item| impression_row(answer, item)));
+    let rows = recommendations
+        .iter()
+        .flat_map(|recommendation| recommendation.items.iter().map(move |item| impression_row(recommendation, item)));
     let header = ["time", "version", "scenario", "position", "item", "probability", "events"];
-    output::print_line(output::build_table(&header, &["version", "position", "probability"], rows).to_string());
+    output::print_table(&header, &["version", "position", "probability"], rows);
     Ok(())
 }
 
-fn impression_row(answer: &v1::StoredRecommendation, item: &v1::Impression) -> Vec<String> {
+fn impression_row(recommendation: &v1::StoredRecommendation, item: &v1::Impression) -> Vec<String> {
     vec![
-        output::format_time(answer.timestamp_ms),
-        answer.version.to_string(),
-        answer.scenario().to_owned(),
+        output::format_time(recommendation.timestamp_ms),
+        recommendation.version.to_string(),
+        recommendation.scenario().to_owned(),
         item.position.to_string(),
         item.item_id.clone(),
         item.probability.map(|probability| format!("{probability:.4}")).unwrap_or_default(),
@@ -89,27 +82,35 @@ fn impression_row(answer: &v1::StoredRecommendation, item: &v1::Impression) -> V
     ]
 }
 
-fn stored_recommendation_json(answer: &v1::StoredRecommendation) -> Value {
-    let event = |event: &v1::AttributedEvent| {
-        let value = event.value.map(write::shortest_f32);
-        json!({ "event_id": event.event_id, "type": event.r#type, "value": value, "timestamp_ms": event.timestamp_ms })
-    };
-    let item = |item: &v1::Impression| {
-        let (probability, events) =
-            (item.probability.map(write::shortest_f32), Value::from_iter(item.events.iter().map(event)));
-        json!({ "item_id": item.item_id, "position": item.position, "probability": probability, "events": events })
-    };
+fn stored_recommendation_json(recommendation: &v1::StoredRecommendation) -> Value {
     json!({
-        "recommendation_id": answer.recommendation_id, "timestamp_ms": answer.timestamp_ms, "version": answer.version,
-        "scenario": answer.scenario, "items": answer.items.iter().map(item).collect::<Value>(),
+        "recommendation_id": recommendation.recommendation_id,
+        "timestamp_ms": recommendation.timestamp_ms,
+        "version": recommendation.version,
+        "scenario": recommendation.scenario,
+        "items": write::array(&recommendation.items, impression_json),
     })
 }
 
-/// Fetches the outcomes. A failure is only noted, because the list of versions is needed most during an outage.
+fn impression_json(impression: &v1::Impression) -> Value {
+    json!({
+        "item_id": impression.item_id,
+        "position": impression.position,
+        "probability": impression.probability.map(write::shortest_f32),
+        "events": write::array(&impression.events, attributed_event_json),
+    })
+}
+
+fn attributed_event_json(event: &v1::AttributedEvent) -> Value {
+    let value = event.value.map(write::shortest_f32);
+    json!({ "event_id": event.event_id, "type": event.r#type, "value": value, "timestamp_ms": event.timestamp_ms })
+}
+
+/// Fetches click and purchase rates. A failure only prints a note, because `docent models list` must keep working
+/// during an outage.
 pub async fn fetch_outcomes(cluster: &ClusterClient, models: &[v1::Model]) -> Option<v1::Outcomes> {
-    let call = |mut client: GrpcClient| async move { client.get_outcomes(v1::GetOutcomesRequest {}).await };
-    let outcomes = cluster.call(CallRetryPolicy::Never, call).await;
-    // A store that is off is worth a note only during a split.
+    let outcomes = cluster.call_at_most_once(GrpcClient::get_outcomes, v1::GetOutcomesRequest {}).await;
+    // `Conflict` means that recommendations are not stored, which is worth a note only during a traffic split.
     if let Err(error) = &outcomes
         && (error.kind != ErrorKind::Conflict || models.iter().any(|model| model.split_percent.is_some()))
     {
@@ -120,28 +121,38 @@ pub async fn fetch_outcomes(cluster: &ClusterClient, models: &[v1::Model]) -> Op
 
 /// Prints the outcomes as a table.
 pub fn print_outcomes(outcomes: &v1::Outcomes) {
-    let rate = |rate: Option<v1::Rate>| {
-        let v1::Rate { rate, low, high, .. } = rate.unwrap_or_default();
-        format!("{:.3}% ({:.3} to {:.3})", 100.0 * rate, 100.0 * low, 100.0 * high)
-    };
     let rows = outcomes.groups.iter().map(|group| {
-        let (version, scenario) = (group.version.to_string(), group.scenario().to_owned());
-        let (users, shown) = (output::format_count(group.users), output::format_count(group.impressions));
-        vec![version, scenario, users, shown, rate(group.clicks), rate(group.purchases)]
+        vec![
+            group.version.to_string(),
+            group.scenario().to_owned(),
+            output::format_count(group.users),
+            output::format_count(group.impressions),
+            format_rate(group.clicks),
+            format_rate(group.purchases),
+        ]
     });
     output::print_line(format!("per shown item since {}, with 95% intervals:", output::format_time(outcomes.since_ms)));
     let header = ["version", "scenario", "users", "impressions", "clicks", "purchases"];
-    output::print_line(output::build_table(&header, &["version", "users", "impressions"], rows).to_string());
+    output::print_table(&header, &["version", "users", "impressions"], rows);
 }
 
-/// The outcomes, as over HTTP.
+fn format_rate(rate: Option<v1::Rate>) -> String {
+    let v1::Rate { rate, low, high, .. } = rate.unwrap_or_default();
+    format!("{:.3}% ({:.3} to {:.3})", 100.0 * rate, 100.0 * low, 100.0 * high)
+}
+
+/// Converts the outcomes to the JSON that the HTTP API returns for them.
 pub fn outcomes_json(outcomes: &v1::Outcomes) -> Value {
-    let rate = |v1::Rate { count, rate, low, high }| json!({ "count": count, "rate": rate, "low": low, "high": high });
-    let group = |group: &v1::OutcomeGroup| {
-        json!({
-            "version": group.version, "scenario": group.scenario, "users": group.users, "impressions": group.impressions,
-            "clicks": group.clicks.map(rate), "purchases": group.purchases.map(rate),
-        })
-    };
-    json!({ "since_ms": outcomes.since_ms, "groups": outcomes.groups.iter().map(group).collect::<Value>() })
+    json!({ "since_ms": outcomes.since_ms, "groups": write::array(&outcomes.groups, outcome_group_json) })
+}
+
+fn outcome_group_json(group: &v1::OutcomeGroup) -> Value {
+    json!({
+        "version": group.version, "scenario": group.scenario, "users": group.users, "impressions": group.impressions,
+        "clicks": group.clicks.map(rate_json), "purchases": group.purchases.map(rate_json),
+    })
+}
+
+fn rate_json(v1::Rate { count, rate, low, high }: v1::Rate) -> Value {
+    json!({ "count": count, "rate": rate, "low": low, "high": high })
 }

@@ -1,7 +1,6 @@
 //! `docent export all|events|items|users|vectors|recommendations`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::json;
@@ -9,19 +8,20 @@ use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::snapshot::with_snapshot;
 use crate::{erasures, omissions, scenarios, schedules, schema};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tonic::Streaming;
 
-/// A page takes longer than a call: all of a user shard may be scored for it.
+/// The timeout for one page. It is long because a page may require scoring all users of a shard.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The files of `docent export all`.
+/// The users in a full export.
 pub const USERS_FILE: &str = "users.jsonl";
-/// See [`USERS_FILE`].
+/// The items in a full export.
 pub const ITEMS_FILE: &str = "items.jsonl";
-/// See [`USERS_FILE`].
+/// The events in a full export.
 pub const EVENTS_FILE: &str = "events.jsonl";
 /// The marks of erased users in a full export.
 pub const ERASURES_FILE: &str = "erasures.jsonl";
@@ -36,7 +36,7 @@ pub const SCHEDULES_FILE: &str = "schedules.json";
 #[derive(Debug, clap::Args)]
 pub struct ExportArgs {
     #[command(subcommand)]
-    what: ExportCommand,
+    command: ExportCommand,
     /// Output file, written atomically [default: stdout]. For `all`, the directory to create
     #[arg(long, global = true, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -82,15 +82,15 @@ enum VectorKeyspace {
     Items,
 }
 
-/// Exports; the number of lines goes to stderr.
-pub async fn run(shared: &GlobalFlags, args: &ExportArgs) -> Result<()> {
-    let cluster = shared.cluster_client()?;
-    if matches!(args.what, ExportCommand::All) {
+/// Runs `docent export`. The number of lines written is reported on stderr.
+pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    if matches!(args.command, ExportCommand::All) {
         let dir = args.out.as_deref().ok_or_else(|| CliError::usage("--out is missing: the directory to create"))?;
         return export_all(&cluster, dir).await;
     }
     let mut target = OutputFile::open(args.out.as_deref())?;
-    let lines = match &args.what {
+    let lines = match &args.command {
         ExportCommand::All => 0,
         ExportCommand::Events { format } => {
             let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
@@ -99,8 +99,8 @@ pub async fn run(shared: &GlobalFlags, args: &ExportArgs) -> Result<()> {
         }
         ExportCommand::Items => export_items(&cluster, &mut target).await?,
         ExportCommand::Users => export_users(&cluster, None, &mut target).await?,
-        ExportCommand::Vectors { keyspace: of, version } => {
-            export_vectors(&cluster, *of, *version, &mut target).await?
+        ExportCommand::Vectors { keyspace, version } => {
+            export_vectors(&cluster, *keyspace, *version, &mut target).await?
         }
         ExportCommand::Recommendations { n } => export_recommendations(&cluster, *n, &mut target).await?,
     };
@@ -117,10 +117,10 @@ fn finish_output(target: OutputFile, lines: u64) -> Result<()> {
 /// Writes a full export into a new directory.
 async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
     std::fs::create_dir(dir).map_err(|error| {
-        CliError::io("make", dir, &error)
-            .with_hint("name a directory that does not exist yet: an export is never mixed with another")
+        CliError::io("create", dir, &error)
+            .with_hint("name a directory that does not exist yet, so that two exports are never mixed")
     })?;
-    let schema = schema::fetch(cluster).await.map_err(client::to_cli_error)?;
+    let schema = schema::fetch(cluster).await?;
     omissions::describe(cluster, &schema).await?.iter().for_each(output::print_note);
     let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
@@ -134,8 +134,8 @@ async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
 
 /// Writes the files of events, items, erasures and users.
 ///
-/// Items come after the events, so that every item that an event names is there. Users come last, because `import all`
-/// refuses a directory without them: an export that was interrupted cannot be taken for a whole one.
+/// Items come after events, so that every item that an event refers to is included. Users come last, because `import
+/// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
 async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
     let open = |name: &str| OutputFile::open(Some(&dir.join(name)));
     let mut target = open(EVENTS_FILE)?;
@@ -152,23 +152,27 @@ async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir
     finish_output(target, lines)
 }
 
-/// Calls `each` with every page and shows how far it is; `each` gives the lines it wrote.
-async fn for_each_page<P>(mut stream: Streaming<P>, mut each: impl FnMut(P) -> Result<u64>) -> Result<u64> {
+/// Calls `write_page` for every page and reports progress. It returns the lines written, and so does `write_page`.
+async fn for_each_page<P>(mut stream: Streaming<P>, mut write_page: impl FnMut(P) -> Result<u64>) -> Result<u64> {
     let mut progress = ProgressReporter::new("exporting", 0);
     let mut lines = 0;
     let incomplete = |failure: CliError| failure.with_hint("nothing was written under the file's name; export again");
     while let Some(page) = next_page(&mut stream).await.map_err(incomplete)? {
-        lines += each(page)?;
+        lines += write_page(page)?;
         progress.update(lines, output::pluralize(lines, "line"));
     }
     Ok(lines)
 }
 
-/// The next page of a stream, `None` at its end.
+/// Returns the next page of a stream, or `None` at its end. It fails if the stream breaks or stalls.
 pub async fn next_page<P>(stream: &mut Streaming<P>) -> Result<Option<P>> {
-    let next = tokio::time::timeout(PAGE_TIMEOUT, stream.message()).await;
-    let next = next.map_err(|_| CliError::unreachable(format!("no page came within {} s", PAGE_TIMEOUT.as_secs())))?;
-    next.map_err(|status| client::to_cli_error(docent_proto::convert::error::from_status(&status)))
+    match tokio::time::timeout(PAGE_TIMEOUT, stream.message()).await {
+        Ok(Ok(page)) => Ok(page),
+        Ok(Err(status)) => Err(docent_proto::convert::error::from_status(&status).into()),
+        Err(_) => {
+            Err(CliError::unreachable(format!("timed out after {} s waiting for a page", PAGE_TIMEOUT.as_secs())))
+        }
+    }
 }
 
 async fn export_events(
@@ -177,27 +181,23 @@ async fn export_events(
     format: EventFileFormat,
     target: &mut OutputFile,
 ) -> Result<u64> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::ExportEventsRequest { import: 0, snapshot: snapshot.cloned() };
-        async move { client.export_events(request).await }
-    };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-    let mut lines = EventWriter::new(format);
+    let request = v1::ExportEventsRequest { import: 0, snapshot: snapshot.cloned() };
+    let stream = cluster.call_idempotent(GrpcClient::export_events, request).await?;
+    let mut writer = EventWriter::new(format);
     let count = for_each_page(stream, |page: v1::EventPage| {
-        target.write(|out| page.events.iter().try_for_each(|event| lines.write(out, event)))?;
+        target.write(|out| page.events.iter().try_for_each(|event| writer.write(out, event)))?;
         Ok(page.events.len() as u64)
     })
     .await?;
-    target.write(|out| lines.finish(out))?;
+    target.write(|out| writer.finish(out))?;
     Ok(count)
 }
 
 async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Result<u64> {
-    let call = |mut client: GrpcClient| async move { client.export_items(v1::ExportRequest::default()).await };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let stream = cluster.call_idempotent(GrpcClient::export_items, v1::ExportRequest::default()).await?;
     for_each_page(stream, |page: v1::ItemPage| {
-        let line = |item| json::write::item(item, true);
-        target.write(|out| page.items.iter().try_for_each(|item| writeln!(out, "{}", line(item))))?;
+        target
+            .write(|out| page.items.iter().try_for_each(|item| writeln!(out, "{}", json::write::item(item, true))))?;
         Ok(page.items.len() as u64)
     })
     .await
@@ -208,11 +208,8 @@ async fn export_erasure_marks(
     snapshot: &v1::Snapshot,
     target: &mut OutputFile,
 ) -> Result<u64> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::ExportRequest { snapshot: Some(snapshot.clone()) };
-        async move { client.export_erasures(request).await }
-    };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let request = v1::ExportRequest { snapshot: Some(snapshot.clone()) };
+    let stream = cluster.call_idempotent(GrpcClient::export_erasures, request).await?;
     for_each_page(stream, |page: v1::ErasurePage| {
         target
             .write(|out| page.erasures.iter().try_for_each(|mark| writeln!(out, "{}", erasures::format_line(mark))))?;
@@ -226,11 +223,8 @@ async fn export_users(
     snapshot: Option<&v1::Snapshot>,
     target: &mut OutputFile,
 ) -> Result<u64> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::ExportRequest { snapshot: snapshot.cloned() };
-        async move { client.export_users(request).await }
-    };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let request = v1::ExportRequest { snapshot: snapshot.cloned() };
+    let stream = cluster.call_idempotent(GrpcClient::export_users, request).await?;
     for_each_page(stream, |page: v1::UserPage| {
         target.write(|out| page.users.iter().try_for_each(|user| writeln!(out, "{}", json::write::user(user))))?;
         Ok(page.users.len() as u64)
@@ -240,23 +234,20 @@ async fn export_users(
 
 async fn export_vectors(
     cluster: &ClusterClient,
-    of: VectorKeyspace,
+    keyspace: VectorKeyspace,
     version: u64,
     target: &mut OutputFile,
 ) -> Result<u64> {
-    let keyspace = match of {
+    let keyspace = match keyspace {
         VectorKeyspace::Users => "users",
         VectorKeyspace::Items => "items",
     };
-    let call = |mut client: GrpcClient| {
-        let request = v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version };
-        async move { client.export_vectors(request).await }
-    };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-    let mut seen = None;
+    let request = v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version };
+    let stream = cluster.call_idempotent(GrpcClient::export_vectors, request).await?;
+    let mut exported_version = None;
     let lines = for_each_page(stream, |page: v1::VectorPage| {
-        // A model that is activated meanwhile must not mix in: one version in one file.
-        if *seen.get_or_insert(page.version) != page.version {
+        // A file must hold the vectors of one version, even if another is activated during the export.
+        if *exported_version.get_or_insert(page.version) != page.version {
             return Err(
                 CliError::failed("the live version changed during the export").with_hint("name it with --version")
             );
@@ -269,26 +260,27 @@ async fn export_vectors(
         Ok(page.vectors.len() as u64)
     })
     .await?;
-    if let Some(version) = seen {
+    if let Some(version) = exported_version {
         output::print_note(format!("{keyspace} of version {version}"));
     }
     Ok(lines)
 }
 
-/// Little-endian f32 to numbers that read back as the same f32.
+/// Decodes `dim` little-endian `f32` values to JSON numbers that parse back to the same values.
 fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<serde_json::Value>> {
     let (values, rest) = bytes.as_chunks::<4>();
     if !rest.is_empty() || values.len() != dim as usize {
-        return Err(CliError::failed(format!("a vector of {} bytes where dimension {dim} was announced", bytes.len())));
+        return Err(CliError::failed(format!(
+            "received a vector of {} bytes, but its dimension is {dim}",
+            bytes.len()
+        )));
     }
     Ok(values.iter().map(|value| json::write::shortest_f32(f32::from_le_bytes(*value))).collect())
 }
 
 async fn export_recommendations(cluster: &ClusterClient, n: u32, target: &mut OutputFile) -> Result<u64> {
-    let call = |mut client: GrpcClient| async move {
-        client.export_recommendations(v1::ExportRecommendationsRequest { n }).await
-    };
-    let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let stream =
+        cluster.call_idempotent(GrpcClient::export_recommendations, v1::ExportRecommendationsRequest { n }).await?;
     for_each_page(stream, |page: v1::RecommendationPage| {
         for user in &page.users {
             let line = format_recommendation_line(user)?;
@@ -299,17 +291,16 @@ async fn export_recommendations(cluster: &ClusterClient, n: u32, target: &mut Ou
     .await
 }
 
-/// `user<TAB>item item ...`: ids with white space cannot be told apart in this form, so they are refused.
+/// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are rejected.
 fn format_recommendation_line(user: &v1::UserRecommendations) -> Result<String> {
-    let is_plain = |id: &&String| !id.contains(|c: char| c.is_whitespace());
-    let bad = std::iter::once(&user.user_id).chain(&user.item_ids).find(|id| !is_plain(id));
-    match bad {
-        None => Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" "))),
-        Some(_) => {
-            Err(CliError::failed("an id contains white space, which lines of `user<TAB>item item ...` cannot hold")
-                .with_hint("ask for recommendations over gRPC or HTTP instead"))
-        }
+    let mut ids = std::iter::once(&user.user_id).chain(&user.item_ids);
+    if ids.any(|id| id.contains(char::is_whitespace)) {
+        return Err(CliError::failed(
+            "an id contains white space, which lines of `user<TAB>item item ...` cannot hold",
+        )
+        .with_hint("request the recommendations over gRPC or HTTP instead"));
     }
+    Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" ")))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! `docent features`.
+//! `docent features`: shows the ranker's inputs for a user and an item.
 
 use super::query_flags::UserQueryFlags;
 use super::recommend::request_recommendations;
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy};
 use crate::error::{CliError, Result};
 use crate::{json, output};
+use docent_client::GrpcClient;
 use docent_proto::v1;
 
 /// Subcommands of `docent features`.
@@ -31,8 +31,9 @@ pub struct ShowFeaturesArgs {
 const NO_FEATURES_MESSAGE: &str = "no features: the live version has no ranker, or knows nothing of this user or item; plain `docent train` makes one";
 
 /// Runs a subcommand.
-pub async fn run(shared: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCommand) -> Result<()> {
-    let (cluster, query) = (shared.cluster_client()?, args.list.to_request(args.user.clone()));
+pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let query = args.list.to_request(args.user.clone());
     let item_id = match &args.item {
         Some(item) => item.clone(),
         None => {
@@ -40,20 +41,20 @@ pub async fn run(shared: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCom
             first.ok_or_else(|| CliError::failed("the user's list is empty; name an item"))?.id
         }
     };
-    let request = &v1::ExplainRequest { query: Some(query), item_id };
-    let call = |mut client: client::GrpcClient| async move { client.explain(request.clone()).await };
-    let why = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-    if why.features.is_empty() {
+    let request = v1::ExplainRequest { query: Some(query), item_id: item_id.clone() };
+    let explanation = cluster.call_idempotent(GrpcClient::explain, request).await?;
+    if explanation.features.is_empty() {
         return Err(CliError::failed(NO_FEATURES_MESSAGE));
     }
-    if shared.is_json() {
-        output::print_json(&json::write::explanation(&why));
+    if flags.is_json() {
+        output::print_json(&json::write::explanation(&explanation));
         return Ok(());
     }
-    let row =
-        |one: &v1::Feature| vec![one.name.clone(), format!("{:.3}", one.value), format!("{:+.3}", one.contribution)];
+    let rows = explanation.features.iter().map(|feature| {
+        vec![feature.name.clone(), format!("{:.3}", feature.value), format!("{:+.3}", feature.contribution)]
+    });
     let header = ["feature", "value", "part of the score"];
-    output::print_line(format!("{}: {}", request.item_id, why.message));
-    output::print_line(output::build_table(&header, &header[1..], why.features.iter().map(row)).to_string());
+    output::print_line(format!("{item_id}: {}", explanation.message));
+    output::print_table(&header, &header[1..], rows);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `docent generate`: a data set as files.
+//! `docent generate`: writes a synthetic dataset to files.
 
 use crate::error::{CliError, Result};
 use crate::generate::dataset::{GeneratorSettings, SyntheticDataset};
@@ -6,14 +6,14 @@ use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::generate::events::EventGenerator;
 use crate::import::generated;
 use crate::import::row::ImportSource;
-use crate::json::write as form;
+use crate::json;
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The size and seed of a generated data set.
+/// The size and seed of a generated dataset.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct DatasetSizeFlags {
     /// Number of users
@@ -25,13 +25,13 @@ pub struct DatasetSizeFlags {
     /// Number of events
     #[arg(long, default_value_t = 60_000)]
     pub events: u64,
-    /// Random seed; each seed gives a different data set
+    /// Random seed; each seed gives a different dataset
     #[arg(long, default_value_t = 42)]
     pub seed: u64,
 }
 
 impl DatasetSizeFlags {
-    /// The world of this size.
+    /// Builds the synthetic dataset that the flags describe.
     pub fn build_dataset(&self) -> Result<Arc<SyntheticDataset>> {
         let DatasetSizeFlags { users, items, events, seed } = *self;
         SyntheticDataset::new(GeneratorSettings { users, items, events, seed }).map(Arc::new)
@@ -53,22 +53,22 @@ pub struct GenerateArgs {
 
 /// Runs `docent generate`.
 pub fn run(args: &GenerateArgs) -> Result<()> {
-    let world = args.size.build_dataset()?;
+    let dataset = args.size.build_dataset()?;
     let Some(dir) = &args.out else {
-        return write_events(&world, args.format, OutputFile::open(None)?);
+        return write_events(&dataset, args.format, OutputFile::open(None)?);
     };
     std::fs::create_dir_all(dir).map_err(|error| CliError::io("create", dir, &error))?;
-    write_json_lines(&dir.join("items.jsonl"), generated::item_source(Arc::clone(&world)), |item| {
-        form::item(item, false)
+    write_json_lines(&dir.join("items.jsonl"), generated::item_source(Arc::clone(&dataset)), |item| {
+        json::write::item(item, false)
     })?;
-    write_json_lines(&dir.join("users.jsonl"), generated::user_source(Arc::clone(&world)), |user| {
-        form::profile(&v1::Profile { user_id: user.user_id.clone(), attributes: user.attributes.clone() })
+    write_json_lines(&dir.join("users.jsonl"), generated::user_source(Arc::clone(&dataset)), |user| {
+        json::write::profile(&v1::Profile { user_id: user.user_id.clone(), attributes: user.attributes.clone() })
     })?;
     let (name, import) = match args.format {
         EventFileFormat::Jsonl => ("events.jsonl", "jsonl"),
         EventFileFormat::Csv => ("events.csv", "csv"),
     };
-    write_events(&world, args.format, OutputFile::open(Some(&dir.join(name)))?)?;
+    write_events(&dataset, args.format, OutputFile::open(Some(&dir.join(name)))?)?;
     let dir = dir.display();
     output::print_note(format!(
         "wrote {dir}/items.jsonl, users.jsonl and {name}; import them with\n  docent import items {dir}/items.jsonl\n  \
@@ -80,24 +80,24 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
 fn write_json_lines<S: ImportSource>(
     path: &Path,
     mut source: S,
-    form: impl Fn(&S::Record) -> serde_json::Value,
+    to_json: impl Fn(&S::Record) -> serde_json::Value,
 ) -> Result<()> {
     let mut target = OutputFile::open(Some(path))?;
     while let Some(row) = source.next_row()? {
         if let Ok(record) = row.record {
-            target.write(|out| writeln!(out, "{}", form(&record)))?;
+            target.write(|out| writeln!(out, "{}", to_json(&record)))?;
         }
     }
     target.finish()
 }
 
-fn write_events(world: &Arc<SyntheticDataset>, format: EventFileFormat, mut target: OutputFile) -> Result<()> {
-    let mut lines = EventWriter::new(format);
-    let mut progress = ProgressReporter::new("generating", world.settings().events);
-    for (n, event) in (1..).zip(EventGenerator::new(Arc::clone(world))) {
-        target.write(|out| lines.write(out, &event))?;
-        if n % 10_000 == 0 {
-            progress.update(n, output::format_count(n));
+fn write_events(dataset: &Arc<SyntheticDataset>, format: EventFileFormat, mut target: OutputFile) -> Result<()> {
+    let mut writer = EventWriter::new(format);
+    let mut progress = ProgressReporter::new("generating", dataset.settings().events);
+    for (event_count, event) in (1..).zip(EventGenerator::new(Arc::clone(dataset))) {
+        target.write(|out| writer.write(out, &event))?;
+        if event_count % 10_000 == 0 {
+            progress.update(event_count, output::format_count(event_count));
         }
     }
     target.finish()

@@ -1,11 +1,11 @@
 //! `docent items get|take-down|restore|delete`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
 use crate::json;
 use crate::output;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 
 /// Subcommands of `docent items`.
@@ -39,46 +39,39 @@ pub enum ItemsCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
         ItemsCommand::Get { item } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::GetItemRequest { item_id: item.clone() };
-                async move { client.get_item(request).await }
-            };
-            print_item(shared, &cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?);
+            let request = v1::GetItemRequest { item_id: item.clone() };
+            let item = cluster.call_idempotent(GrpcClient::get_item, request).await?;
+            print_item(flags, &item);
         }
         ItemsCommand::TakeDown { item } => {
             take_down(&cluster, item, false).await?;
-            print_confirmation(shared, &format!("item {item} is taken down: no node shows it"));
+            print_confirmation(flags, &format!("item {item} is taken down: no node shows it"));
         }
         ItemsCommand::Restore { item } => {
             take_down(&cluster, item, true).await?;
-            print_confirmation(shared, &format!("item {item} may be shown again"));
+            print_confirmation(flags, &format!("item {item} may be shown again"));
         }
         ItemsCommand::Delete { item } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::DeleteItemRequest { item_id: item.clone() };
-                async move { client.delete_item(request).await }
-            };
-            cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-            print_confirmation(shared, &format!("item {item} is deleted"));
+            let request = v1::DeleteItemRequest { item_id: item.clone() };
+            cluster.call_idempotent(GrpcClient::delete_item, request).await?;
+            print_confirmation(flags, &format!("item {item} is deleted"));
         }
     }
     Ok(())
 }
 
 async fn take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result<()> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::TakeDownItemRequest { item_id: item.to_owned(), restore };
-        async move { client.take_down_item(request).await }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await.map(drop).map_err(client::to_cli_error)
+    let request = v1::TakeDownItemRequest { item_id: item.to_owned(), restore };
+    cluster.call_idempotent(GrpcClient::take_down_item, request).await?;
+    Ok(())
 }
 
-fn print_item(shared: &GlobalFlags, item: &v1::Item) {
-    if shared.is_json() {
+fn print_item(flags: &GlobalFlags, item: &v1::Item) {
+    if flags.is_json() {
         output::print_json(&json::write::item(item, true));
         return;
     }
@@ -94,5 +87,5 @@ fn print_item(shared: &GlobalFlags, item: &v1::Item) {
         vec!["taken down".to_owned(), output::yes_no(item.is_taken_down)],
     ];
     rows.extend(item.attributes.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
-    output::print_line(output::build_table(&["field", "value"], &[], rows).to_string());
+    output::print_table(&["field", "value"], &[], rows);
 }

@@ -1,4 +1,4 @@
-//! `docent coordinator` and `docent node`: one member of a cluster, until a signal or a fatal error ends it.
+//! `docent coordinator` and `docent node`: run one member of a cluster until a signal or a fatal error stops it.
 
 use crate::error::{CliError, ExitStatusCode, Result};
 use docent_coordinator::Coordinator;
@@ -44,7 +44,7 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
     .await
 }
 
-/// The settings of a coordinator, as it reads them itself.
+/// Loads a coordinator's settings from its file and the environment, as `docent coordinator` would.
 pub fn coordinator_settings(config: PathBuf) -> Result<docent_coordinator::CoordinatorSettings> {
     load_settings(&MemberArgs { config, set: Vec::new() }, COORDINATOR_ENV_PREFIX)
 }
@@ -60,7 +60,8 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     run_until_shutdown("node", start, supervisor, Node::shutdown).await
 }
 
-/// Takes on the planted bug that the environment names. An ordinary build has none and refuses, so that no proof is made with it.
+/// Activates the planted bug that `DOCENT_SABOTAGE` names. An ordinary build has no planted bugs and fails instead, so
+/// that a mutation test cannot run against it by mistake.
 fn activate_planted_bug() -> Result<()> {
     let name = std::env::var("DOCENT_SABOTAGE").ok().filter(|name| !name.is_empty());
     let bug = name.map(|name| sabotage::choose(&name)).transpose().map_err(CliError::usage)?;
@@ -71,9 +72,9 @@ fn activate_planted_bug() -> Result<()> {
     Ok(())
 }
 
-/// From start to end: a signal ends it in order, a fatal task with a failure.
+/// Starts a member and runs it. A signal shuts it down gracefully; a fatal task error ends it immediately.
 async fn run_until_shutdown<M, F: Future<Output = bool>>(
-    what: &str,
+    role: &str,
     start: impl Future<Output = Result<M, Error>>,
     supervisor: Supervisor,
     stop: impl FnOnce(M) -> F,
@@ -83,58 +84,62 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
         started = start => started.map_err(startup_error)?,
         fatal = supervisor.wait_fatal() => return Err(CliError::failed(fatal)),
         name = signals.next() => {
-            tracing::info!(signal = name, "{what} ends before it has started");
+            tracing::info!(signal = name, "{role} received a signal during startup and exits");
             return Ok(());
         }
     };
-    tracing::info!("{what} started");
+    tracing::info!("{role} started");
     tokio::select! {
-        // At once: what its disk holds may not be known any more, and nothing that an orderly end would write is needed.
+        // Skip the graceful shutdown: the state of the disk may be unknown, and recovery does not depend on it.
         fatal = supervisor.wait_fatal() => return Err(CliError::failed(fatal)),
-        name = signals.next() => tracing::info!(signal = name, "{what} ends"),
+        name = signals.next() => tracing::info!(signal = name, "{role} is shutting down"),
     }
-    // Further signals change nothing: the kernel sends several when a parent with threads dies, and the end is bounded anyway.
+    // Further signals are ignored. The kernel sends several when a multithreaded parent dies, and the shutdown has a
+    // timeout anyway.
     if !stop(member).await {
-        tracing::warn!("{what} did not end in order; nothing acknowledged is lost");
+        tracing::warn!("{role} did not end in order; nothing acknowledged is lost");
     }
     Ok(())
 }
 
-/// A member that cannot start: a bad setting is the operator's to change.
+/// Converts a member's startup error. An invalid setting gets the exit code of a usage error.
 pub fn startup_error(error: Error) -> CliError {
-    let exit = if error.kind == ErrorKind::Invalid { ExitStatusCode::Usage } else { ExitStatusCode::Failed };
-    CliError { exit_code: exit, error: Box::new(error), hint: None }
+    let exit_code = if error.kind == ErrorKind::Invalid { ExitStatusCode::Usage } else { ExitStatusCode::Failed };
+    CliError { exit_code, error: Box::new(error), hint: None }
 }
 
-/// SIGINT, SIGTERM and SIGHUP.
-pub struct ShutdownSignals([(&'static str, Signal); 3]);
+/// Listens for SIGINT, SIGTERM and SIGHUP.
+pub struct ShutdownSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+}
 
 impl ShutdownSignals {
-    /// From here on the signals do not kill the process.
+    /// Installs the signal handlers. From then on, these signals no longer kill the process.
     pub fn listen() -> Result<ShutdownSignals> {
-        let on = |name, kind| match signal(kind) {
-            Ok(signal) => Ok((name, signal)),
-            Err(error) => Err(CliError::failed(format!("cannot listen to {name}: {error}"))),
-        };
-        Ok(ShutdownSignals([
-            on("SIGINT", SignalKind::interrupt())?,
-            on("SIGTERM", SignalKind::terminate())?,
-            on("SIGHUP", SignalKind::hangup())?,
-        ]))
+        Ok(ShutdownSignals {
+            interrupt: listen_for("SIGINT", SignalKind::interrupt())?,
+            terminate: listen_for("SIGTERM", SignalKind::terminate())?,
+            hangup: listen_for("SIGHUP", SignalKind::hangup())?,
+        })
     }
 
-    /// The name of the next signal.
+    /// Waits for the next signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
-        let [(int, on_int), (term, on_term), (hup, on_hup)] = &mut self.0;
         tokio::select! {
-            _ = on_int.recv() => int,
-            _ = on_term.recv() => term,
-            _ = on_hup.recv() => hup,
+            _ = self.interrupt.recv() => "SIGINT",
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.hangup.recv() => "SIGHUP",
         }
     }
 }
 
-/// The file's settings, then the environment's, then the flags'.
+fn listen_for(name: &str, kind: SignalKind) -> Result<Signal> {
+    signal(kind).map_err(|error| CliError::failed(format!("cannot install a handler for {name}: {error}")))
+}
+
+/// Loads the settings file, then applies the environment variables that start with `prefix`, then the `--set` flags.
 fn load_settings<T: DeserializeOwned>(args: &MemberArgs, prefix: &str) -> Result<T> {
     let environment = std::env::vars().filter_map(|(name, value)| {
         let key = name.strip_prefix(prefix)?.to_ascii_lowercase().replace("__", ".");
@@ -147,14 +152,14 @@ fn load_settings<T: DeserializeOwned>(args: &MemberArgs, prefix: &str) -> Result
         overrides.push((key.trim().to_owned(), value.trim().to_owned()));
     }
     if overrides.is_empty() {
-        // Keeps the line in its errors, which a merged tree has lost.
+        // Parsing the file directly gives errors with line numbers, which a merged table no longer has.
         return docent_runtime::settings::load(&args.config).map_err(|error| CliError::usage(error.to_string()));
     }
     let mut table: Table =
         docent_runtime::settings::load(&args.config).map_err(|error| CliError::usage(error.to_string()))?;
     for (key, value) in overrides {
         apply_override(&mut table, &key, &value)
-            .map_err(|why| CliError::usage(format!("setting {key}={value}: {why}")))?;
+            .map_err(|reason| CliError::usage(format!("setting {key}={value}: {reason}")))?;
     }
     table.try_into().map_err(|error| settings_error(&args.config, &error))
 }
@@ -163,22 +168,20 @@ fn settings_error(path: &Path, error: &toml::de::Error) -> CliError {
     CliError::usage(format!("settings of {} and its overrides: {error}", path.display()))
 }
 
-/// Sets `a.b.c` to a TOML value, or to a string where it is none.
-fn apply_override(table: &mut Table, key: &str, text: &str) -> Result<(), String> {
-    let (table, key) = match key.rsplit_once('.') {
-        None => (table, key),
-        Some((path, key)) => {
-            let mut at = table;
-            for part in path.split('.') {
-                let inner = at.entry(part).or_insert_with(|| Value::Table(Table::new()));
-                at = inner.as_table_mut().ok_or_else(|| format!("{part} is not a section"))?;
-            }
-            (at, key)
-        }
-    };
+/// Sets a dotted key such as `a.b.c`, creating its sections. `text` is parsed as a TOML value, or else taken as a
+/// string.
+fn apply_override(root: &mut Table, dotted_key: &str, text: &str) -> Result<(), String> {
+    let mut sections = dotted_key.split('.');
+    let key = sections.next_back().unwrap_or_default();
+    let mut table = root;
+    for section in sections {
+        let value = table.entry(section).or_insert_with(|| Value::Table(Table::new()));
+        table = value.as_table_mut().ok_or_else(|| format!("{section} is not a section"))?;
+    }
     if key.is_empty() {
         return Err("the key is empty".to_owned());
     }
+
     let parsed = format!("v = {text}").parse::<Table>().ok().filter(|parsed| parsed.len() == 1);
     let value = parsed.and_then(|mut parsed| parsed.remove("v")).unwrap_or_else(|| Value::from(text));
     table.insert(key.to_owned(), value);
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_up_writes_is_what_members_read() {
+    fn members_accept_the_settings_that_up_writes() {
         let dir = tempfile::tempdir().unwrap();
         let key = Some("0123456789abcdef0123456789abcdef".to_owned());
         let wanted = crate::local::layout::RequestedTopology { placement_key: key, ..Default::default() };

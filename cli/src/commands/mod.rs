@@ -1,6 +1,7 @@
-//! One file a command: its flags, its calls, what it prints.
+//! The commands. Each file holds a command's flags, its calls to the cluster and its output.
 
 pub mod backup;
+pub mod completions;
 pub mod demo;
 mod diversity_metrics;
 pub mod evaluate;

@@ -1,13 +1,13 @@
 //! `docent models list|activate|rollback|split`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::experiments;
 use crate::commands::train;
 use crate::commands::training_flags;
 use crate::error::Result;
 use crate::json;
 use crate::output;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use serde_json::json;
 
@@ -31,69 +31,72 @@ pub enum ModelsCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     let activated = match command {
-        ModelsCommand::List => return list_models(shared, &cluster).await,
+        ModelsCommand::List => return list_models(flags, &cluster).await,
         ModelsCommand::Activate { version, force } => activate_model(&cluster, *version, *force).await,
-        ModelsCommand::Split(args) => return experiments::run_split(shared, &cluster, args).await,
+        ModelsCommand::Split(args) => return experiments::run_split(flags, &cluster, args).await,
         ModelsCommand::Rollback => {
-            let call = |mut client: GrpcClient| async move { client.rollback_model(v1::RollbackModelRequest {}).await };
-            cluster.call(CallRetryPolicy::Never, call).await
+            cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await
         }
     };
-    let live = activated.map_err(client::to_cli_error)?;
-    match shared.is_json() {
-        true => output::print_json(&json!({ "version": live.version, "epoch": live.epoch })),
-        false => output::print_line(format!("version {} is live (epoch {})", live.version, live.epoch)),
+    let live = activated?;
+    if flags.is_json() {
+        output::print_json(&json!({ "version": live.version, "epoch": live.epoch }));
+    } else {
+        output::print_line(format!("version {} is live (epoch {})", live.version, live.epoch));
     }
     Ok(())
 }
 
-/// Makes a version live.
+/// Makes a version live. With `force`, it does so even if the version was held back for its quality.
 pub async fn activate_model(
     cluster: &ClusterClient,
     version: u64,
     force: bool,
 ) -> docent_types::Result<v1::ActivateModelResponse> {
     let request = v1::ActivateModelRequest { version, force };
-    let call = |mut client: GrpcClient| async move { client.activate_model(request).await };
-    cluster.call(CallRetryPolicy::Idempotent, call).await
+    cluster.call_idempotent(GrpcClient::activate_model, request).await
 }
 
-async fn list_models(shared: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
-    let models = train::fetch_models(cluster).await.map_err(client::to_cli_error)?;
+async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
+    let models = train::fetch_models(cluster).await?;
     let outcomes = experiments::fetch_outcomes(cluster, &models).await;
-    if shared.is_json() {
+    if flags.is_json() {
         let models: Vec<_> = models.iter().map(json::write::model).collect();
         output::print_json(&json!({ "models": models, "outcomes": outcomes.as_ref().map(experiments::outcomes_json) }));
         return Ok(());
     }
-    let rows = models.iter().map(|model| {
-        let setting = |key| training_flags::format_setting(model.settings.as_ref(), key);
-        let bytes = model.parts.iter().map(|part| part.bytes).sum();
-        vec![
-            model.version.to_string(),
-            match model.split_percent {
-                Some(percent) => format!("{}, {percent}% of users", model.state),
-                None if model.held_back.is_empty() => model.state.clone(),
-                None => format!("{}, held back", model.state),
-            },
-            setting("algorithm"),
-            setting("dim"),
-            train::format_main_metrics(model).join("\n"),
-            output::format_bytes(bytes),
-            model.job.to_string(),
-            output::format_time(model.created_ms),
-            [&model.error, &model.held_back, &model.comparison]
-                .into_iter()
-                .find(|why| !why.is_empty())
-                .cloned()
-                .unwrap_or_default(),
-        ]
-    });
-    let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created", "why"];
-    output::print_line(output::build_table(&header, &["version", "dim", "job"], rows).to_string());
-    outcomes.iter().for_each(experiments::print_outcomes);
+    let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created"];
+    output::print_table(&header, &["version", "dim", "job"], models.iter().map(model_row));
+    // These sentences are too long for a column.
+    for model in &models {
+        let notes = [&model.error, &model.held_back, &model.comparison];
+        if let Some(note) = notes.into_iter().find(|note| !note.is_empty()) {
+            output::print_line(format!("version {}: {note}", model.version));
+        }
+    }
+    if let Some(outcomes) = &outcomes {
+        experiments::print_outcomes(outcomes);
+    }
     Ok(())
+}
+
+fn model_row(model: &v1::Model) -> Vec<String> {
+    let state = match model.split_percent {
+        Some(percent) => format!("{}, {percent}% of users", model.state),
+        None if model.held_back.is_empty() => model.state.clone(),
+        None => format!("{}, held back", model.state),
+    };
+    vec![
+        model.version.to_string(),
+        state,
+        training_flags::format_setting(model.settings.as_ref(), "algorithm"),
+        training_flags::format_setting(model.settings.as_ref(), "dim"),
+        train::format_main_metrics(model).join("\n"),
+        output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),
+        model.job.to_string(),
+        output::format_time(model.created_ms),
+    ]
 }

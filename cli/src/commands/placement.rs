@@ -1,22 +1,22 @@
-//! `docent nodes list|drain|resume|remove` and `docent shards list|move|cancel`: where replicas live.
+//! `docent nodes list|drain|resume|remove` and `docent shards list|move|cancel`: show and change replica placement.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::status;
 use crate::error::{CliError, Result};
 use crate::json;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_proto::v1::change_placement_request::Change;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks at the moves under way.
+/// The polling interval while waiting for replica moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Nodes of the cluster.
+/// Subcommands of `docent nodes`.
 #[derive(Debug, clap::Subcommand)]
 pub enum NodesCommand {
     /// List the members with their replicas and leaderships
@@ -27,7 +27,7 @@ pub enum NodesCommand {
         #[arg(value_name = "NODE")]
         id: u64,
         #[command(flatten)]
-        how: PlacementFlags,
+        options: PlacementFlags,
     },
     /// Return a draining node to service
     Resume {
@@ -35,7 +35,7 @@ pub enum NodesCommand {
         #[arg(value_name = "NODE")]
         id: u64,
         #[command(flatten)]
-        how: PlacementFlags,
+        options: PlacementFlags,
     },
     /// Permanently remove a drained or dead node and rebuild its replicas on other nodes
     Remove {
@@ -43,11 +43,11 @@ pub enum NodesCommand {
         #[arg(value_name = "NODE")]
         id: u64,
         #[command(flatten)]
-        how: PlacementFlags,
+        options: PlacementFlags,
     },
 }
 
-/// Shards and their replicas.
+/// Subcommands of `docent shards`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ShardsCommand {
     /// List the shards with their replicas
@@ -63,7 +63,7 @@ pub enum ShardsCommand {
         #[arg(long, value_name = "NODE")]
         to: u64,
         #[command(flatten)]
-        how: PlacementFlags,
+        options: PlacementFlags,
     },
     /// Cancel a shard's move in progress
     Cancel {
@@ -87,132 +87,132 @@ pub struct PlacementFlags {
 }
 
 /// Runs a subcommand of `docent nodes`.
-pub async fn run_nodes(shared: &GlobalFlags, command: &NodesCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run_nodes(flags: &GlobalFlags, command: &NodesCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match *command {
-        NodesCommand::List => print_listing(shared, &cluster, status::print_members).await,
-        NodesCommand::Drain { id, how } => change_placement(shared, &cluster, Change::Drain(id), how).await,
-        NodesCommand::Resume { id, how } => change_placement(shared, &cluster, Change::Resume(id), how).await,
-        NodesCommand::Remove { id, how } => change_placement(shared, &cluster, Change::Remove(id), how).await,
+        NodesCommand::List => print_listing(flags, &cluster, status::print_members).await,
+        NodesCommand::Drain { id, options } => change_placement(flags, &cluster, Change::Drain(id), options).await,
+        NodesCommand::Resume { id, options } => change_placement(flags, &cluster, Change::Resume(id), options).await,
+        NodesCommand::Remove { id, options } => change_placement(flags, &cluster, Change::Remove(id), options).await,
     }
 }
 
 /// Runs a subcommand of `docent shards`.
-pub async fn run_shards(shared: &GlobalFlags, command: &ShardsCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run_shards(flags: &GlobalFlags, command: &ShardsCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
-        ShardsCommand::List => print_listing(shared, &cluster, status::print_shards).await,
-        ShardsCommand::Move { shard, from, to, how } => {
-            let wanted = v1::MoveReplica { shard: shard.clone(), from: *from, to: *to };
-            change_placement(shared, &cluster, Change::Move(wanted), *how).await
+        ShardsCommand::List => print_listing(flags, &cluster, status::print_shards).await,
+        ShardsCommand::Move { shard, from, to, options } => {
+            let requested = v1::MoveReplica { shard: shard.clone(), from: *from, to: *to };
+            change_placement(flags, &cluster, Change::Move(requested), *options).await
         }
         ShardsCommand::Cancel { shard } => {
-            let how = PlacementFlags { dry_run: false, wait: false, wait_timeout: 0 };
-            change_placement(shared, &cluster, Change::Cancel(shard.clone()), how).await
+            let options = PlacementFlags { dry_run: false, wait: false, wait_timeout: 0 };
+            change_placement(flags, &cluster, Change::Cancel(shard.clone()), options).await
         }
     }
 }
 
-async fn print_listing(shared: &GlobalFlags, cluster: &ClusterClient, print: fn(&v1::Cluster)) -> Result<()> {
-    let state = readiness::fetch_cluster_status(cluster).await.map_err(client::to_cli_error)?;
-    match shared.is_json() {
-        true => output::print_json(&json::write::cluster(&state)),
-        false => print(&state),
+async fn print_listing(flags: &GlobalFlags, cluster: &ClusterClient, print: fn(&v1::Cluster)) -> Result<()> {
+    let state = readiness::fetch_cluster_status(cluster).await?;
+    if flags.is_json() {
+        output::print_json(&json::write::cluster(&state));
+    } else {
+        print(&state);
     }
     Ok(())
 }
 
 async fn change_placement(
-    shared: &GlobalFlags,
+    flags: &GlobalFlags,
     cluster: &ClusterClient,
     change: Change,
-    how: PlacementFlags,
+    options: PlacementFlags,
 ) -> Result<()> {
-    // Each change is refused, or the same, when it is asked for twice; a move that was begun is refused as under way.
-    let repeat = if matches!(change, Change::Move(_)) { CallRetryPolicy::Never } else { CallRetryPolicy::Idempotent };
-    let request = v1::ChangePlacementRequest { change: Some(change.clone()), dry_run: how.dry_run };
-    let call = |mut client: GrpcClient| {
-        let request = request.clone();
-        async move { client.change_placement(request).await }
+    let request = v1::ChangePlacementRequest { change: Some(change.clone()), dry_run: options.dry_run };
+    // Repeating a move that has started would be rejected as already in progress. Other changes are safe to repeat.
+    let response = if matches!(change, Change::Move(_)) {
+        cluster.call_at_most_once(GrpcClient::change_placement, request).await?
+    } else {
+        cluster.call_idempotent(GrpcClient::change_placement, request).await?
     };
-    let moves = cluster.call(repeat, call).await.map_err(client::to_cli_error)?.moves;
-    if how.wait {
-        wait_for_moves(cluster, &change, Duration::from_secs(how.wait_timeout)).await?;
+    let moves = response.moves;
+    if options.wait {
+        wait_for_moves(cluster, &change, Duration::from_secs(options.wait_timeout)).await?;
     }
-    if shared.is_json() {
+    if flags.is_json() {
         let moves: Vec<_> = moves.iter().map(json::write::replica_move).collect();
-        output::print_json(&json!({ "moves": moves, "dry_run": how.dry_run, "done": how.wait }));
+        output::print_json(&json!({ "moves": moves, "dry_run": options.dry_run, "done": options.wait }));
         return Ok(());
     }
-    print_moves(&moves, how, &change);
+    print_moves(&moves, options, &change);
     Ok(())
 }
 
-fn print_moves(moves: &[v1::ReplicaMove], how: PlacementFlags, change: &Change) {
-    let what = match (how.dry_run, how.wait) {
+fn print_moves(moves: &[v1::ReplicaMove], options: PlacementFlags, change: &Change) {
+    let verb = match (options.dry_run, options.wait) {
         (true, _) => "would move",
         (_, true) => "moved",
         _ => "will move",
     };
-    output::print_line(format!("{} {what}", output::pluralize(moves.len() as u64, "replica")));
+    output::print_line(format!("{} {verb}", output::pluralize(moves.len() as u64, "replica")));
     if !moves.is_empty() {
-        let row = |m: &v1::ReplicaMove| {
-            let from = if m.from == 0 { "new".to_owned() } else { format!("node {}", m.from) };
-            vec![m.shard.clone(), from, format!("node {}", m.to), m.cause.clone()]
-        };
-        output::print_line(
-            output::build_table(&["shard", "from", "to", "why"], &[], moves.iter().map(row)).to_string(),
-        );
+        output::print_table(&["shard", "from", "to", "reason"], &[], moves.iter().map(move_row));
     }
     match change {
-        Change::Drain(node) if how.wait => {
+        Change::Drain(node) if options.wait => {
             output::print_line(format!("node {node} is empty: stop it and run `docent nodes remove {node}`"));
         }
-        Change::Drain(_) | Change::Remove(_) | Change::Move(_) if !how.dry_run && !how.wait => {
+        Change::Drain(_) | Change::Remove(_) | Change::Move(_) if !options.dry_run && !options.wait => {
             output::print_line("check progress with `docent shards list`");
         }
         _ => {}
     }
 }
 
-/// Waits until the change is done everywhere and nothing moves any more.
-async fn wait_for_moves(cluster: &ClusterClient, change: &Change, within: Duration) -> Result<()> {
-    let deadline = Instant::now() + within;
+fn move_row(replica_move: &v1::ReplicaMove) -> Vec<String> {
+    let from = if replica_move.from == 0 { "new".to_owned() } else { format!("node {}", replica_move.from) };
+    vec![replica_move.shard.clone(), from, format!("node {}", replica_move.to), replica_move.cause.clone()]
+}
+
+/// Waits until the change is complete and no replica is moving.
+async fn wait_for_moves(cluster: &ClusterClient, change: &Change, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
     let mut progress = ProgressReporter::new("moving", 0);
-    let mut most = 0;
+    let mut max_remaining = 0;
     loop {
         match readiness::fetch_cluster_status(cluster).await {
             Ok(state) => {
-                let left = count_remaining_moves(&state, change);
-                if left == 0 {
+                let remaining = count_remaining_moves(&state, change);
+                if remaining == 0 {
                     progress.clear();
                     return Ok(());
                 }
-                most = most.max(left);
-                progress.update((most - left) as u64, format!("{left} to go"));
+                max_remaining = max_remaining.max(remaining);
+                progress.update((max_remaining - remaining) as u64, format!("{remaining} to go"));
             }
             Err(error) => progress.update(0, error.message),
         }
         if Instant::now() >= deadline {
-            return Err(CliError::failed(format!("not done after {} s; the moves continue", within.as_secs()))
+            return Err(CliError::failed(format!("not done after {} s; the moves continue", timeout.as_secs()))
                 .with_hint("check progress with `docent shards list`"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Counts the replicas or members that have not yet reached the change's target state.
 fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
-    let under_way = state.shards.iter().filter(|shard| shard.r#move.is_some()).count();
-    let on = |node: u64| state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count();
-    let left = match change {
-        Change::Drain(node) => on(*node),
-        Change::Remove(node) => on(*node) + state.nodes.iter().filter(|member| member.id == *node).count(),
-        Change::Move(wanted) => {
-            let shard = state.shards.iter().find(|shard| shard.id == wanted.shard);
-            usize::from(shard.is_some_and(|shard| shard.nodes.contains(&wanted.from)))
+    let in_progress = state.shards.iter().filter(|shard| shard.r#move.is_some()).count();
+    let replicas_on = |node: u64| state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count();
+    let remaining = match change {
+        Change::Drain(node) => replicas_on(*node),
+        Change::Remove(node) => replicas_on(*node) + state.nodes.iter().filter(|member| member.id == *node).count(),
+        Change::Move(requested) => {
+            let shard = state.shards.iter().find(|shard| shard.id == requested.shard);
+            usize::from(shard.is_some_and(|shard| shard.nodes.contains(&requested.from)))
         }
         Change::Resume(_) | Change::Cancel(_) => 0,
     };
-    left.max(under_way)
+    remaining.max(in_progress)
 }

@@ -1,9 +1,9 @@
-//! The flags that steer a list, shared by `docent recommend`, `similar`, `popular` and `explain`.
+//! The query flags that `docent recommend`, `similar`, `popular`, `onboarding` and `explain` share.
 
 use docent_proto::v1;
 use std::str::FromStr;
 
-/// Flags of every list.
+/// Flags of every command that returns a list of items.
 #[derive(Debug, clap::Args)]
 pub(super) struct QueryFlags {
     /// Number of items, 1 to 1000 [default: the scenario's, or 10]
@@ -33,7 +33,7 @@ pub(super) struct QueryFlags {
     /// Prefer items that are unlike the history and less popular
     #[arg(long, value_name = "0..1")]
     serendipity: Option<f64>,
-    /// Leave this item out; may be repeated
+    /// Exclude this item; may be repeated
     #[arg(long, value_name = "ITEM")]
     exclude: Vec<String>,
     /// Fill a short list with popular items [default: true for recommendations only]
@@ -44,7 +44,7 @@ pub(super) struct QueryFlags {
     cursor: Option<String>,
 }
 
-/// Flags of a list for a user or a basket.
+/// Flags of the commands that recommend for a user or a basket.
 #[derive(Debug, clap::Args)]
 pub(super) struct UserQueryFlags {
     #[command(flatten)]
@@ -52,16 +52,16 @@ pub(super) struct UserQueryFlags {
     /// Recommend what goes with these items, in place of the user's history
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     basket: Vec<String>,
-    /// A circumstance of the request, as in device=phone or place=52.5,13.4; may be repeated
+    /// Context of the request, as in device=phone or place=52.5,13.4; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     context: Vec<(String, String)>,
     /// Rank only these items
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     candidates: Vec<String>,
-    /// Allow items that the user has had already
+    /// Allow items that the user has already seen
     #[arg(long)]
     include_seen: bool,
-    /// Leave out items that have the user's id in this attribute
+    /// Exclude items that have the user's id in this attribute
     #[arg(long, value_name = "ATTRIBUTE")]
     exclude_own: Option<String>,
 }
@@ -71,14 +71,15 @@ fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn parse_number_prefix<T: FromStr>(text: &str) -> Result<(T, String), &'static str> {
-    let parts = text.split_once(':').and_then(|(number, rest)| Some((number.trim().parse().ok()?, rest.to_owned())));
-    parts.ok_or("it must begin with a number and a colon")
+    const EXPECTED: &str = "it must begin with a number and a colon";
+    let (number, suffix) = text.split_once(':').ok_or(EXPECTED)?;
+    Ok((number.trim().parse().map_err(|_| EXPECTED)?, suffix.to_owned()))
 }
 
 impl QueryFlags {
-    /// A request with these flags and no subject.
+    /// Builds a request from the flags. The caller sets the user or the items.
     pub(super) fn to_request(&self) -> v1::RecommendRequest {
-        let emphasis = v1::RankingOptions {
+        let ranking_options = v1::RankingOptions {
             boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
             pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
             caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
@@ -92,7 +93,7 @@ impl QueryFlags {
             n: self.n.unwrap_or(0),
             scenario: self.scenario.clone().unwrap_or_default(),
             filter: self.filter.clone().unwrap_or_default(),
-            ranking_options: Some(emphasis),
+            ranking_options: Some(ranking_options),
             exclude_ids: self.exclude.clone(),
             cursor: self.cursor.clone().unwrap_or_default(),
             ..v1::RecommendRequest::default()
@@ -101,13 +102,13 @@ impl QueryFlags {
 }
 
 impl UserQueryFlags {
-    /// A request with these flags; `user_id` is empty for a basket alone.
+    /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
     pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
         let mut request = self.list.to_request();
         request.context.extend(self.context.clone());
-        let emphasis = request.ranking_options.get_or_insert_default();
-        emphasis.include_seen = self.include_seen.then_some(true);
-        emphasis.exclude_own = self.exclude_own.clone().unwrap_or_default();
+        let ranking_options = request.ranking_options.get_or_insert_default();
+        ranking_options.include_seen = self.include_seen.then_some(true);
+        ranking_options.exclude_own = self.exclude_own.clone().unwrap_or_default();
         v1::RecommendRequest { user_id, item_ids: self.basket.clone(), candidates: self.candidates.clone(), ..request }
     }
 }

@@ -1,7 +1,6 @@
 //! `docent report`: writes an HTML report on a training job.
 
 use crate::cli::GlobalFlags;
-use crate::client;
 use crate::commands::train;
 use crate::error::{CliError, Result};
 use crate::output;
@@ -19,14 +18,14 @@ pub struct ReportArgs {
     out: Option<PathBuf>,
 }
 
-/// Writes the page of a job.
-pub async fn run(shared: &GlobalFlags, args: &ReportArgs) -> Result<()> {
-    let cluster = shared.cluster_client()?;
-    let jobs = train::fetch_jobs(&cluster).await.map_err(client::to_cli_error)?;
+/// Writes the report on a job to a file or to stdout.
+pub async fn run(flags: &GlobalFlags, args: &ReportArgs) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let jobs = train::fetch_jobs(&cluster).await?;
     let job = jobs.into_iter().find(|job| job.id == args.job);
     let job = job.ok_or_else(|| CliError::failed(format!("the cluster does not know job {}", args.job)))?;
-    let models = train::fetch_models(&cluster).await.map_err(client::to_cli_error)?;
-    // 0 is no version's number.
+    let models = train::fetch_models(&cluster).await?;
+    // A job without a model has version 0, which matches no model.
     let model = models.into_iter().find(|model| model.version == job.version);
     let page = report::render_page(&job, model.as_ref()).map_err(CliError::failed)?;
     let mut target = OutputFile::open(args.out.as_deref())?;

@@ -27,13 +27,13 @@ pub enum ScenarioCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
-    let (all, text) = match command {
+pub async fn run(flags: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let (current, text) = match command {
         ScenarioCommand::Show => {
-            let all = scenarios::fetch(&cluster).await?;
-            let text = if all.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::to_toml(&all)? };
-            (all, text)
+            let current = scenarios::fetch(&cluster).await?;
+            let text = if current.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::to_toml(&current)? };
+            (current, text)
         }
         ScenarioCommand::Apply { file } => {
             let text = crate::settings_file::read(file)?;
@@ -41,19 +41,24 @@ pub async fn run(shared: &GlobalFlags, command: &ScenarioCommand) -> Result<()> 
             if request.set.is_empty() {
                 return Err(CliError::usage(format!("{} has no scenario", file.display())));
             }
-            let all = scenarios::change(&cluster, &request).await?;
-            let line = |name| Some(format!("scenario {name} is at revision {}\n", all.get(name)?.revision?));
-            let text = request.set.keys().filter_map(line).collect();
-            (all, text)
+            let current = scenarios::change(&cluster, &request).await?;
+            let mut text = String::new();
+            for name in request.set.keys() {
+                if let Some(revision) = current.get(name).and_then(|scenario| scenario.revision) {
+                    text.push_str(&format!("scenario {name} is at revision {revision}\n"));
+                }
+            }
+            (current, text)
         }
         ScenarioCommand::Remove { name } => {
             let request = v1::ChangeScenariosRequest { remove: vec![name.clone()], ..Default::default() };
             (scenarios::change(&cluster, &request).await?, format!("scenario {name} is removed"))
         }
     };
-    match shared.is_json() {
-        true => output::print_json(&json!({ "scenarios": all })),
-        false => output::print_line(text.trim_end()),
+    if flags.is_json() {
+        output::print_json(&json!({ "scenarios": current }));
+    } else {
+        output::print_line(text.trim_end());
     }
     Ok(())
 }

@@ -1,17 +1,17 @@
 //! `docent schedule list|set|remove`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, GrpcClient};
 use crate::commands::training_flags::{self, JobArgs};
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
 use crate::json;
 use crate::output;
+use docent_client::GrpcClient;
 use docent_proto::v1;
 use jiff::SignedDuration;
 use serde_json::json;
 
-/// Training that begins by itself.
+/// Subcommands of `docent schedule`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ScheduleCommand {
     /// List the schedules
@@ -41,22 +41,19 @@ pub struct SetScheduleArgs {
     job: JobArgs,
 }
 
-/// Milliseconds of a time such as `6h`.
+/// Parses a duration such as `6h` into milliseconds.
 fn parse_duration_ms(text: &str) -> std::result::Result<u64, String> {
     let time: SignedDuration = text.parse().map_err(|error| format!("{error}; write it as 6h, 90m or 36h30m"))?;
     u64::try_from(time.as_millis()).map_err(|_| "a duration must not be negative".to_owned())
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &ScheduleCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &ScheduleCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
         ScheduleCommand::List => {
-            let call = |mut client: GrpcClient| async move { client.list_schedules(v1::ListSchedulesRequest {}).await };
-            print_schedules(
-                shared,
-                &cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?.schedules,
-            );
+            let response = cluster.call_idempotent(GrpcClient::list_schedules, v1::ListSchedulesRequest {}).await?;
+            print_schedules(flags, &response.schedules);
         }
         ScheduleCommand::Set(args) => {
             let schedule = v1::Schedule {
@@ -67,28 +64,22 @@ pub async fn run(shared: &GlobalFlags, command: &ScheduleCommand) -> Result<()> 
                 ..v1::Schedule::default()
             };
             let request = v1::SetScheduleRequest { schedule: Some(schedule) };
-            let call = |mut client: GrpcClient| {
-                let request = request.clone();
-                async move { client.set_schedule(request).await }
-            };
-            let set = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-            match shared.is_json() {
-                true => output::print_json(&json::write::schedule(&set)),
-                false => output::print_line(format!(
+            let stored = cluster.call_idempotent(GrpcClient::set_schedule, request).await?;
+            if flags.is_json() {
+                output::print_json(&json::write::schedule(&stored));
+            } else {
+                output::print_line(format!(
                     "schedule {} trains {} {}",
-                    set.name,
-                    algorithm_name(&set),
-                    describe_triggers(&set)
-                )),
+                    stored.name,
+                    algorithm_name(&stored),
+                    describe_triggers(&stored)
+                ));
             }
         }
         ScheduleCommand::Remove { name } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::RemoveScheduleRequest { name: name.clone() };
-                async move { client.remove_schedule(request).await }
-            };
-            cluster.call(CallRetryPolicy::Never, call).await.map_err(client::to_cli_error)?;
-            print_confirmation(shared, &format!("schedule {name} is removed"));
+            let request = v1::RemoveScheduleRequest { name: name.clone() };
+            cluster.call_at_most_once(GrpcClient::remove_schedule, request).await?;
+            print_confirmation(flags, &format!("schedule {name} is removed"));
         }
     }
     Ok(())
@@ -100,14 +91,18 @@ fn algorithm_name(schedule: &v1::Schedule) -> String {
 
 /// Describes the schedule's triggers.
 fn describe_triggers(schedule: &v1::Schedule) -> String {
-    let every = schedule.every_ms.and_then(|ms| i64::try_from(ms).ok()).map(SignedDuration::from_millis);
-    let every = every.map(|time| format!("every {time:#}"));
-    let events = schedule.after_events.map(|events| format!("after {} new events", output::format_count(events)));
-    [every, events].into_iter().flatten().collect::<Vec<_>>().join(" or ")
+    let mut triggers = Vec::new();
+    if let Some(interval_ms) = schedule.every_ms.and_then(|ms| i64::try_from(ms).ok()) {
+        triggers.push(format!("every {:#}", SignedDuration::from_millis(interval_ms)));
+    }
+    if let Some(event_count) = schedule.after_events {
+        triggers.push(format!("after {} new events", output::format_count(event_count)));
+    }
+    triggers.join(" or ")
 }
 
-fn print_schedules(shared: &GlobalFlags, schedules: &[v1::Schedule]) {
-    if shared.is_json() {
+fn print_schedules(flags: &GlobalFlags, schedules: &[v1::Schedule]) {
+    if flags.is_json() {
         output::print_json(&json!({ "schedules": schedules.iter().map(json::write::schedule).collect::<Vec<_>>() }));
         return;
     }
@@ -123,5 +118,5 @@ fn print_schedules(shared: &GlobalFlags, schedules: &[v1::Schedule]) {
         ]
     });
     let header = ["schedule", "algorithm", "due", "jobs", "last job", "since"];
-    output::print_line(output::build_table(&header, &["jobs"], rows).to_string());
+    output::print_table(&header, &["jobs"], rows);
 }

@@ -1,7 +1,6 @@
-//! `docent schema show|apply`: what events mean, as a TOML file that is the whole schema.
+//! `docent schema show|apply`: prints or replaces the whole schema as a TOML file.
 
 use crate::cli::GlobalFlags;
-use crate::client;
 use crate::error::Result;
 use crate::output;
 use crate::schema;
@@ -27,46 +26,50 @@ pub enum SchemaCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &SchemaCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &SchemaCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
         SchemaCommand::Show => {
-            let form = schema::fetch(&cluster).await.map_err(client::to_cli_error)?;
-            match shared.is_json() {
-                true => output::print_json(&json!(form)),
-                false => output::print_line(schema::to_toml(&form).trim_end()),
+            let spec = schema::fetch(&cluster).await?;
+            if flags.is_json() {
+                output::print_json(&json!(spec));
+            } else {
+                output::print_line(schema::to_toml(&spec).trim_end());
             }
         }
         SchemaCommand::Apply { file, dry_run } => {
             let text = crate::settings_file::read(file)?;
-            let change = schema::apply(&cluster, schema::parse(file, &text)?, *dry_run).await;
-            print_schema_change(shared, &change.map_err(client::to_cli_error)?);
+            let change = schema::apply(&cluster, schema::parse(file, &text)?, *dry_run).await?;
+            print_schema_change(flags, &change);
         }
     }
     Ok(())
 }
 
-fn print_schema_change(shared: &GlobalFlags, change: &v1::SchemaChange) {
-    if shared.is_json() {
+fn print_schema_change(flags: &GlobalFlags, change: &v1::SchemaChange) {
+    if flags.is_json() {
         let effect = change
             .effect
             .map(|effect| json!({ "events": effect.events, "users": effect.users, "is_complete": effect.is_complete }));
-        let (revision, changes, dry_run) = (change.revision, &change.changes, effect.is_some());
-        return output::print_json(
-            &json!({ "revision": revision, "changes": changes, "dry_run": dry_run, "effect": effect }),
-        );
+        output::print_json(&json!({
+            "revision": change.revision, "changes": change.changes, "dry_run": effect.is_some(), "effect": effect,
+        }));
+        return;
     }
+
     change.changes.iter().for_each(output::print_line);
-    output::print_line(match &change.effect {
-        _ if change.changes.is_empty() => format!("nothing changes: the schema has revision {}", change.revision),
-        None => format!("the schema has revision {} now", change.revision),
-        Some(effect) => {
-            let (events, users) = (output::pluralize(effect.events, "event"), output::pluralize(effect.users, "user"));
-            let (least, rest) = match effect.is_complete {
-                true => ("", ""),
-                false => ("at least ", "; there was no time to read all events"),
-            };
-            format!("{least}{events} of {users} would change meaning{rest}\na dry run: nothing was changed")
+    if change.changes.is_empty() {
+        output::print_line(format!("nothing changes: the schema has revision {}", change.revision));
+    } else if let Some(effect) = &change.effect {
+        let events = output::pluralize(effect.events, "event");
+        let users = output::pluralize(effect.users, "user");
+        if effect.is_complete {
+            output::print_line(format!("{events} of {users} would change meaning"));
+        } else {
+            output::print_line(format!("at least {events} of {users} would change meaning; the count timed out"));
         }
-    });
+        output::print_line("a dry run: nothing was changed");
+    } else {
+        output::print_line(format!("the schema has revision {} now", change.revision));
+    }
 }

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::output;
 use std::path::PathBuf;
 
-/// The cluster's secret.
+/// Subcommands of `docent secret`.
 #[derive(Debug, clap::Subcommand)]
 pub enum SecretCommand {
     /// Generate a secret for a new cluster and write it to a file with mode 0600; every coordinator needs a copy
@@ -35,12 +35,13 @@ pub fn run_secret(command: &SecretCommand) -> Result<()> {
 }
 
 /// Runs `docent token`.
-pub fn run_token(shared: &GlobalFlags, command: &TokenCommand) -> Result<()> {
+pub fn run_token(flags: &GlobalFlags, command: &TokenCommand) -> Result<()> {
     let TokenCommand::Create { secret_file } = command;
     let token = docent_coordinator::secret::ClusterSecret::read(secret_file)?.create_token()?.to_string();
-    match shared.is_json() {
-        true => output::print_json(&serde_json::json!({ "token": token })),
-        false => output::print_line(token),
+    if flags.is_json() {
+        output::print_json(&serde_json::json!({ "token": token }));
+    } else {
+        output::print_line(token);
     }
     Ok(())
 }

@@ -1,14 +1,17 @@
-//! `docent status`: members, shards, live model, readiness, and what a person should look after.
+//! `docent status`: shows the cluster's health, live model, members and shards.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, ClusterClient};
 use crate::error::{CliError, Result};
 use crate::json;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
+use docent_client::ClusterClient;
 use docent_proto::v1;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Flags of `docent status`.
 #[derive(Debug, clap::Args)]
@@ -21,21 +24,20 @@ pub struct StatusArgs {
     wait_timeout: u64,
 }
 
-/// Shows the state; exit code 3 where the cluster is not ready.
-pub async fn run(shared: &GlobalFlags, args: &StatusArgs) -> Result<()> {
-    let cluster = shared.cluster_client()?;
-    let state = match args.wait {
-        true => wait_until_ready(&cluster, Duration::from_secs(args.wait_timeout)).await?,
-        false => readiness::fetch_cluster_status(&cluster).await.map_err(client::to_cli_error)?,
+/// Prints the cluster's status. It fails with exit code 3 if the cluster is not ready.
+pub async fn run(flags: &GlobalFlags, args: &StatusArgs) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let state = if args.wait {
+        wait_until_ready(&cluster, Duration::from_secs(args.wait_timeout)).await?
+    } else {
+        readiness::fetch_cluster_status(&cluster).await?
     };
-    match shared.is_json() {
-        true => output::print_json(&json::write::cluster(&state)),
-        false => print_status(&state),
+    if flags.is_json() {
+        output::print_json(&json::write::cluster(&state));
+    } else {
+        print_status(&state);
     }
-    match state.is_ready {
-        true => Ok(()),
-        false => Err(not_ready_error(&state)),
-    }
+    if state.is_ready { Ok(()) } else { Err(not_ready_error(&state)) }
 }
 
 fn not_ready_error(state: &v1::Cluster) -> CliError {
@@ -43,20 +45,20 @@ fn not_ready_error(state: &v1::Cluster) -> CliError {
         .with_hint("wait for it with `docent status --wait`; the members' logs say what they are waiting for")
 }
 
-async fn wait_until_ready(cluster: &ClusterClient, within: Duration) -> Result<v1::Cluster> {
-    let deadline = Instant::now() + within;
+async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<v1::Cluster> {
+    let deadline = Instant::now() + timeout;
     let mut progress = ProgressReporter::new("waiting", 0);
     loop {
-        let look = readiness::fetch_cluster_status(cluster).await;
-        let is_over = Instant::now() >= deadline;
-        match look {
+        let result = readiness::fetch_cluster_status(cluster).await;
+        let has_timed_out = Instant::now() >= deadline;
+        match result {
             Ok(state) if state.is_ready => return Ok(state),
-            Ok(state) if is_over => return Err(not_ready_error(&state)),
+            Ok(state) if has_timed_out => return Err(not_ready_error(&state)),
             Ok(state) => progress.update(0, readiness::not_ready_reason(&state)),
-            Err(error) if is_over => return Err(client::to_cli_error(error)),
+            Err(error) if has_timed_out => return Err(CliError::from(error)),
             Err(error) => progress.update(0, error.message),
         }
-        tokio::time::sleep(Duration::from_millis(300)).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -65,75 +67,76 @@ fn print_status(state: &v1::Cluster) {
         0 => "none yet; train one with `docent train --wait`".to_owned(),
         version => format!("version {version}"),
     };
-    let is_ready =
+    let readiness =
         if state.is_ready { "ready".to_owned() } else { format!("not ready: {}", readiness::not_ready_reason(state)) };
-    output::print_line(format!("cluster  {}  ({is_ready})", state.cluster_id));
+    let health = match state.problems.len() {
+        0 => "healthy".to_owned(),
+        count => format!("{}, listed below", output::pluralize(count as u64, "problem")),
+    };
+    output::print_line(format!("cluster  {}  ({readiness})", state.cluster_id));
+    output::print_line(format!("health   {health}"));
     output::print_line(format!("model    {live}"));
     output::print_line(format!("format   {}", state.format));
-    output::print_line(format!("answered by node {}, catalog index {}\n", state.node, state.metadata_index));
+    output::print_line(format!("source   node {}, at metadata index {}\n", state.node, state.metadata_index));
     print_members(state);
     print_shards(state);
-    print_problems(state);
-}
-
-/// Prints the cluster's problems, most severe first.
-fn print_problems(state: &v1::Cluster) {
-    if state.problems.is_empty() {
-        return output::print_line("nothing to look after");
+    // The cluster lists the most severe problem first.
+    for problem in &state.problems {
+        output::print_line(format!("problem ({}): {}", problem.kind.replace('_', " "), problem.message));
     }
-    let rows = state.problems.iter().map(|problem| vec![problem.kind.replace('_', " "), problem.message.clone()]);
-    output::print_line(output::build_table(&["problem", "what it is"], &[], rows).to_string());
 }
 
-/// The members, with what each node holds.
+/// Prints the coordinators and the nodes, with the number of replicas that each node hosts and leads.
 pub fn print_members(state: &v1::Cluster) {
-    let rows = |kind: &'static str, members: &[v1::Member]| -> Vec<Vec<String>> {
-        let row = |m: &v1::Member| {
-            vec![
-                format!("{kind} {}", m.id),
-                m.query_addr.clone(),
-                m.internal_addr.clone(),
-                m.zone.clone(),
-                format_member_state(m),
-                state.shards.iter().filter(|s| s.nodes.contains(&m.id) && kind == "node").count().to_string(),
-                state.shards.iter().filter(|s| s.leader == m.id && kind == "node").count().to_string(),
-            ]
-        };
-        members.iter().map(row).collect()
-    };
-    let mut members = rows("coordinator", &state.coordinators);
-    members.extend(rows("node", &state.nodes));
-    let header = ["member", "query", "internal", "zone", "state", "replicas", "leads"];
-    output::print_line(output::build_table(&header, &["replicas", "leads"], members).to_string());
+    let mut rows: Vec<_> = state.coordinators.iter().map(|member| member_row("coordinator", member)).collect();
+    for node in &state.nodes {
+        let replica_count = state.shards.iter().filter(|shard| shard.nodes.contains(&node.id)).count();
+        let leader_count = state.shards.iter().filter(|shard| shard.leader == node.id).count();
+        let mut row = member_row("node", node);
+        row.extend([replica_count.to_string(), leader_count.to_string()]);
+        rows.push(row);
+    }
+    let header = ["member", "query", "internal", "zone", "state", "replicas", "leaders"];
+    output::print_table(&header, &["replicas", "leaders"], rows);
 }
 
-/// The shards, with where they live and what is on its way.
+fn member_row(role: &str, member: &v1::Member) -> Vec<String> {
+    let liveness = if member.is_alive { "up" } else { "down" };
+    let state = match member.state.as_str() {
+        "" | "active" => liveness.to_owned(),
+        state => format!("{liveness}, {state}"),
+    };
+    vec![
+        format!("{role} {}", member.id),
+        member.query_addr.clone(),
+        member.internal_addr.clone(),
+        member.zone.clone(),
+        state,
+    ]
+}
+
+/// Prints the shards with their replicas, their leaders and any moves in progress.
 pub fn print_shards(state: &v1::Cluster) {
-    let shards = state.shards.iter().map(|s| {
-        let nodes: Vec<String> = s.nodes.iter().map(u64::to_string).collect();
-        let leader = if s.leader == 0 { "none known".to_owned() } else { format!("node {}", s.leader) };
-        let moving = s.r#move.as_ref().map(|m| {
-            let (from, given_up) = (m.from, if m.is_cancelled { ", given up" } else { "" });
-            let from = if from == 0 { String::new() } else { format!("{from} ") };
-            format!("{from}-> {} ({}{given_up})", m.to, m.cause)
-        });
-        vec![
-            s.id.clone(),
-            format!("{}..{}", s.slot_first, s.slot_end),
-            nodes.join(", "),
-            leader,
-            moving.unwrap_or_default(),
-        ]
-    });
-    output::print_line(
-        output::build_table(&["shard", "slots", "nodes", "leader", "moving"], &["slots"], shards).to_string(),
+    output::print_table(
+        &["shard", "slots", "nodes", "leader", "moving"],
+        &["slots"],
+        state.shards.iter().map(shard_row),
     );
 }
 
-fn format_member_state(member: &v1::Member) -> String {
-    let alive = if member.is_alive { "alive" } else { "silent" };
-    match member.state.as_str() {
-        "" | "active" => alive.to_owned(),
-        state => format!("{alive}, {state}"),
-    }
+fn shard_row(shard: &v1::Shard) -> Vec<String> {
+    let nodes: Vec<String> = shard.nodes.iter().map(u64::to_string).collect();
+    vec![
+        shard.id.clone(),
+        format!("{}..{}", shard.slot_first, shard.slot_end),
+        nodes.join(", "),
+        if shard.leader == 0 { "unknown".to_owned() } else { format!("node {}", shard.leader) },
+        shard.r#move.as_ref().map(format_move).unwrap_or_default(),
+    ]
+}
+
+fn format_move(replica_move: &v1::ReplicaMove) -> String {
+    let from = if replica_move.from == 0 { String::new() } else { format!("{} ", replica_move.from) };
+    let cancelled = if replica_move.is_cancelled { ", cancelled" } else { "" };
+    format!("{from}-> {} ({}{cancelled})", replica_move.to, replica_move.cause)
 }

@@ -1,4 +1,4 @@
-//! Flags for the settings of a training job, made from the families' tables.
+//! The flags for a training job's settings. They are generated from each algorithm's table of settings.
 
 use clap::{Arg, ArgGroup, ArgMatches, Command};
 use docent_proto::convert::metadata;
@@ -8,11 +8,11 @@ use docent_types::training::{ALGORITHM_KEY, COMMON_SETTINGS, RawSettings, Settin
 /// The id of the group of all flags of [`ModelArgs`].
 pub const MODEL_FLAG_GROUP: &str = "model";
 
-/// The model's settings that flags name; the others are left to the cluster.
+/// The settings that were given as flags. The cluster fills in the defaults of all others.
 #[derive(Debug, Default)]
 pub struct ModelArgs(pub RawSettings);
 
-/// Only the type is checked here: the range of a key depends on the family.
+/// Builds the flag for one setting. Only its type is checked here, because the valid range depends on the algorithm.
 fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
     let parse = move |text: &str| range.parse(text).ok_or_else(|| format!("must be {range}"));
     Arg::new(key)
@@ -25,17 +25,20 @@ fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
 
 impl clap::Args for ModelArgs {
     fn augment_args(command: Command) -> Command {
-        let families = docent_node::startup::algorithm_registry();
-        // The shared switches are `JobArgs`'.
-        let shared = COMMON_SETTINGS.iter().filter(|row| row.range != SettingRange::Flag);
-        let own = families.keys().into_iter();
+        let registry = docent_node::startup::algorithm_registry();
+        // The common boolean settings have hand-written flags in `JobArgs`.
+        let common_flags = COMMON_SETTINGS
+            .iter()
+            .filter(|setting| setting.range != SettingRange::Flag)
+            .map(|setting| setting_flag(setting.key, setting.range, setting.to_string()));
+        let algorithm_flags = registry.keys().into_iter().map(|(setting, algorithms, help)| {
+            setting_flag(setting.key, setting.range, help).help_heading(format!("Settings of {algorithms}"))
+        });
         command
             .group(ArgGroup::new(MODEL_FLAG_GROUP).multiple(true))
-            .arg(setting_flag(ALGORITHM_KEY, SettingRange::Choice(&[]), families.help()))
-            .args(shared.map(|row| setting_flag(row.key, row.range, row.to_string())))
-            .args(own.map(|(row, of, help)| {
-                setting_flag(row.key, row.range, help).help_heading(format!("Settings of {of}"))
-            }))
+            .arg(setting_flag(ALGORITHM_KEY, SettingRange::Choice(&[]), registry.help()))
+            .args(common_flags)
+            .args(algorithm_flags)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -45,10 +48,13 @@ impl clap::Args for ModelArgs {
 
 impl clap::FromArgMatches for ModelArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ModelArgs, clap::Error> {
-        let given = matches.get_many::<clap::Id>(MODEL_FLAG_GROUP).into_iter().flatten();
-        let given =
-            given.filter_map(|key| Some((key.to_string(), matches.get_one::<SettingValue>(key.as_str())?.clone())));
-        Ok(ModelArgs(RawSettings(given.collect())))
+        let mut settings = RawSettings::default();
+        for key in matches.get_many::<clap::Id>(MODEL_FLAG_GROUP).into_iter().flatten() {
+            if let Some(value) = matches.get_one::<SettingValue>(key.as_str()) {
+                settings.0.insert(key.to_string(), value.clone());
+            }
+        }
+        Ok(ModelArgs(settings))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -58,13 +64,13 @@ impl clap::FromArgMatches for ModelArgs {
 }
 
 impl ModelArgs {
-    /// The settings of a job that trains this model.
+    /// Returns the settings of a job that trains this model.
     pub fn job_settings(&self, refit: bool, activate: bool) -> v1::TrainSettings {
         self.0.clone().with("refit", SettingValue::Flag(refit)).with("activate", SettingValue::Flag(activate)).into()
     }
 }
 
-/// The model, and what becomes of it.
+/// Flags of a training job: the model's settings, and whether to refit and activate it.
 #[derive(Debug, Default, clap::Args)]
 pub struct JobArgs {
     #[command(flatten)]
@@ -78,18 +84,18 @@ pub struct JobArgs {
 }
 
 impl JobArgs {
-    /// Whether the version is to become live.
+    /// Returns true if the trained version should become live.
     pub fn should_activate(&self) -> bool {
         !self.no_activate
     }
 
-    /// The settings that the flags name.
+    /// Returns the job's settings.
     pub fn settings(&self) -> v1::TrainSettings {
         self.model.job_settings(!self.no_refit, !self.no_activate)
     }
 }
 
-/// One setting of a job or model as text; empty if it has none.
+/// Formats one setting of a job or model. The result is empty if the setting is absent.
 pub fn format_setting(settings: Option<&v1::TrainSettings>, key: &str) -> String {
     metadata::settings_from_proto(settings).0.get(key).map(SettingValue::to_string).unwrap_or_default()
 }

@@ -1,13 +1,13 @@
 //! `docent tune start|list|show|remove`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::train;
 use crate::commands::training_flags::{self, JobArgs};
 use crate::commands::users::print_confirmation;
 use crate::error::{CliError, Result};
 use crate::json;
 use crate::output::{self, ProgressReporter};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use serde_json::json;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// The polling interval while waiting for a study.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A search for settings, tried on held-out training data.
+/// Subcommands of `docent tune`, which runs hyperparameter searches (studies) on held-out data.
 #[derive(Debug, clap::Subcommand)]
 pub enum TuneCommand {
     /// Start a search. It ends by training with the best settings, unless both --no-activate and --no-refit are given
@@ -56,52 +56,52 @@ pub struct StartStudyArgs {
     job: JobArgs,
 }
 
-/// `setting=low..high`, `setting=low..high:log` or `setting=a,b,c`.
+fn parse_number(text: &str) -> std::result::Result<f64, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is not a number"))
+}
+
+/// Parses `setting=low..high`, `setting=low..high:log` or `setting=a,b,c`.
 fn parse_dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
-    let number = |text: &str| text.trim().parse::<f64>().map_err(|_| format!("{text:?} is no number"));
     let (setting, values) = text.split_once('=').ok_or("write it as setting=low..high or setting=a,b,c")?;
     let setting = setting.replace('-', "_");
-    let (range, log) = values.strip_suffix(":log").map_or((values, false), |range| (range, true));
+    let log = values.ends_with(":log");
+    let range = values.strip_suffix(":log").unwrap_or(values);
     match range.split_once("..") {
         Some((low, high)) => {
-            Ok(v1::Dimension { setting, low: number(low)?, high: number(high)?, log, one_of: Vec::new() })
+            Ok(v1::Dimension { setting, low: parse_number(low)?, high: parse_number(high)?, log, one_of: Vec::new() })
         }
         None if log => Err("a list of choices cannot be logarithmic".to_owned()),
         None => {
-            let one_of = range.split(',').map(number).collect::<std::result::Result<_, _>>()?;
+            let one_of = range.split(',').map(parse_number).collect::<std::result::Result<_, _>>()?;
             Ok(v1::Dimension { setting, one_of, ..v1::Dimension::default() })
         }
     }
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &TuneCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &TuneCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
-        TuneCommand::Start(args) => start_study(shared, &cluster, args).await?,
+        TuneCommand::Start(args) => start_study(flags, &cluster, args).await?,
         TuneCommand::List => {
             let studies = fetch_studies(&cluster).await?;
-            match shared.is_json() {
-                true => output::print_json(
-                    &json!({ "studies": studies.iter().map(json::write::study).collect::<Vec<_>>() }),
-                ),
-                false => print_studies(&studies),
+            if flags.is_json() {
+                output::print_json(&json!({ "studies": studies.iter().map(json::write::study).collect::<Vec<_>>() }));
+            } else {
+                print_studies(&studies);
             }
         }
-        TuneCommand::Show { name } => print_study(shared, &find_study(&cluster, name).await?),
+        TuneCommand::Show { name } => print_study(flags, &find_study(&cluster, name).await?),
         TuneCommand::Remove { name } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::RemoveStudyRequest { name: name.clone() };
-                async move { client.remove_study(request).await }
-            };
-            cluster.call(CallRetryPolicy::Never, call).await.map_err(client::to_cli_error)?;
-            print_confirmation(shared, &format!("study {name} is removed"));
+            let request = v1::RemoveStudyRequest { name: name.clone() };
+            cluster.call_at_most_once(GrpcClient::remove_study, request).await?;
+            print_confirmation(flags, &format!("study {name} is removed"));
         }
     }
     Ok(())
 }
 
-async fn start_study(shared: &GlobalFlags, cluster: &ClusterClient, args: &StartStudyArgs) -> Result<()> {
+async fn start_study(flags: &GlobalFlags, cluster: &ClusterClient, args: &StartStudyArgs) -> Result<()> {
     let study = v1::Study {
         name: args.name.clone(),
         settings: Some(args.job.settings()),
@@ -111,70 +111,62 @@ async fn start_study(shared: &GlobalFlags, cluster: &ClusterClient, args: &Start
         ..v1::Study::default()
     };
     let request = v1::StartStudyRequest { study: Some(study) };
-    let call = |mut client: GrpcClient| {
-        let request = request.clone();
-        async move { client.start_study(request).await }
-    };
-    let begun = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let started = cluster.call_idempotent(GrpcClient::start_study, request).await?;
     if !args.wait {
-        match shared.is_json() {
-            true => output::print_json(&json::write::study(&begun)),
-            false => output::print_line(format!(
+        if flags.is_json() {
+            output::print_json(&json::write::study(&started));
+        } else {
+            output::print_line(format!(
                 "study {0} tries {1} settings; follow it with `docent tune show {0}`",
-                begun.name, begun.trials
-            )),
+                started.name, started.trials
+            ));
         }
         return Ok(());
     }
-    let ended = wait_for_study(cluster, &args.name).await?;
-    print_study(shared, &ended);
-    if ended.best_job != 0 {
-        let (job, model) = train::wait_for_model(cluster, ended.best_job, args.job.should_activate()).await?;
-        if !shared.is_json() {
+    let finished = wait_for_study(cluster, &args.name).await?;
+    print_study(flags, &finished);
+    if finished.best_job != 0 {
+        let (job, model) = train::wait_for_model(cluster, finished.best_job, args.job.should_activate()).await?;
+        if !flags.is_json() {
             output::print_line(train::format_summary(&job, &model));
         }
     }
     Ok(())
 }
 
-/// Shows the progress until everything is tried.
+/// Prints each trial as it finishes, and returns the study when all have.
 async fn wait_for_study(cluster: &ClusterClient, name: &str) -> Result<v1::Study> {
     let mut progress = ProgressReporter::new("trials", 0);
-    let mut heard = Instant::now();
-    let mut said = 0;
+    let mut last_response_at = Instant::now();
+    let mut printed_count = 0;
     loop {
-        match request_studies(cluster).await {
+        match fetch_studies(cluster).await {
             Ok(studies) => {
-                heard = Instant::now();
+                last_response_at = Instant::now();
                 let study = studies.into_iter().find(|study| study.name == name);
                 let study = study.ok_or_else(|| CliError::failed(format!("study {name} was removed")))?;
-                for trial in study.trial_results.iter().filter(|trial| trial.is_finished).skip(said) {
+                for trial in study.trial_results.iter().filter(|trial| trial.is_finished).skip(printed_count) {
                     progress.print_note(format!(
                         "  {} {}  {}",
                         study.metric,
                         format_score(trial),
                         format_trial_settings(trial)
                     ));
-                    said += 1;
+                    printed_count += 1;
                 }
                 if study.is_finished {
                     return Ok(study);
                 }
-                progress.update(0, format!("{said} of {} tried", study.trials));
+                progress.update(0, format!("{printed_count} of {} tried", study.trials));
             }
-            Err(error) => train::tolerate_transient_error(error, heard)?,
+            Err(error) => train::tolerate_transient_error(error, last_response_at)?,
         }
-        tokio::time::sleep(POLL_INTERVAL).await; // between polls of another process
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn request_studies(cluster: &ClusterClient) -> docent_types::Result<Vec<v1::Study>> {
-    let call = |mut client: GrpcClient| async move { client.list_studies(v1::ListStudiesRequest {}).await };
-    Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.studies)
-}
-
-async fn fetch_studies(cluster: &ClusterClient) -> Result<Vec<v1::Study>> {
-    request_studies(cluster).await.map_err(client::to_cli_error)
+async fn fetch_studies(cluster: &ClusterClient) -> docent_types::Result<Vec<v1::Study>> {
+    Ok(cluster.call_idempotent(GrpcClient::list_studies, v1::ListStudiesRequest {}).await?.studies)
 }
 
 async fn find_study(cluster: &ClusterClient, name: &str) -> Result<v1::Study> {
@@ -186,7 +178,7 @@ fn format_score(trial: &v1::Trial) -> String {
     match (trial.score, trial.is_finished) {
         (Some(score), _) => format!("{score:.5}"),
         (None, true) => "failed".to_owned(),
-        (None, false) => "under way".to_owned(),
+        (None, false) => "running".to_owned(),
     }
 }
 
@@ -209,13 +201,11 @@ fn print_studies(studies: &[v1::Study]) {
             output::format_time(study.created_ms),
         ]
     });
-    output::print_line(
-        output::build_table(&["study", "algorithm", "tried", "best", "its job", "created"], &[], rows).to_string(),
-    );
+    output::print_table(&["study", "algorithm", "trials", "best", "final job", "created"], &[], rows);
 }
 
-fn print_study(shared: &GlobalFlags, study: &v1::Study) {
-    if shared.is_json() {
+fn print_study(flags: &GlobalFlags, study: &v1::Study) {
+    if flags.is_json() {
         output::print_json(&json::write::study(study));
         return;
     }
@@ -225,9 +215,7 @@ fn print_study(shared: &GlobalFlags, study: &v1::Study) {
     let rows = trials.into_iter().map(|(number, trial)| {
         vec![(number + 1).to_string(), format_score(trial), format_trial_settings(trial), trial.job.to_string()]
     });
-    output::print_line(
-        output::build_table(&["trial", &study.metric, "settings", "job"], &["trial", "job"], rows).to_string(),
-    );
+    output::print_table(&["trial", &study.metric, "settings", "job"], &["trial", "job"], rows);
 }
 
 #[cfg(test)]
@@ -235,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spaces_are_read_as_people_write_them() {
+    fn ranges_and_lists_of_choices_are_parsed() {
         let range = parse_dimension("regularization=0.001..0.1:log").unwrap();
         assert_eq!((range.setting.as_str(), range.low, range.high, range.log), ("regularization", 0.001, 0.1, true));
         assert_eq!(parse_dimension("popularity-bias=0..1").unwrap().setting, "popularity_bias");

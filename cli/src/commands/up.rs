@@ -46,9 +46,9 @@ pub struct UpArgs {
     wait_timeout: u64,
 }
 
-/// Runs a cluster until a signal; fails at the end if a member died.
-pub async fn run(shared: &GlobalFlags, args: &UpArgs) -> Result<()> {
-    let mut wanted = RequestedTopology {
+/// Runs a local cluster until a signal arrives. It then fails if any member exited in the meantime.
+pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
+    let mut requested = RequestedTopology {
         nodes: args.nodes,
         coordinators: args.coordinators,
         base_port: args.base_port,
@@ -59,14 +59,15 @@ pub async fn run(shared: &GlobalFlags, args: &UpArgs) -> Result<()> {
     if let Some(dir) = &args.from_backup {
         let (manifest, _) = manifest::read(&manifest::locate_backup(dir)?)?;
         let (users, items) = manifest.shard_counts();
-        // At most 64 each, by the coordinator's settings.
-        (wanted.user_shards, wanted.item_shards) = (u16::try_from(users).ok(), u16::try_from(items).ok());
-        wanted.placement_key = Some(manifest.placement_key);
+        // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
+        requested.user_shards = u16::try_from(users).ok();
+        requested.item_shards = u16::try_from(items).ok();
+        requested.placement_key = Some(manifest.placement_key);
     }
     let mut signals = ShutdownSignals::listen()?;
-    let layout = LocalClusterLayout::prepare(&args.data_dir, &wanted)?;
-    let how = if layout.is_new { "a new cluster" } else { "the cluster" };
-    output::print_note(format!("starting {how} in {}", layout.dir.display()));
+    let layout = LocalClusterLayout::prepare(&args.data_dir, &requested)?;
+    let description = if layout.is_new { "a new cluster" } else { "the cluster" };
+    output::print_note(format!("starting {description} in {}", layout.dir.display()));
     let mut children = MemberProcesses::start(&layout)?;
     let outcome = tokio::select! {
         state = readiness::wait_until_ready(&layout, &mut children, Duration::from_secs(args.wait_timeout)) => Some(state),
@@ -76,7 +77,7 @@ pub async fn run(shared: &GlobalFlags, args: &UpArgs) -> Result<()> {
         None => Ok(()),
         Some(Err(failure)) => Err(failure),
         Some(Ok(state)) => {
-            print_cluster_info(shared, &layout, &children, &state);
+            print_cluster_info(flags, &layout, &children, &state);
             supervise_members(&layout, &mut children, &mut signals).await
         }
     };
@@ -85,7 +86,7 @@ pub async fn run(shared: &GlobalFlags, args: &UpArgs) -> Result<()> {
     outcome
 }
 
-/// Reports members that die until a signal comes or none is left.
+/// Reports members that exit, until a signal arrives or no member is left. It fails if any member exited.
 pub async fn supervise_members(
     layout: &LocalClusterLayout,
     children: &mut MemberProcesses,
@@ -93,25 +94,24 @@ pub async fn supervise_members(
 ) -> Result<()> {
     let mut died = Vec::new();
     loop {
-        tokio::select! {
-            // A Ctrl-C reaches the members too: their end is then no death.
+        let exit = tokio::select! {
+            // Ctrl-C also reaches the members, and their exits must then not be reported as failures.
             biased;
-            _ = signals.next() => break,
-            ended = children.next_exit() => match ended {
-                None => break,
-                Some(ended) => {
-                    // The same Ctrl-C may be seen here a moment later than by the member.
-                    let is_signal = tokio::time::timeout(Duration::from_millis(200), signals.next()).await.is_ok();
-                    if is_signal {
-                        break;
-                    }
-                    output::print_note(format!("{}\n{}", ended.describe(), log_tail(layout, ended.member).trim_end()));
-                    let left = children.alive().len();
-                    output::print_note(format!("  {} still running; stop everything with Ctrl-C and start again to get it back", left));
-                    died.push(ended.member.name());
-                }
-            }
+            _ = signals.next() => None,
+            exit = children.next_exit() => exit,
+        };
+        let Some(exit) = exit else { break };
+
+        // A member may react to Ctrl-C slightly before this process sees it.
+        if tokio::time::timeout(Duration::from_millis(200), signals.next()).await.is_ok() {
+            break;
         }
+        output::print_note(format!("{}\n{}", exit.describe(), log_tail(layout, exit.member).trim_end()));
+        let running_count = children.alive().len();
+        output::print_note(format!(
+            "  {running_count} still running; to restart it, press Ctrl-C and start the cluster again"
+        ));
+        died.push(exit.member.name());
     }
     match died.as_slice() {
         [] => Ok(()),
@@ -119,32 +119,39 @@ pub async fn supervise_members(
     }
 }
 
+/// One member, as `docent up` lists it.
+#[derive(serde::Serialize)]
+struct MemberInfo {
+    name: String,
+    query: String,
+    internal: String,
+    pid: i32,
+    log: String,
+}
+
 fn print_cluster_info(
-    shared: &GlobalFlags,
+    flags: &GlobalFlags,
     layout: &LocalClusterLayout,
     children: &MemberProcesses,
     state: &v1::Cluster,
 ) {
-    let members: Vec<_> = layout
-        .members()
-        .into_iter()
-        .map(|member| {
-            let (internal, query) = layout.addrs(member);
-            let pid = children.alive().get(&member).map_or(0, |pid| pid.as_raw());
-            (member.name(), query, internal, pid, layout.log_path(member).display().to_string())
-        })
-        .collect();
-    if shared.is_json() {
-        let member = |(name, query, internal, pid, log): &(String, String, String, i32, String)| json!({ "name": name, "query": query, "internal": internal, "pid": pid, "log": log });
-        let members: Vec<_> = members.iter().map(member).collect();
+    let mut members = Vec::new();
+    for member in layout.members() {
+        let (internal, query) = layout.addrs(member);
+        let pid = children.alive().get(&member).map_or(0, |pid| pid.as_raw());
+        let log = layout.log_path(member).display().to_string();
+        members.push(MemberInfo { name: member.name(), query, internal, pid, log });
+    }
+    if flags.is_json() {
         output::print_json(
             &json!({ "cluster_id": state.cluster_id, "dir": layout.dir.display().to_string(), "members": members }),
         );
         return;
     }
-    let rows =
-        members.into_iter().map(|(name, query, internal, pid, log)| vec![name, query, internal, pid.to_string(), log]);
-    output::print_line(output::build_table(&["member", "query", "internal", "pid", "log"], &["pid"], rows).to_string());
+    let rows = members
+        .into_iter()
+        .map(|member| vec![member.name, member.query, member.internal, member.pid.to_string(), member.log]);
+    output::print_table(&["member", "query", "internal", "pid", "log"], &["pid"], rows);
     let node = layout.query_addr(1);
     output::print_line(
         "ready: gRPC and HTTP at every query address; Ctrl-C stops everything, `docent up` starts it again\n",

@@ -1,11 +1,11 @@
-//! `docent users get|delete|consent|events|history|forget|merge|block`.
+//! `docent users get|delete|consent|events|history|delete-events|merge|block`.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::commands::experiments;
 use crate::error::{CliError, Result};
 use crate::json;
 use crate::output;
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
 
@@ -85,7 +85,7 @@ pub enum UsersCommand {
     },
 }
 
-/// On or off.
+/// The value of a consent flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ConsentSwitch {
     /// Allowed.
@@ -95,63 +95,47 @@ pub enum ConsentSwitch {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &UsersCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     match command {
         UsersCommand::Get { user } => {
-            let user = fetch_user(&cluster, user).await.map_err(client::to_cli_error)?;
-            print_user(shared, &user);
+            let user = fetch_user(&cluster, user).await?;
+            print_user(flags, &user);
         }
         UsersCommand::Delete { user } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::DeleteUserRequest { user_id: user.clone() };
-                async move { client.delete_user(request).await }
-            };
-            cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-            print_confirmation(shared, &format!("everything kept about user {user} is erased"));
+            let request = v1::DeleteUserRequest { user_id: user.clone() };
+            cluster.call_idempotent(GrpcClient::delete_user, request).await?;
+            print_confirmation(flags, &format!("everything kept about user {user} is erased"));
         }
         UsersCommand::Consent { user, collect, recommend, train } => {
-            let on = |switch: &Option<ConsentSwitch>| switch.map(|switch| switch == ConsentSwitch::On);
-            let flags = (on(collect), on(recommend), on(train));
-            if flags != (None, None, None) {
-                let (user_id, (collect, recommend, train)) = (user.clone(), flags);
-                change_user(
-                    &cluster,
-                    v1::ChangeUserRequest { user_id, collect, recommend, train, ..Default::default() },
-                )
-                .await?;
+            let is_on = |switch: ConsentSwitch| switch == ConsentSwitch::On;
+            if collect.is_some() || recommend.is_some() || train.is_some() {
+                let request = v1::ChangeUserRequest {
+                    user_id: user.clone(),
+                    collect: collect.map(is_on),
+                    recommend: recommend.map(is_on),
+                    train: train.map(is_on),
+                    ..Default::default()
+                };
+                change_user(&cluster, request).await?;
             }
-            print_user(shared, &fetch_user_or_default(&cluster, user).await?);
+            print_user(flags, &fetch_user_or_default(&cluster, user).await?);
         }
         UsersCommand::Events { user } => print_events(&cluster, user).await?,
-        UsersCommand::History(args) => experiments::run_history(shared, &cluster, args).await?,
+        UsersCommand::History(args) => experiments::run_history(flags, &cluster, args).await?,
         UsersCommand::DeleteEvents { user, events, item } => {
-            let call = |mut client: GrpcClient| {
-                let (user_id, event_ids, item_id) = (user.clone(), events.clone(), item.clone().unwrap_or_default());
-                async move { client.delete_user_events(v1::DeleteUserEventsRequest { user_id, event_ids, item_id }).await }
+            let request = v1::DeleteUserEventsRequest {
+                user_id: user.clone(),
+                event_ids: events.clone(),
+                item_id: item.clone().unwrap_or_default(),
             };
-            let taken = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?.events;
-            print_confirmation(shared, &format!("{} of user {user} taken back", output::pluralize(taken, "event")));
-        }
-        UsersCommand::Merge { visitor, into } => {
-            let call = |mut client: GrpcClient| {
-                let request = v1::MergeUserRequest { user_id: into.clone(), from: visitor.clone() };
-                async move { client.merge_user(request).await }
-            };
-            let merged = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
-            let refused = match merged.not_collected {
-                0 => String::new(),
-                n => format!("; {} not kept, as the user does not allow it", output::pluralize(n, "event")),
-            };
+            let response = cluster.call_idempotent(GrpcClient::delete_user_events, request).await?;
             print_confirmation(
-                shared,
-                &format!("{} of {visitor} moved to {into}{refused}", output::pluralize(merged.events, "event")),
+                flags,
+                &format!("{} of user {user} deleted", output::pluralize(response.events, "event")),
             );
-            if merged.attributes_dropped > 0 {
-                let dropped = output::pluralize(merged.attributes_dropped, "attribute");
-                output::print_note(format!("{dropped} of {visitor} left out, because {into} would have too many"));
-            }
         }
+        UsersCommand::Merge { visitor, into } => merge_visitor(flags, &cluster, visitor, into).await?,
         UsersCommand::Block { user, items, remove, clear } => {
             if items.is_empty() && !clear {
                 return Err(CliError::usage("no items were specified")
@@ -159,17 +143,32 @@ pub async fn run(shared: &GlobalFlags, command: &UsersCommand) -> Result<()> {
             }
             let (block, unblock) = if *remove { (Vec::new(), items.clone()) } else { (items.clone(), Vec::new()) };
             if *clear {
-                let call = |mut client: GrpcClient| {
-                    let request = v1::SetBlocksRequest { user_id: user.clone(), item_ids: block.clone() };
-                    async move { client.set_blocks(request).await }
-                };
-                cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+                let request = v1::SetBlocksRequest { user_id: user.clone(), item_ids: block };
+                cluster.call_idempotent(GrpcClient::set_blocks, request).await?;
             } else {
                 let request = v1::ChangeUserRequest { user_id: user.clone(), block, unblock, ..Default::default() };
                 change_user(&cluster, request).await?;
             }
-            print_user(shared, &fetch_user_or_default(&cluster, user).await?);
+            print_user(flags, &fetch_user_or_default(&cluster, user).await?);
         }
+    }
+    Ok(())
+}
+
+async fn merge_visitor(flags: &GlobalFlags, cluster: &ClusterClient, visitor: &str, user: &str) -> Result<()> {
+    let request = v1::MergeUserRequest { user_id: user.to_owned(), from: visitor.to_owned() };
+    let merged = cluster.call_idempotent(GrpcClient::merge_user, request).await?;
+
+    let mut message = format!("{} of {visitor} moved to {user}", output::pluralize(merged.events, "event"));
+    if merged.not_collected > 0 {
+        let dropped = output::pluralize(merged.not_collected, "event");
+        message.push_str(&format!("; {dropped} dropped, because the user has opted out of collection"));
+    }
+    print_confirmation(flags, &message);
+
+    if merged.attributes_dropped > 0 {
+        let dropped = output::pluralize(merged.attributes_dropped, "attribute");
+        output::print_note(format!("{dropped} of {visitor} left out, because {user} would have too many"));
     }
     Ok(())
 }
@@ -178,11 +177,8 @@ pub async fn run(shared: &GlobalFlags, command: &UsersCommand) -> Result<()> {
 async fn print_events(cluster: &ClusterClient, user: &str) -> Result<()> {
     let mut after = String::new();
     loop {
-        let call = |mut client: GrpcClient| {
-            let request = v1::ListUserEventsRequest { user_id: user.to_owned(), after: after.clone(), n: 1_000 };
-            async move { client.list_user_events(request).await }
-        };
-        let page = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+        let request = v1::ListUserEventsRequest { user_id: user.to_owned(), after: after.clone(), n: 1_000 };
+        let page = cluster.call_idempotent(GrpcClient::list_user_events, request).await?;
         page.events.iter().for_each(|event| output::print_line(json::write::event(event).to_string()));
         if page.next.is_empty() {
             return Ok(());
@@ -193,43 +189,38 @@ async fn print_events(cluster: &ClusterClient, user: &str) -> Result<()> {
 
 /// Fetches a user's record.
 pub async fn fetch_user(cluster: &ClusterClient, user: &str) -> Result<v1::User, Error> {
-    let call = |mut client: GrpcClient| {
-        let request = v1::GetUserRequest { user_id: user.to_owned() };
-        async move { client.get_user(request).await }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await
+    let request = v1::GetUserRequest { user_id: user.to_owned() };
+    cluster.call_idempotent(GrpcClient::get_user, request).await
 }
 
-/// A user that may be new: consent and blocks may come before the first event.
+/// Fetches a user's record, or returns the defaults if the cluster does not know the user yet.
 async fn fetch_user_or_default(cluster: &ClusterClient, user: &str) -> Result<v1::User> {
     match fetch_user(cluster, user).await {
         Err(error) if error.kind == ErrorKind::NotFound => {
-            let consent = Some(crate::import::entities::FULL_CONSENT);
+            let consent = Some(docent_types::user::Consent::default().into());
             Ok(v1::User { user_id: user.to_owned(), consent, ..v1::User::default() })
         }
-        got => got.map_err(client::to_cli_error),
+        result => Ok(result?),
     }
 }
 
-/// Changes what the request names: whoever else changes the user at the same moment loses nothing.
+/// Changes only the fields that the request sets, so that concurrent changes to other fields are not lost.
 async fn change_user(cluster: &ClusterClient, request: v1::ChangeUserRequest) -> Result<()> {
-    let call = |mut client: GrpcClient| {
-        let request = request.clone();
-        async move { client.change_user(request).await }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await.map(drop).map_err(client::to_cli_error)
+    cluster.call_idempotent(GrpcClient::change_user, request).await?;
+    Ok(())
 }
 
-/// Says what was done; JSON `{}` for scripts.
-pub fn print_confirmation(shared: &GlobalFlags, text: &str) {
-    match shared.is_json() {
-        true => output::print_json(&serde_json::json!({})),
-        false => output::print_line(text),
+/// Prints a confirmation, or `{}` if the output is JSON.
+pub fn print_confirmation(flags: &GlobalFlags, text: &str) {
+    if flags.is_json() {
+        output::print_json(&serde_json::json!({}));
+    } else {
+        output::print_line(text);
     }
 }
 
-fn print_user(shared: &GlobalFlags, user: &v1::User) {
-    if shared.is_json() {
+fn print_user(flags: &GlobalFlags, user: &v1::User) {
+    if flags.is_json() {
         output::print_json(&json::write::user(user));
         return;
     }
@@ -242,9 +233,12 @@ fn print_user(shared: &GlobalFlags, user: &v1::User) {
         vec!["train".to_owned(), output::yes_no(consent.train)],
         vec!["blocks".to_owned(), user.blocks.join(", ")],
     ];
-    let other_names = [("merged into", user.merged_into.clone()), ("other names", user.merged.join(", "))];
-    let other_names = other_names.into_iter().filter(|(_, ids)| !ids.is_empty());
-    rows.extend(other_names.map(|(field, ids)| vec![field.to_owned(), ids]));
+    if !user.merged_into.is_empty() {
+        rows.push(vec!["merged into".to_owned(), user.merged_into.clone()]);
+    }
+    if !user.merged.is_empty() {
+        rows.push(vec!["aliases".to_owned(), user.merged.join(", ")]);
+    }
     rows.extend(user.attributes.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
-    output::print_line(output::build_table(&["field", "value"], &[], rows).to_string());
+    output::print_table(&["field", "value"], &[], rows);
 }

@@ -1,9 +1,9 @@
-//! `docent verify`: whether all replicas of each shard have the same state at one index of its log.
+//! `docent verify`: checks that all replicas of each shard have the same state at one log index.
 
 use crate::cli::GlobalFlags;
-use crate::client::{self, CallRetryPolicy, GrpcClient};
 use crate::error::{CliError, Result};
 use crate::output::{self, ProgressReporter};
+use docent_client::GrpcClient;
 use docent_proto::v1;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -19,62 +19,66 @@ pub struct VerifyArgs {
     shard_timeout: u32,
 }
 
-/// Compares; fails where a replica differs or gave no digest.
-pub async fn run(shared: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
+/// Runs `docent verify`. It fails if a replica differs from the others or returned no digest.
+pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
     if !(1..=3_600).contains(&args.shard_timeout) {
         return Err(CliError::usage(format!("--shard-timeout {}: must be 1 to 3600 seconds", args.shard_timeout)));
     }
-    let cluster = shared.cluster_client()?;
-    let call = |mut client: GrpcClient| {
-        let request = v1::VerifyShardsRequest { shards: args.shards.clone(), deadline_ms: args.shard_timeout * 1_000 };
-        async move { client.verify_shards(request).await }
-    };
-    let mut stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(client::to_cli_error)?;
+    let cluster = flags.cluster_client()?;
+    let request = v1::VerifyShardsRequest { shards: args.shards.clone(), deadline_ms: args.shard_timeout * 1_000 };
+    let mut stream = cluster.call_idempotent(GrpcClient::verify_shards, request).await?;
     let mut progress = ProgressReporter::new("verifying", 0);
     let mut verdicts: Vec<v1::ShardVerification> = Vec::new();
-    // Two shards may wait for their turn on a node, and the answer needs a moment.
-    let patience = Duration::from_secs(u64::from(args.shard_timeout) * 2 + 10);
+    // A shard may have to wait for another one on the same node, and the response needs some time to arrive.
+    let stall_timeout = Duration::from_secs(u64::from(args.shard_timeout) * 2 + 10);
     loop {
-        let next = tokio::time::timeout(patience, stream.message()).await;
-        let next = next.map_err(|_| CliError::unreachable(format!("no answer within {} s", patience.as_secs())))?;
-        match next.map_err(|status| client::to_cli_error(docent_proto::convert::error::from_status(&status)))? {
-            None => break,
-            Some(verdict) => {
-                verdicts.push(verdict);
-                progress.update(verdicts.len() as u64, output::pluralize(verdicts.len() as u64, "shard"));
-            }
-        }
+        let Ok(message) = tokio::time::timeout(stall_timeout, stream.message()).await else {
+            return Err(CliError::unreachable(format!("no response within {} s", stall_timeout.as_secs())));
+        };
+        let message = message.map_err(|status| docent_proto::convert::error::from_status(&status))?;
+        let Some(verdict) = message else { break };
+        verdicts.push(verdict);
+        progress.update(verdicts.len() as u64, output::pluralize(verdicts.len() as u64, "shard"));
     }
     drop(progress);
-    match shared.is_json() {
-        true => output::print_json(&json!({
+    if flags.is_json() {
+        output::print_json(&json!({
             "is_consistent": verdicts.iter().all(|verdict| verdict.is_consistent),
             "shards": verdicts.iter().map(verification_json).collect::<Vec<_>>(),
-        })),
-        false => print_verifications(&verdicts),
+        }));
+    } else {
+        print_verifications(&verdicts);
     }
     check_consistency(&verdicts)
 }
 
-/// The majority's digest, or else that of the first replica that answered.
+/// Returns the majority's digest, or that of the first replica that responded if there is no majority.
 fn majority_digest(verdict: &v1::ShardVerification) -> Option<&v1::ReplicaDigest> {
     let answered = || verdict.replicas.iter().filter(|replica| replica.error.is_none());
     answered().find(|replica| !replica.is_divergent).or_else(|| answered().next())
 }
 
+fn error_message(error: Option<&v1::ErrorDetail>) -> Option<&str> {
+    error.map(|error| error.message.as_str())
+}
+
+fn replica_json(replica: &v1::ReplicaDigest) -> Value {
+    json!({
+        "node": replica.node, "replica": replica.replica, "records": replica.records, "digest": replica.content,
+        "state": replica.state, "is_divergent": replica.is_divergent, "error": error_message(replica.error.as_ref()),
+    })
+}
+
 fn verification_json(verdict: &v1::ShardVerification) -> Value {
-    let message = |error: &Option<v1::ErrorDetail>| error.as_ref().map(|error| error.message.clone());
-    let replica = |replica: &v1::ReplicaDigest| {
-        json!({
-            "node": replica.node, "replica": replica.replica, "records": replica.records, "digest": replica.content,
-            "state": replica.state, "is_divergent": replica.is_divergent, "error": message(&replica.error),
-        })
-    };
     let digest = majority_digest(verdict);
     json!({
-        "shard": verdict.shard, "index": verdict.index, "is_consistent": verdict.is_consistent, "error": message(&verdict.error),
-        "records": digest.map(|digest| digest.records), "digest": digest.map(|digest| digest.content.clone()),
-        "replicas": verdict.replicas.iter().map(replica).collect::<Vec<_>>(),
+        "shard": verdict.shard,
+        "index": verdict.index,
+        "is_consistent": verdict.is_consistent,
+        "error": error_message(verdict.error.as_ref()),
+        "records": digest.map(|digest| digest.records),
+        "digest": digest.map(|digest| digest.content.clone()),
+        "replicas": verdict.replicas.iter().map(replica_json).collect::<Vec<_>>(),
     })
 }
 
@@ -92,42 +96,30 @@ fn print_verifications(verdicts: &[v1::ShardVerification]) {
         ]
     });
     let header = ["shard", "index", "replicas", "records", "digest", "states"];
-    output::print_line(output::build_table(&header, &["index", "records"], rows).to_string());
+    output::print_table(&header, &["index", "records"], rows);
 }
 
 fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for verdict in verdicts.iter().filter(|verdict| !verdict.is_consistent) {
+        let shard = &verdict.shard;
         if let Some(error) = &verdict.error {
-            wrong.push(format!("shard {}: {}", verdict.shard, error.message));
+            problems.push(format!("shard {shard}: {}", error.message));
         }
         for replica in &verdict.replicas {
-            match &replica.error {
-                Some(error) => {
-                    wrong.push(format!(
-                        "shard {}: node {} gave no digest: {}",
-                        verdict.shard, replica.node, error.message
-                    ));
-                }
-                None if replica.is_divergent => {
-                    wrong.push(format!(
-                        "shard {}: node {} has another state than it should",
-                        verdict.shard, replica.node
-                    ));
-                }
-                None => {}
+            if let Some(error) = &replica.error {
+                problems.push(format!("shard {shard}: node {} gave no digest: {}", replica.node, error.message));
+            } else if replica.is_divergent {
+                problems.push(format!("shard {shard}: node {} has diverged from the other replicas", replica.node));
             }
         }
     }
-    match wrong.is_empty() {
-        true => Ok(()),
-        false => {
-            let advice = "if a node gave no digest, check that it is running (`docent status`), then verify again; \
-                          if its state differs, move its replica of that shard elsewhere to rebuild it (`docent \
-                          shards move`)";
-            Err(CliError::failed(wrong.join("\n")).with_hint(advice))
-        }
+    if problems.is_empty() {
+        return Ok(());
     }
+    let hint = "if a node gave no digest, check that it is running (`docent status`), then verify again; if its \
+                    replica has diverged, rebuild the replica by moving it to another node (`docent shards move`)";
+    Err(CliError::failed(problems.join("\n")).with_hint(hint))
 }
 
 #[cfg(test)]
@@ -135,11 +127,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_and_a_missing_replica_are_told_by_node_and_shard() {
-        let replica = |node, content: &str, differs| v1::ReplicaDigest {
+    fn diverged_and_missing_replicas_are_reported_by_node_and_shard() {
+        let replica = |node, content: &str, is_divergent| v1::ReplicaDigest {
             node,
             content: content.into(),
-            is_divergent: differs,
+            is_divergent,
             ..v1::ReplicaDigest::default()
         };
         let silent = v1::ReplicaDigest {
@@ -152,10 +144,10 @@ mod tests {
             replicas: vec![replica(1, "bad", true), replica(2, "good", false), silent],
             ..v1::ShardVerification::default()
         };
-        let told = check_consistency(std::slice::from_ref(&verdict)).unwrap_err().to_string();
-        assert!(told.contains("users/1: node 1 has another state"), "{told}");
-        assert!(told.contains("users/1: node 3 gave no digest: down"), "{told}");
-        assert!(!told.contains("node 2"), "{told}");
+        let message = check_consistency(std::slice::from_ref(&verdict)).unwrap_err().to_string();
+        assert!(message.contains("users/1: node 1 has diverged"), "{message}");
+        assert!(message.contains("users/1: node 3 gave no digest: down"), "{message}");
+        assert!(!message.contains("node 2"), "{message}");
         assert_eq!(verification_json(&verdict)["digest"], "good");
         assert!(check_consistency(&[v1::ShardVerification { is_consistent: true, ..verdict }]).is_ok());
     }

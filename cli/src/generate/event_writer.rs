@@ -1,10 +1,10 @@
-//! Events as lines of a file.
+//! Writes events as JSON Lines or CSV.
 
-use crate::json::write as form;
+use crate::json;
 use docent_proto::v1::Event;
 use std::io::Write;
 
-/// The form of event files.
+/// The format of an event file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum EventFileFormat {
     /// One JSON object per line.
@@ -35,16 +35,20 @@ pub struct EventWriter {
 }
 
 impl EventWriter {
-    /// Lines of a new file.
+    /// Creates a writer for a new file.
     pub fn new(format: EventFileFormat) -> EventWriter {
         EventWriter { format, has_started: false }
     }
 
-    /// Writes one event; before the first one the header, where the format has one.
+    /// Writes one event. In CSV, the first call also writes the header.
+    ///
+    /// # Errors
+    /// Besides I/O errors, CSV fails for an id or type that begins or ends with white space.
     pub fn write(&mut self, out: &mut dyn Write, event: &Event) -> std::io::Result<()> {
-        let is_first = !std::mem::replace(&mut self.has_started, true);
+        let is_first = !self.has_started;
+        self.has_started = true;
         match self.format {
-            EventFileFormat::Jsonl => writeln!(out, "{}", form::event(event)),
+            EventFileFormat::Jsonl => writeln!(out, "{}", json::write::event(event)),
             EventFileFormat::Csv => {
                 if is_first {
                     writeln!(out, "{}", EVENT_COLUMNS.join(","))?;
@@ -64,14 +68,14 @@ impl EventWriter {
 }
 
 fn format_csv_record(event: &Event) -> std::io::Result<String> {
-    // The import trims cells, so it would take two ids that differ in white space for one.
+    // The import trims cells, so it would merge two ids that differ only in surrounding white space.
     let texts =
         [&event.event_id, &event.user_id, &event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];
     if texts.iter().any(|text| text.trim() != text.as_str()) {
         let message = "an id or a type begins or ends with white space, which CSV does not keep; use --format jsonl";
         return Err(std::io::Error::other(message));
     }
-    // Times as text: a number below 100,000,000,000 would be read back as seconds.
+    // Write times as text, because the import reads a number below 100,000,000,000 as seconds.
     let time = |ms| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string());
     let context = if event.context.is_empty() { String::new() } else { serde_json::to_string(&event.context)? };
     let fields = [
@@ -89,11 +93,12 @@ fn format_csv_record(event: &Event) -> std::io::Result<String> {
     Ok(fields.join(","))
 }
 
-/// A field as in RFC 4180.
+/// Quotes a field if RFC 4180 requires it.
 fn quote_csv_field(text: &str) -> std::borrow::Cow<'_, str> {
-    match text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")).into(),
-        false => text.into(),
+    if text.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\"")).into()
+    } else {
+        text.into()
     }
 }
 
@@ -110,29 +115,29 @@ mod tests {
     use crate::import::time::TimestampParser;
     use std::sync::Arc;
 
-    fn world() -> Arc<SyntheticDataset> {
+    fn dataset() -> Arc<SyntheticDataset> {
         Arc::new(SyntheticDataset::new(GeneratorSettings { users: 40, items: 200, events: 2_000, seed: 42 }).unwrap())
     }
 
     fn bytes(format: EventFileFormat) -> Vec<u8> {
         let (mut lines, mut out) = (EventWriter::new(format), Vec::new());
-        EventGenerator::new(world()).for_each(|event| lines.write(&mut out, &event).unwrap());
+        EventGenerator::new(dataset()).for_each(|event| lines.write(&mut out, &event).unwrap());
         out
     }
 
     #[test]
-    fn the_same_settings_give_the_same_bytes_for_ever() {
+    fn the_output_for_given_settings_never_changes() {
         assert_eq!(bytes(EventFileFormat::Jsonl), bytes(EventFileFormat::Jsonl));
         let mut all = blake3::Hasher::new();
         all.update(&bytes(EventFileFormat::Jsonl));
-        let world = world();
+        let dataset = dataset();
         for rank in 0..200 {
-            all.update(form::item(&world.item(rank), false).to_string().as_bytes());
+            all.update(json::write::item(&dataset.item(rank), false).to_string().as_bytes());
         }
         for user in 0..40 {
-            all.update(form::profile(&world.profile(user)).to_string().as_bytes());
+            all.update(json::write::profile(&dataset.profile(user)).to_string().as_bytes());
         }
-        // Frozen: whoever changes it also raises GENERATOR_VERSION.
+        // If this hash has to change, increase GENERATOR_VERSION too.
         assert_eq!(
             all.finalize().to_hex().as_str(),
             "42b0f84e2977a9cfe3539278f789ca027052292c7ef6e6b772c7eaa8470c950d"
@@ -159,7 +164,7 @@ mod tests {
                     Box::new(CsvEventSource::open(input, &CsvDialect::default(), defaults).unwrap())
                 }
             };
-            for event in EventGenerator::new(world()) {
+            for event in EventGenerator::new(dataset()) {
                 assert_eq!(source.next_row().unwrap().unwrap().record, Ok(event));
             }
             assert_eq!(source.next_row().unwrap(), None);

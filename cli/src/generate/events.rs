@@ -1,21 +1,23 @@
-//! The stream of events: user by user, session by session, in the order of time within a user.
+//! Generates the events, user by user and session by session. Each user's events are in chronological order.
 
-use crate::generate::dataset::{FIRST_EVENT_MS, GENERATOR_VERSION, SPAN_MS, SyntheticDataset, UserPreferences};
+use crate::generate::dataset::{
+    FIRST_EVENT_MS, GENERATOR_VERSION, GeneratorSettings, SPAN_MS, SyntheticDataset, UserPreferences,
+};
 use crate::generate::rng::{RandomStream, StreamPurpose};
 use crate::generate::words;
 use docent_proto::v1::Event;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The longest session.
+/// The maximum number of events in a session.
 const MAX_SESSION_EVENTS: u64 = 12;
-/// A user seldom returns to one of this many last items.
+/// The number of a user's most recent items that the generator avoids repeating.
 const MAX_RECENT_ITEMS: usize = 64;
 
-/// All events of a world. Holds one session.
+/// An iterator over all events of a dataset. It holds only one session in memory.
 pub struct EventGenerator {
     dataset: Arc<SyntheticDataset>,
-    /// The start of every event id: the settings' digest.
+    /// The prefix of every event id. It is a hash of the settings, so that different datasets do not share ids.
     event_id_prefix: String,
     generated_count: u64,
     next_user: u64,
@@ -37,14 +39,14 @@ struct SimulatedUser {
 }
 
 impl EventGenerator {
-    /// The stream from its start.
-    pub fn new(world: Arc<SyntheticDataset>) -> EventGenerator {
-        let s = world.settings();
-        let name = format!("docent generator {GENERATOR_VERSION}: {} {} {} {}", s.users, s.items, s.events, s.seed);
-        let prefix = format!("g{}", &blake3::hash(name.as_bytes()).to_hex()[..15]);
+    /// Creates a generator that starts at the dataset's first event.
+    pub fn new(dataset: Arc<SyntheticDataset>) -> EventGenerator {
+        let GeneratorSettings { users, items, events, seed } = dataset.settings();
+        let name = format!("docent generator {GENERATOR_VERSION}: {users} {items} {events} {seed}");
+        let event_id_prefix = format!("g{}", &blake3::hash(name.as_bytes()).to_hex()[..15]);
         EventGenerator {
-            dataset: world,
-            event_id_prefix: prefix,
+            dataset,
+            event_id_prefix,
             generated_count: 0,
             next_user: 0,
             cumulative_activity: 0,
@@ -53,7 +55,7 @@ impl EventGenerator {
         }
     }
 
-    /// Events made so far.
+    /// Returns the number of events generated so far.
     pub fn position(&self) -> u64 {
         self.generated_count
     }
@@ -67,37 +69,39 @@ impl EventGenerator {
             if events == 0 {
                 continue;
             }
-            let mut draw = RandomStream::new(self.dataset.settings().seed, StreamPurpose::Events, number);
-            // Everybody joins within the first 80 % of the time and stays.
-            let joined_ms = FIRST_EVENT_MS + to_signed_ms(draw.next_below(SPAN_MS.unsigned_abs() / 5 * 4));
-            let tastes = self.dataset.preferences(number);
-            let recent = VecDeque::new();
+            let mut rng = RandomStream::new(self.dataset.settings().seed, StreamPurpose::Events, number);
+            // Every user joins within the first 80 % of the time span and stays active until its end.
+            let joined_ms = FIRST_EVENT_MS + to_signed_ms(rng.next_below(SPAN_MS.unsigned_abs() / 5 * 4));
+            let preferences = self.dataset.preferences(number);
+            let recent_ranks = VecDeque::new();
             return Some(SimulatedUser {
                 number,
-                rng: draw,
-                preferences: tastes,
+                rng,
+                preferences,
                 total_events: events,
                 generated_events: 0,
                 joined_ms,
                 last_ms: 0,
                 session_count: 0,
-                recent_ranks: recent,
+                recent_ranks,
             });
         }
         None
     }
 
+    /// Generates the next session into `self.session`. Returns false when all users are finished.
     fn next_session(&mut self) -> bool {
         if self.current_user.as_ref().is_none_or(|user| user.generated_events == user.total_events) {
             self.current_user = self.next_user();
         }
         let Some(user) = &mut self.current_user else { return false };
         let events = (1 + user.rng.next_below(MAX_SESSION_EVENTS)).min(user.total_events - user.generated_events);
-        let favourite = match user.rng.next_below(100) {
+        let favorite_cluster = match user.rng.next_below(100) {
             0..60 => user.preferences[0],
             60..85 => user.preferences[1],
             _ => user.preferences[2],
         };
+        // Spread the sessions evenly between the user's first event and the end of the time span.
         let remaining = u128::from((FIRST_EVENT_MS + SPAN_MS - user.joined_ms).unsigned_abs());
         let offset = remaining * u128::from(user.generated_events) / u128::from(user.total_events);
         let start =
@@ -110,7 +114,7 @@ impl EventGenerator {
             let event_id = format!("{}.{}", self.event_id_prefix, self.generated_count);
             self.generated_count += 1;
             user.generated_events += 1;
-            let mut event = user.next_event(&self.dataset, favourite);
+            let mut event = user.next_event(&self.dataset, favorite_cluster);
             event.event_id = event_id;
             event.session_id.clone_from(&session_id);
             event.context = BTreeMap::from([("device".to_owned(), device.to_owned())]);
@@ -121,12 +125,12 @@ impl EventGenerator {
 }
 
 impl SimulatedUser {
-    fn next_event(&mut self, world: &SyntheticDataset, favourite: usize) -> Event {
+    fn next_event(&mut self, dataset: &SyntheticDataset, favorite_cluster: usize) -> Event {
         let mut rank = 0;
-        // A few tries for an item that is not among the last ones; tiny catalogues repeat.
+        // Try a few times to draw an item that the user has not had recently. In a tiny catalog, items repeat anyway.
         for _ in 0..8 {
-            let cluster = self.rng.next_bool_percent(75).then_some(favourite);
-            rank = world.sample_rank(&mut self.rng, cluster);
+            let cluster = self.rng.next_bool_percent(75).then_some(favorite_cluster);
+            rank = dataset.sample_rank(&mut self.rng, cluster);
             if !self.recent_ranks.contains(&rank) || self.rng.next_bool_percent(3) {
                 break;
             }
@@ -140,9 +144,9 @@ impl SimulatedUser {
             60..82 => ("click", None),
             82..90 => ("purchase", None),
             _ => {
-                let likes = self.preferences.contains(&world.cluster_for_rank(rank));
-                // Half stars: 3 to 5 for a favourite, 1 to 4 otherwise.
-                let halves = if likes { 6 + self.rng.next_below(5) } else { 2 + self.rng.next_below(7) };
+                let is_favorite = self.preferences.contains(&dataset.cluster_for_rank(rank));
+                // Ratings come in half stars: 3 to 5 for an item of a favorite cluster, and 1 to 4 otherwise.
+                let halves = if is_favorite { 6 + self.rng.next_below(5) } else { 2 + self.rng.next_below(7) };
                 #[allow(clippy::cast_precision_loss, reason = "at most 10")]
                 let stars = halves as f32 / 2.0;
                 ("rating", Some(stars))
@@ -152,7 +156,7 @@ impl SimulatedUser {
         self.last_ms += 5_000 + to_signed_ms(self.rng.next_below(120_000));
         Event {
             user_id: SyntheticDataset::user_id(self.number),
-            item_id: world.item_id(rank),
+            item_id: dataset.item_id(rank),
             r#type: event_type.to_owned(),
             value,
             timestamp_ms,
@@ -179,7 +183,6 @@ impl Iterator for EventGenerator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::dataset::GeneratorSettings;
     use crate::import::row::check_event;
 
     fn events(users: u64, items: u64, events: u64, seed: u64) -> Vec<Event> {
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_exactly_as_many_as_asked_valid_and_in_time_order_within_a_user() {
+    fn the_requested_number_of_valid_events_is_generated_in_time_order_per_user() {
         let all = events(50, 300, 5_000, 3);
         assert_eq!(all.len(), 5_000);
         for event in &all {
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn another_seed_is_another_data_set_under_other_ids() {
+    fn a_different_seed_gives_different_events_and_ids() {
         let (a, b) = (events(10, 100, 200, 1), events(10, 100, 200, 2));
         assert_ne!(a[0].event_id, b[0].event_id);
         let items = |events: &[Event]| events.iter().map(|event| event.item_id.clone()).collect::<Vec<_>>();
@@ -229,15 +232,15 @@ mod tests {
 
     #[test]
     fn users_prefer_their_clusters() {
-        let world = Arc::new(
+        let dataset = Arc::new(
             SyntheticDataset::new(GeneratorSettings { users: 100, items: 1_200, events: 10_000, seed: 5 }).unwrap(),
         );
         let cluster: BTreeMap<String, usize> =
-            (0..1_200).map(|rank| (world.item_id(rank), world.cluster_for_rank(rank))).collect();
+            (0..1_200).map(|rank| (dataset.item_id(rank), dataset.cluster_for_rank(rank))).collect();
         let users: BTreeMap<String, UserPreferences> =
-            (0..100).map(|user| (SyntheticDataset::user_id(user), world.preferences(user))).collect();
+            (0..100).map(|user| (SyntheticDataset::user_id(user), dataset.preferences(user))).collect();
         let mut inside = 0;
-        for event in EventGenerator::new(Arc::clone(&world)) {
+        for event in EventGenerator::new(Arc::clone(&dataset)) {
             inside += u32::from(users[&event.user_id].contains(&cluster[&event.item_id]));
         }
         assert!(inside > 6_500, "{inside} of 10,000 in one of three of 10 clusters");

@@ -1,17 +1,21 @@
-//! The data generator: the same settings and seed give the same bytes on every machine, in memory of the order of the items.
+//! Generates synthetic datasets. The same settings and seed give the same bytes on every machine, and memory use grows
+//! only with the number of items.
 //!
-//! A catalogue whose popularity follows the Zipf-Mandelbrot law (Mandelbrot 1953; `weight(rank) = 1 / (rank + q)`), split into latent
-//! clusters; users with a few favourite clusters, heavy-tailed activity and demographics; events in sessions. Only integer
-//! arithmetic, the four operations and square roots decide anything: all of them are exact by IEEE 754, where `powf` and `ln` differ
-//! between C libraries. Every user and item draws from its own ChaCha8 stream, so nothing depends on the order of generation.
+//! Item popularity follows the Zipf-Mandelbrot law (Mandelbrot 1953; `weight(rank) = 1 / (rank + q)`), and items belong
+//! to latent clusters. Each user has a few favorite clusters, a heavy-tailed activity level and demographic attributes.
+//! Events are grouped into sessions.
 //!
-//! | module | owns |
+//! The output depends only on integer arithmetic, the four basic floating-point operations and square roots. IEEE 754
+//! defines their results exactly, whereas `powf` and `ln` differ between C libraries. Every user and item has its own
+//! ChaCha8 stream, so the order of generation does not matter.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`draw`] | counter-based random streams |
-//! | [`words`] | titles, categories, demographics |
-//! | [`world`] | settings, the catalogue, the users |
-//! | [`events`] | the stream of events |
-//! | [`write`] | files |
+//! | [`dataset`] | the settings, the catalog and the users |
+//! | [`events`] | the sequence of events |
+//! | [`event_writer`] | events as JSON Lines or CSV |
+//! | [`rng`] | independent random streams |
+//! | [`words`] | titles, categories and demographic values |
 
 pub mod dataset;
 pub mod event_writer;

@@ -1,4 +1,5 @@
-//! Counter-based random streams: `(seed, purpose, number)` names a stream, whatever was drawn before.
+//! Independent random streams. A stream is determined by `(seed, purpose, number)`, regardless of what other streams
+//! have drawn.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -10,7 +11,7 @@ pub enum StreamPurpose {
     Item = 1,
     /// Cluster of an item.
     Cluster = 2,
-    /// Profile and tastes of a user.
+    /// Profile and preferences of a user.
     User = 3,
     /// A user's activity level.
     Activity = 4,
@@ -24,7 +25,7 @@ pub enum StreamPurpose {
 pub struct RandomStream(ChaCha8Rng);
 
 impl RandomStream {
-    /// The stream `number` of `purpose` under `seed`.
+    /// Creates the stream for one user or item, identified by `number`.
     pub fn new(seed: u64, purpose: StreamPurpose, number: u64) -> RandomStream {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
@@ -34,27 +35,28 @@ impl RandomStream {
         RandomStream(rng)
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// A whole number below `n` (1 and more), by multiply-shift: its bias of `n / 2^64` is far below what any data could show.
+    /// Returns an integer in `0..n`, for `n` of at least 1. It uses multiply-shift, whose bias of `n / 2^64` is
+    /// negligible.
     pub fn next_below(&mut self, n: u64) -> u64 {
         #[allow(clippy::cast_possible_truncation, reason = "the product's high half is below n")]
         let high = ((u128::from(self.next_u64()) * u128::from(n)) >> 64) as u64;
         high
     }
 
-    /// Whether something of probability `percent` / 100 happens.
+    /// Returns true with a probability of `percent` / 100.
     pub fn next_bool_percent(&mut self, percent: u64) -> bool {
         self.next_below(100) < percent
     }
 
-    /// One of several.
-    pub fn choose<'a, T>(&mut self, of: &'a [T]) -> &'a T {
+    /// Returns a uniformly chosen element of `choices`, which must not be empty.
+    pub fn choose<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         #[allow(clippy::cast_possible_truncation, reason = "below the slice's length")]
-        let i = self.next_below(of.len() as u64) as usize;
-        &of[i]
+        let index = self.next_below(choices.len() as u64) as usize;
+        &choices[index]
     }
 }

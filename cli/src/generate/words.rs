@@ -1,4 +1,4 @@
-//! Words: titles of syllables, categories, demographics.
+//! The text of generated data: titles made of random syllables, category names and demographic values.
 
 use crate::generate::rng::RandomStream;
 
@@ -43,7 +43,7 @@ pub const AGES: [&str; 6] = ["13-17", "18-24", "25-34", "35-49", "50-64", "65+"]
 /// Devices for sessions; a repeated entry is drawn more often.
 pub const DEVICES: [&str; 4] = ["phone", "phone", "desktop", "tablet"];
 
-/// The name of cluster `number`.
+/// Returns the category name of the cluster with this number.
 pub fn category_name(number: usize) -> String {
     let name = CATEGORIES[number % CATEGORIES.len()];
     match number / CATEGORIES.len() {
@@ -52,11 +52,11 @@ pub fn category_name(number: usize) -> String {
     }
 }
 
-/// A capitalised word of two or three syllables.
-pub fn random_word(draw: &mut RandomStream) -> String {
+/// Returns a capitalized word of two or three syllables.
+pub fn random_word(rng: &mut RandomStream) -> String {
     let mut word = String::new();
-    for _ in 0..2 + draw.next_below(2) {
-        for part in [*draw.choose(&ONSETS), *draw.choose(&NUCLEI), *draw.choose(&CODAS)] {
+    for _ in 0..2 + rng.next_below(2) {
+        for part in [*rng.choose(&ONSETS), *rng.choose(&NUCLEI), *rng.choose(&CODAS)] {
             word.push_str(part);
         }
     }
@@ -65,13 +65,13 @@ pub fn random_word(draw: &mut RandomStream) -> String {
     word
 }
 
-/// A title: `The Brelan`, `Stiova of Gleanath`.
-pub fn random_title(draw: &mut RandomStream) -> String {
-    let shape = *draw.choose(&TITLE_TEMPLATES);
+/// Returns a title such as `The Brelan` or `Stiova of Gleanath`.
+pub fn random_title(rng: &mut RandomStream) -> String {
+    let template = *rng.choose(&TITLE_TEMPLATES);
     let mut title = String::new();
-    for (i, part) in shape.split("{}").enumerate() {
-        if i > 0 {
-            title.push_str(&random_word(draw));
+    for (index, part) in template.split("{}").enumerate() {
+        if index > 0 {
+            title.push_str(&random_word(rng));
         }
         title.push_str(part);
     }

@@ -1,7 +1,7 @@
-//! The processes of a local cluster: our own executable as `docent coordinator` and `docent node`.
+//! The processes of a local cluster, which run this executable as `docent coordinator` and `docent node`.
 //!
-//! Nobody is left behind: a child asks the kernel to be terminated when its parent dies (see [`follow_parent`]), whatever the parent
-//! dies of; and children are killed when their handle is dropped.
+//! No process outlives its parent. Each child asks the kernel to terminate it when the parent dies for any reason (see
+//! [`exit_with_parent`]), and children are killed when their handle is dropped.
 
 use crate::error::{CliError, Result};
 use crate::local::layout::{LocalClusterLayout, LocalMember, LocalMemberKind};
@@ -14,28 +14,33 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-/// Tells a child whose child it is.
+/// The environment variable that passes the parent's process id to a child.
 pub const PARENT_PID_ENV: &str = "DOCENT_PARENT_PID";
-/// The part of a dead child's log that is shown.
+/// The number of log lines to show for a member that exited.
 const TAIL_LINES: usize = 15;
 const TAIL_BYTES: u64 = 16 << 10;
 
-/// Run by a child before anything else, while it has one thread: it gets SIGTERM when the thread that started it ends (`up` starts
-/// its children from its main thread). The second look is for a parent that died in between.
+/// Arranges for this process to receive SIGTERM when its parent dies. It does nothing unless [`PARENT_PID_ENV`] is set.
+///
+/// Call it while the process has only one thread. The signal is sent when the parent's *thread* that started the child
+/// ends, so the parent must start its children from its main thread.
 pub fn exit_with_parent() -> Result<()> {
     let Ok(parent) = std::env::var(PARENT_PID_ENV) else { return Ok(()) };
-    let failed = |why: String| CliError::failed(format!("cannot follow the parent process {parent}: {why}"));
-    nix::sys::prctl::set_pdeathsig(Signal::SIGTERM).map_err(|error| failed(error.to_string()))?;
-    match parent.parse::<i32>() {
-        Ok(pid) if Pid::parent().as_raw() == pid => Ok(()),
-        _ => Err(failed("it is gone".to_owned())),
+    if let Err(error) = nix::sys::prctl::set_pdeathsig(Signal::SIGTERM) {
+        return Err(CliError::failed(format!("cannot watch the parent process {parent}: {error}")));
     }
+    // The parent may have died before the request above took effect.
+    if parent.parse() != Ok(Pid::parent().as_raw()) {
+        return Err(CliError::failed(format!("the parent process {parent} has already exited")));
+    }
+    Ok(())
 }
 
-/// A process that ended.
+/// The exit of a member's process.
 #[derive(Debug)]
 pub struct MemberExit {
     pub member: LocalMember,
@@ -43,11 +48,11 @@ pub struct MemberExit {
 }
 
 impl MemberExit {
-    /// `node-2 (pid ended with exit status: 1)`.
+    /// Describes the exit, as in `node-2 exited (exit status: 1)`.
     pub fn describe(&self) -> String {
         match &self.status {
-            Ok(status) => format!("{} ended: {status}", self.member.name()),
-            Err(error) => format!("{} is lost: {error}", self.member.name()),
+            Ok(status) => format!("{} exited ({status})", self.member.name()),
+            Err(error) => format!("cannot wait for {}: {error}", self.member.name()),
         }
     }
 }
@@ -59,7 +64,7 @@ pub struct MemberProcesses {
 }
 
 impl MemberProcesses {
-    /// Starts every member of `layout`. To be called on the process's main thread: see [`follow_parent`].
+    /// Starts every member of `layout`. Call it on the main thread; see [`exit_with_parent`].
     pub fn start(layout: &LocalClusterLayout) -> Result<MemberProcesses> {
         check_ports_are_free(layout)?;
         let mut children = MemberProcesses { exits: FuturesUnordered::new(), alive: BTreeMap::new() };
@@ -93,25 +98,26 @@ impl MemberProcesses {
         Ok(())
     }
 
-    /// The processes that run.
+    /// Returns the process id of each member that has not been seen to exit.
     pub fn alive(&self) -> &BTreeMap<LocalMember, Pid> {
         &self.alive
     }
 
-    /// The next process that ends; none when all have. Nothing is lost if the future is dropped.
+    /// Waits for the next process to exit, or returns `None` if all have. It is cancel safe.
     pub async fn next_exit(&mut self) -> Option<MemberExit> {
-        let ended = self.exits.next().await?;
-        self.alive.remove(&ended.member);
-        Some(ended)
+        let exit = self.exits.next().await?;
+        self.alive.remove(&exit.member);
+        Some(exit)
     }
 
-    /// Stops all: SIGTERM to the nodes, then to the coordinators, SIGKILL to what is left of each after `within`.
-    pub async fn stop(&mut self, within: Duration) {
+    /// Stops the nodes and then the coordinators. Each group gets SIGTERM, and SIGKILL if it is still running after
+    /// `timeout`.
+    pub async fn stop(&mut self, timeout: Duration) {
         for kind in [LocalMemberKind::Node, LocalMemberKind::Coordinator] {
             for signal in [Signal::SIGTERM, Signal::SIGKILL] {
                 self.send_signal(kind, signal);
-                // The outcome is in `alive`; after SIGKILL the kernel leaves no choice.
-                let _ = tokio::time::timeout(within, self.wait_for_exits(kind)).await;
+                // A timeout needs no handling: processes that are still in `alive` get the next signal.
+                let _ = tokio::time::timeout(timeout, self.wait_for_exits(kind)).await;
             }
         }
     }
@@ -122,13 +128,14 @@ impl MemberProcesses {
 
     fn send_signal(&self, kind: LocalMemberKind, signal: Signal) {
         for (_, pid) in self.alive.iter().filter(|(member, _)| member.kind == kind) {
-            // Not yet waited for, so the pid is still its own; a process that has just ended is fine.
+            // The process has not been reaped, so its id cannot have been reused. It may have just exited, which is
+            // fine.
             let _ = kill(*pid, signal);
         }
     }
 }
 
-/// Refuses before anything starts if a port is taken: six logs with the same complaint help nobody.
+/// Checks all ports before any process starts, so that a conflict gives one clear error rather than one in every log.
 fn check_ports_are_free(layout: &LocalClusterLayout) -> Result<()> {
     for member in layout.members() {
         let (internal, query) = layout.addrs(member);
@@ -143,20 +150,21 @@ fn check_ports_are_free(layout: &LocalClusterLayout) -> Result<()> {
     Ok(())
 }
 
-/// The end of a member's log, indented.
+/// Returns the last lines of a member's log, indented under a heading.
 pub fn log_tail(layout: &LocalClusterLayout, member: LocalMember) -> String {
     let path = layout.log_path(member);
-    let read = || -> std::io::Result<String> {
-        let mut file = File::open(&path)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
-        let mut bytes = Vec::new();
-        file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = read().unwrap_or_else(|error| format!("(cannot be read: {error})"));
+    let text = read_tail(&path).unwrap_or_else(|error| format!("(cannot be read: {error})"));
     let lines: Vec<&str> = text.lines().collect();
-    let tail: String =
-        lines[lines.len().saturating_sub(TAIL_LINES)..].iter().map(|line| format!("    {line}\n")).collect();
+    let first_line = lines.len().saturating_sub(TAIL_LINES);
+    let tail: String = lines[first_line..].iter().map(|line| format!("    {line}\n")).collect();
     format!("  end of {}:\n{tail}", path.display())
+}
+
+fn read_tail(path: &Path) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -1,14 +1,15 @@
 //! The directory of a local cluster.
 //!
 //! ```text
-//! D/cluster.toml            what the cluster is made of; marks the directory as ours
-//! D/secret                  0600, signs the join tokens
-//! D/.lock                   held by the running `docent up`
-//! D/coordinator-1/config.toml, D/coordinator-1/data/
-//! D/node-1/config.toml, D/node-1/token (0600), D/node-1/data/
-//! D/coordinator-1.log, D/node-1.log
+//! DIR/cluster.toml            the topology; marks the directory as a local cluster's
+//! DIR/secret                  signs the join tokens (mode 0600)
+//! DIR/.lock                   locked by the running `docent up`
+//! DIR/coordinator-1/          config.toml, data/
+//! DIR/node-1/                 config.toml, token (mode 0600), data/
+//! DIR/coordinator-1.log, DIR/node-1.log
 //! ```
-//! Settings files are written once and then the operator's to change.
+//!
+//! The settings files are written only once, so the operator can edit them.
 
 use crate::error::{CliError, Result};
 use docent_coordinator::secret::ClusterSecret;
@@ -21,11 +22,12 @@ use toml::{Table, Value};
 
 const TOPOLOGY_FILE: &str = "cluster.toml";
 const TOPOLOGY_FORMAT_VERSION: u32 = 1;
-/// Query ports are `base + i`, the nodes' internal ports `base + 100 + i`, the coordinators' `base - 100 + i`.
+/// The distance between port ranges. Member `i` uses `base + i` for queries and `base + 100 + i` for internal traffic,
+/// or `base - 100 + i` if it is a coordinator.
 const PORT_STEP: u16 = 100;
-/// Nodes: their ports must not run into the next kind's.
+/// With more nodes, the query ports would overlap the internal ones.
 const MAX_NODES: u16 = 99;
-/// Coordinators: more only slow every change down.
+/// More coordinators would only slow down every metadata change.
 const MAX_COORDINATORS: u16 = 9;
 
 /// The topology of a local cluster.
@@ -36,19 +38,19 @@ pub struct LocalTopology {
     pub format: u32,
     /// Nodes, 1 to 99.
     pub nodes: u16,
-    /// Coordinators, 1 to 9; odd numbers make sense.
+    /// Coordinators, 1 to 9, preferably an odd number.
     pub coordinators: u16,
-    /// See the ports above.
+    /// The port from which all others are derived.
     pub base_port: u16,
     /// Replicas of each shard.
     pub replication: u16,
-    /// The key of the slot hash, hexadecimal; drawn when the cluster is born if absent.
+    /// The key of the slot hash, in hexadecimal. If absent, the cluster draws a random one when it bootstraps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement_key: Option<String>,
-    /// User shards, where it is not the coordinator's default.
+    /// The number of user shards, or `None` for the coordinator's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_shards: Option<u16>,
-    /// Item shards, where it is not the coordinator's default.
+    /// The number of item shards, or `None` for the coordinator's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub item_shards: Option<u16>,
 }
@@ -60,27 +62,28 @@ pub struct RequestedTopology {
     pub nodes: Option<u16>,
     /// Coordinators, default 3.
     pub coordinators: Option<u16>,
-    /// Default 7500.
+    /// The base port, default 7500.
     pub base_port: Option<u16>,
-    /// Default 3, at most the number of nodes.
+    /// Replicas of each shard, default 3 or the number of nodes if that is lower.
     pub replication: Option<u16>,
-    /// 32 hexadecimal digits.
+    /// The key of the slot hash, as 32 hexadecimal digits.
     pub placement_key: Option<String>,
-    /// User shards of a new cluster, the coordinator's default.
+    /// The number of user shards of a new cluster, or `None` for the coordinator's default.
     pub user_shards: Option<u16>,
-    /// Item shards of a new cluster, the coordinator's default.
+    /// The number of item shards of a new cluster, or `None` for the coordinator's default.
     pub item_shards: Option<u16>,
 }
 
 impl RequestedTopology {
+    /// Fills in the defaults for a new cluster and validates the result.
     fn resolve(&self) -> Result<LocalTopology> {
         let nodes = self.nodes.unwrap_or(3);
         let coordinators = self.coordinators.unwrap_or(3);
         let base_port = self.base_port.unwrap_or(7_500);
         let replication = self.replication.unwrap_or(3.min(nodes));
-        for (flag, n, max) in [("--nodes", nodes, MAX_NODES), ("--coordinators", coordinators, MAX_COORDINATORS)] {
-            if !(1..=max).contains(&n) {
-                return Err(CliError::usage(format!("{flag} {n}: must be 1 to {max}")));
+        for (flag, count, max) in [("--nodes", nodes, MAX_NODES), ("--coordinators", coordinators, MAX_COORDINATORS)] {
+            if !(1..=max).contains(&count) {
+                return Err(CliError::usage(format!("{flag} {count}: must be 1 to {max}")));
             }
         }
         if !(1..=nodes).contains(&replication) {
@@ -108,45 +111,44 @@ impl RequestedTopology {
         })
     }
 
-    /// Refuses a directory whose cluster differs from what is explicitly asked for.
-    fn check_matches(&self, dir: &Path, has: &LocalTopology) -> Result<()> {
-        let differs = |flag: &str, wanted: Option<u16>, has: u16| match wanted {
-            Some(wanted) if wanted != has => Some((format!("{flag} {wanted}"), format!("{flag} {has}"))),
-            _ => None,
-        };
-        let numbers = [
-            differs("--nodes", self.nodes, has.nodes),
-            differs("--coordinators", self.coordinators, has.coordinators),
-            differs("--base-port", self.base_port, has.base_port),
-            differs("--replication", self.replication, has.replication),
-        ];
-        let key = match (&self.placement_key, &has.placement_key) {
-            (Some(wanted), Some(has)) if wanted == has => None,
-            (Some(_), _) => Some(("another --placement-key".to_owned(), "its own placement key".to_owned())),
-            (None, _) => None,
-        };
-        match numbers.into_iter().flatten().chain(key).next() {
-            None => Ok(()),
-            Some((wanted, has)) => {
-                let message = format!("{} holds a cluster made with {has}, not {wanted}", dir.display());
-                Err(CliError::usage(message)
-                    .with_hint("leave the flag out to start that cluster, or use another --data-dir"))
+    /// Checks that the existing cluster in `dir` agrees with every value that was explicitly requested.
+    fn check_matches(&self, dir: &Path, existing: &LocalTopology) -> Result<()> {
+        let Some(difference) = self.describe_difference(existing) else { return Ok(()) };
+        Err(CliError::usage(format!("{} holds a cluster made with {difference}", dir.display()))
+            .with_hint("leave the flag out to start that cluster, or use another --data-dir"))
+    }
+
+    fn describe_difference(&self, existing: &LocalTopology) -> Option<String> {
+        for (flag, requested, actual) in [
+            ("--nodes", self.nodes, existing.nodes),
+            ("--coordinators", self.coordinators, existing.coordinators),
+            ("--base-port", self.base_port, existing.base_port),
+            ("--replication", self.replication, existing.replication),
+        ] {
+            if let Some(requested) = requested
+                && requested != actual
+            {
+                return Some(format!("{flag} {actual}, not {flag} {requested}"));
             }
         }
+        if self.placement_key.is_some() && self.placement_key != existing.placement_key {
+            return Some("its own placement key, not another --placement-key".to_owned());
+        }
+        None
     }
 }
 
 /// The role of a member process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LocalMemberKind {
-    /// Holds the catalog.
+    /// Stores the cluster metadata.
     Coordinator,
-    /// Holds shards, answers queries.
+    /// Hosts shards and serves queries.
     Node,
 }
 
 impl LocalMemberKind {
-    /// The subcommand that runs it.
+    /// Returns the subcommand that runs a member of this kind.
     pub fn subcommand(self) -> &'static str {
         match self {
             LocalMemberKind::Coordinator => "coordinator",
@@ -164,36 +166,39 @@ pub struct LocalMember {
 }
 
 impl LocalMember {
-    /// The member's name, such as `node-1`.
+    /// Returns the member's name, such as `node-1`.
     pub fn name(self) -> String {
         format!("{}-{}", self.kind.subcommand(), self.number)
     }
 }
 
-/// A directory that holds a local cluster, locked by us.
+/// A local cluster's directory, which this process has locked.
 pub struct LocalClusterLayout {
     /// The absolute path.
     pub dir: PathBuf,
     pub topology: LocalTopology,
-    /// Whether it was made just now.
+    /// Whether this process created the cluster.
     pub is_new: bool,
-    /// Held as long as we run.
+    /// Keeps a second `docent up` from using the directory.
     _lock: File,
 }
 
 impl LocalClusterLayout {
-    /// Makes the directory, or takes one that holds the cluster asked for; refuses every other.
-    pub fn prepare(dir: &Path, wanted: &RequestedTopology) -> Result<LocalClusterLayout> {
+    /// Creates a cluster in `dir`, or opens the one that is there, and locks the directory.
+    ///
+    /// # Errors
+    /// Fails if the directory is locked, has unrelated content, or holds a cluster with a different topology.
+    pub fn prepare(dir: &Path, requested: &RequestedTopology) -> Result<LocalClusterLayout> {
         let io = |error: std::io::Error| CliError::io("use", dir, &error);
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io)?;
         let dir = dir.canonicalize().map_err(io)?;
         let marker = dir.join(TOPOLOGY_FILE);
-        let has = match std::fs::read_to_string(&marker) {
+        let existing = match std::fs::read_to_string(&marker) {
             Ok(text) => Some(parse_topology(&marker, &text)?),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(CliError::io("read", &marker, &error)),
         };
-        if has.is_none()
+        if existing.is_none()
             && std::fs::read_dir(&dir).map_err(io)?.any(|entry| entry.is_ok_and(|e| e.file_name() != ".lock"))
         {
             let message =
@@ -201,23 +206,23 @@ impl LocalClusterLayout {
             return Err(CliError::usage(message).with_hint("choose an empty or a new directory with --data-dir"));
         }
         let lock = lock_directory(&dir)?;
-        let (shape, is_new) = match has {
-            Some(shape) => {
-                wanted.check_matches(&dir, &shape)?;
-                (shape, false)
+        let (topology, is_new) = match existing {
+            Some(topology) => {
+                requested.check_matches(&dir, &topology)?;
+                (topology, false)
             }
-            None => (wanted.resolve()?, true),
+            None => (requested.resolve()?, true),
         };
-        let layout = LocalClusterLayout { dir, topology: shape, is_new, _lock: lock };
+        let layout = LocalClusterLayout { dir, topology, is_new, _lock: lock };
         layout.write_missing_files()?;
         Ok(layout)
     }
 
-    /// Writes what is missing: all of it in a new directory, the rest after an interrupted first start.
+    /// Writes the files that do not exist yet, so that an interrupted first start can be completed.
     fn write_missing_files(&self) -> Result<()> {
         let text = toml::to_string(&self.topology).map_err(|error| CliError::failed(error.to_string()))?;
-        let head = "# Made by `docent up`, which starts this cluster again from here.\n";
-        create_if_missing(&self.dir.join(TOPOLOGY_FILE), &format!("{head}{text}"))?;
+        let header = "# Made by `docent up`, which starts this cluster again from here.\n";
+        create_if_missing(&self.dir.join(TOPOLOGY_FILE), &format!("{header}{text}"))?;
         let path = self.secret_file();
         let secret = if path.exists() { ClusterSecret::read(&path) } else { ClusterSecret::create(&path) }?;
         for member in self.members() {
@@ -239,7 +244,7 @@ impl LocalClusterLayout {
     }
 
     fn coordinator_settings(&self, number: u16) -> Table {
-        let s = &self.topology;
+        let topology = &self.topology;
         let mut table = Table::from_iter([
             (
                 "data_dir".to_owned(),
@@ -249,13 +254,13 @@ impl LocalClusterLayout {
             ("listen".to_owned(), Value::from(self.coordinator_addr(number))),
             ("coordinators".to_owned(), self.coordinator_addrs()),
             ("secret_file".to_owned(), path_value(&self.secret_file())),
-            ("expect_nodes".to_owned(), Value::from(i64::from(s.nodes))),
-            ("replication".to_owned(), Value::from(i64::from(s.replication))),
+            ("expect_nodes".to_owned(), Value::from(i64::from(topology.nodes))),
+            ("replication".to_owned(), Value::from(i64::from(topology.replication))),
         ]);
-        if let Some(key) = &s.placement_key {
+        if let Some(key) = &topology.placement_key {
             table.insert("placement_key".to_owned(), Value::from(key.as_str()));
         }
-        for (name, shards) in [("user_shards", s.user_shards), ("item_shards", s.item_shards)] {
+        for (name, shards) in [("user_shards", topology.user_shards), ("item_shards", topology.item_shards)] {
             if let Some(shards) = shards {
                 table.insert(name.to_owned(), Value::from(i64::from(shards)));
             }
@@ -290,7 +295,7 @@ impl LocalClusterLayout {
         self.dir.join(member.name())
     }
 
-    /// Every process, coordinators first.
+    /// Returns all members, coordinators first.
     pub fn members(&self) -> Vec<LocalMember> {
         let coordinators =
             (1..=self.topology.coordinators).map(|number| LocalMember { kind: LocalMemberKind::Coordinator, number });
@@ -299,27 +304,27 @@ impl LocalClusterLayout {
             .collect()
     }
 
-    /// A member's settings file.
+    /// Returns the path of a member's settings file.
     pub fn config_path(&self, member: LocalMember) -> PathBuf {
         self.member_dir(member).join("config.toml")
     }
 
-    /// A member's log.
+    /// Returns the path of a member's log.
     pub fn log_path(&self, member: LocalMember) -> PathBuf {
         self.dir.join(format!("{}.log", member.name()))
     }
 
-    /// The client-facing address of node `number`.
+    /// Returns the client-facing address of node `number`.
     pub fn query_addr(&self, number: u16) -> String {
         loopback_addr(self.topology.base_port + number)
     }
 
-    /// The client-facing addresses of all nodes.
+    /// Returns the client-facing addresses of all nodes.
     pub fn query_addrs(&self) -> Vec<String> {
         (1..=self.topology.nodes).map(|number| self.query_addr(number)).collect()
     }
 
-    /// The addresses of a member: internal, and for clients.
+    /// Returns a member's internal address and its client-facing address, which is empty for a coordinator.
     pub fn addrs(&self, member: LocalMember) -> (String, String) {
         match member.kind {
             LocalMemberKind::Coordinator => (self.coordinator_addr(member.number), String::new()),
@@ -339,16 +344,14 @@ fn path_value(path: &Path) -> Value {
 }
 
 fn parse_topology(marker: &Path, text: &str) -> Result<LocalTopology> {
-    let shape: LocalTopology =
+    let topology: LocalTopology =
         toml::from_str(text).map_err(|error| CliError::usage(format!("{} is damaged: {error}", marker.display())))?;
-    match shape.format {
-        TOPOLOGY_FORMAT_VERSION => Ok(shape),
-        newer => Err(CliError::usage(format!(
-            "{} has format {newer}; this docent reads {TOPOLOGY_FORMAT_VERSION}",
-            marker.display()
-        ))
-        .with_hint("run a newer docent")),
+    if topology.format != TOPOLOGY_FORMAT_VERSION {
+        let message =
+            format!("{} has format {}; this binary reads {TOPOLOGY_FORMAT_VERSION}", marker.display(), topology.format);
+        return Err(CliError::usage(message).with_hint("run a newer version of Docent"));
     }
+    Ok(topology)
 }
 
 fn lock_directory(dir: &Path) -> Result<File> {
@@ -365,7 +368,7 @@ fn lock_directory(dir: &Path) -> Result<File> {
     }
 }
 
-/// Writes a file of mode 0600 unless it is there.
+/// Writes a file with mode 0600, unless it already exists.
 fn create_if_missing(path: &Path, text: &str) -> Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = match file {
@@ -381,8 +384,8 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn refused(dir: &Path, wanted: &RequestedTopology) -> String {
-        LocalClusterLayout::prepare(dir, wanted).err().expect("refused").to_string()
+    fn refused(dir: &Path, requested: &RequestedTopology) -> String {
+        LocalClusterLayout::prepare(dir, requested).err().expect("refused").to_string()
     }
 
     #[test]
@@ -411,13 +414,13 @@ mod tests {
     fn a_directory_with_another_cluster_or_other_content_is_refused_with_what_to_do() {
         let root = tempfile::tempdir().unwrap();
         drop(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).unwrap());
-        for wanted in [
+        for requested in [
             RequestedTopology { nodes: Some(4), ..RequestedTopology::default() },
             RequestedTopology { coordinators: Some(1), ..RequestedTopology::default() },
             RequestedTopology { base_port: Some(9_000), ..RequestedTopology::default() },
             RequestedTopology { placement_key: Some("0".repeat(32)), ..RequestedTopology::default() },
         ] {
-            assert!(refused(root.path(), &wanted).contains("--data-dir"), "{wanted:?}");
+            assert!(refused(root.path(), &requested).contains("--data-dir"), "{requested:?}");
         }
         let other = tempfile::tempdir().unwrap();
         std::fs::write(other.path().join("thesis.tex"), "").unwrap();
@@ -426,9 +429,9 @@ mod tests {
     }
 
     #[test]
-    fn impossible_shapes_are_usage_errors_and_leave_no_marker() {
+    fn invalid_topologies_are_usage_errors_and_leave_no_marker() {
         let root = tempfile::tempdir().unwrap();
-        for (wanted, flag) in [
+        for (requested, flag) in [
             (RequestedTopology { nodes: Some(0), ..RequestedTopology::default() }, "--nodes 0"),
             (RequestedTopology { coordinators: Some(10), ..RequestedTopology::default() }, "--coordinators 10"),
             (RequestedTopology { replication: Some(4), ..RequestedTopology::default() }, "--replication 4"),
@@ -438,7 +441,7 @@ mod tests {
                 "--placement-key",
             ),
         ] {
-            assert!(refused(root.path(), &wanted).contains(flag), "{flag}");
+            assert!(refused(root.path(), &requested).contains(flag), "{flag}");
         }
         assert!(!root.path().join(TOPOLOGY_FILE).exists());
         assert!(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).is_ok());

@@ -1,10 +1,10 @@
-//! A local cluster of separate processes: what `docent up` and `docent demo` run.
+//! The local cluster of separate processes that `docent up` and `docent demo` run.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`layout`] | the directory: which are ours, ports, settings files, secret, tokens |
-//! | [`children`] | the processes: start, death, stop |
-//! | [`ready`] | waiting until the cluster answers |
+//! | [`layout`] | the data directory: ports, settings files, the secret and join tokens |
+//! | [`children`] | starting, watching and stopping the processes |
+//! | [`readiness`] | waiting until the cluster is ready |
 
 pub mod children;
 pub mod layout;

@@ -1,24 +1,19 @@
-//! Waiting until every node of a cluster answers and every shard has a leader.
+//! Waits until every node of a cluster responds and every shard has a leader.
 
-use crate::client::{CallRetryPolicy, ClusterClient};
 use crate::error::{CliError, Result};
 use crate::local::children::{MemberProcesses, log_tail};
 use crate::local::layout::LocalClusterLayout;
-use crate::output::ProgressReporter;
+use crate::output::{self, ProgressReporter};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One look at one node.
+/// Fetches the cluster's status as one node sees it.
 pub async fn fetch_cluster_status(cluster: &ClusterClient) -> Result<v1::Cluster, docent_types::Error> {
-    cluster
-        .call(
-            CallRetryPolicy::Idempotent,
-            |mut client| async move { client.get_cluster(v1::GetClusterRequest {}).await },
-        )
-        .await
+    cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await
 }
 
 /// Explains why the cluster is not ready yet.
@@ -26,21 +21,27 @@ pub fn not_ready_reason(state: &v1::Cluster) -> String {
     if let Some(worst) = state.problems.first().filter(|problem| problem.kind == "no_writes") {
         return worst.message.clone();
     }
-    let alive = state.nodes.iter().filter(|node| node.is_alive).count();
-    let led = state.shards.iter().filter(|shard| shard.leader != 0).count();
+    let up_count = state.nodes.iter().filter(|node| node.is_alive).count();
+    let leader_count = state.shards.iter().filter(|shard| shard.leader != 0).count();
     match state.shards.len() {
-        0 => format!("{alive} nodes have joined, no shards are placed yet"),
-        shards => format!("{alive} of {} nodes are alive, {led} of {shards} shards have a leader", state.nodes.len()),
+        0 => format!("{} joined, no shards are placed yet", output::pluralize(up_count as u64, "node")),
+        shard_count => format!(
+            "{up_count} of {} nodes are up, {leader_count} of {shard_count} shards have a leader",
+            state.nodes.len()
+        ),
     }
 }
 
-/// Waits until every node says that it is ready. A child that dies meanwhile is a failure that shows its log.
+/// Waits until every node reports that it is ready, and returns the cluster's status.
+///
+/// # Errors
+/// Fails after `timeout`, or as soon as a member exits. In that case the error includes the end of the member's log.
 pub async fn wait_until_ready(
     layout: &LocalClusterLayout,
     children: &mut MemberProcesses,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<v1::Cluster> {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     let nodes = layout.query_addrs();
     let nodes: Vec<ClusterClient> = nodes
         .iter()
@@ -49,31 +50,34 @@ pub async fn wait_until_ready(
     let mut progress = ProgressReporter::new("starting", 0);
     loop {
         let mut state = None;
-        let (mut ready, mut why) = (0, String::new());
+        let mut ready_count = 0;
+        let mut reason = String::new();
         for node in &nodes {
             match fetch_cluster_status(node).await {
-                Ok(answer) if answer.is_ready && answer.nodes.len() == nodes.len() => {
-                    ready += 1;
-                    state = Some(answer);
+                Ok(status) if status.is_ready && status.nodes.len() == nodes.len() => {
+                    ready_count += 1;
+                    state = Some(status);
                 }
-                Ok(answer) => why = not_ready_reason(&answer),
-                Err(error) => why = error.message,
+                Ok(status) => reason = not_ready_reason(&status),
+                Err(error) => reason = error.message,
             }
         }
-        if let Some(state) = state.filter(|_| ready == nodes.len()) {
+        if ready_count == nodes.len()
+            && let Some(state) = state
+        {
             return Ok(state);
         }
-        progress.update(0, format!("{ready} of {} nodes ready; {why}", nodes.len()));
+        progress.update(0, format!("{ready_count} of {} nodes ready; {reason}", nodes.len()));
         tokio::select! {
-            Some(ended) = children.next_exit() => {
+            Some(exit) = children.next_exit() => {
                 progress.clear();
-                let message = format!("{}\n{}", ended.describe(), log_tail(layout, ended.member));
+                let message = format!("{}\n{}", exit.describe(), log_tail(layout, exit.member));
                 return Err(CliError::failed(message.trim_end()));
             }
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         if Instant::now() >= deadline {
-            let message = format!("the cluster is not ready after {} s: {why}", within.as_secs());
+            let message = format!("the cluster is not ready after {} s: {reason}", timeout.as_secs());
             return Err(CliError::unreachable(message).with_hint(format!("the logs are in {}", layout.dir.display())));
         }
     }

@@ -1,27 +1,25 @@
-//! A drawing, as SVG. Each colour is one word of the page's style sheet, which has another for the dark; curves differ by dashes too.
+//! Renders a chart as SVG. The page's style sheet matches these exact colors to replace them in dark mode.
 
 use super::progress_history::ReportChart;
 use plotters::prelude::*;
 
-/// Size of every drawing, in its own units; the page scales it.
+/// The width and height of every chart in SVG units. The page scales it to fit.
 pub(super) const CHART_SIZE: (u32, u32) = (960, 220);
 
 const LABEL_COLOR: RGBColor = RGBColor(0x65, 0x6d, 0x76);
 const GRID_COLOR: RGBColor = RGBColor(0xd8, 0xde, 0xe4);
-/// By a curve's place in its figure; the style sheet's words for them are `page::CURVE_CLASSES`.
+/// The colors of a chart's curves, in order. `page::CURVE_CLASSES` holds the matching CSS classes for the legend.
 const CURVE_COLORS: [RGBColor; 3] =
     [RGBColor(0x09, 0x69, 0xda), RGBColor(0xbc, 0x4c, 0x00), RGBColor(0xcf, 0x22, 0x2e)];
 
-/// Renders a figure as the contents of an `svg` element of [`CHART_SIZE`].
-///
-/// # Errors
-/// The library's, in words.
+/// Renders a chart as the contents of an `svg` element of [`CHART_SIZE`]. An error is a message for the user.
 pub(super) fn render_svg(figure: &ReportChart) -> Result<String, String> {
     let mut text = String::new();
     {
         let area = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
         let points = figure.curves.iter().flat_map(|curve| &curve.points);
-        let (x, y) = (points.clone().map(|point| point.0), points.map(|point| point.1));
+        let x = points.clone().map(|point| point.0);
+        let y = points.map(|point| point.1);
         let mut chart = ChartBuilder::on(&area)
             .margin_top(8)
             .margin_right(16)
@@ -38,35 +36,34 @@ pub(super) fn render_svg(figure: &ReportChart) -> Result<String, String> {
             .y_label_formatter(&format_axis_label)
             .draw()
             .map_err(describe_error)?;
-        for (curve, ink) in figure.curves.iter().zip(CURVE_COLORS.iter().cycle()) {
-            chart.draw_series(LineSeries::new(curve.points.clone(), ink.stroke_width(2))).map_err(describe_error)?;
+        for (curve, color) in figure.curves.iter().zip(CURVE_COLORS.iter().cycle()) {
+            chart.draw_series(LineSeries::new(curve.points.clone(), color.stroke_width(2))).map_err(describe_error)?;
         }
         area.present().map_err(describe_error)?;
     }
-    // The page has an element of its own around it, with a title and a description.
+    // Strip the outer `svg` element. The page adds its own, with a title and a description.
     let inside = text.split_once('>').and_then(|(_, rest)| rest.rsplit_once("</svg>")).map(|(inside, _)| inside);
     Ok(inside.unwrap_or_default().trim().to_owned())
 }
 
-/// The values' range, never empty.
+/// Returns an axis range that covers `values` with a margin, so that it is not empty even if all values are equal.
 fn axis_range(values: impl Iterator<Item = f64> + Clone, is_from_zero: bool) -> std::ops::Range<f64> {
     let low = if is_from_zero { 0.0 } else { values.clone().fold(f64::INFINITY, f64::min) };
     let high = values.fold(f64::NEG_INFINITY, f64::max);
-    let room = (high - low).max(high.abs() * 0.01).max(1e-9) * 0.05;
-    if is_from_zero { 0.0..high + room } else { low - room..high + room }
+    let margin = (high - low).max(high.abs() * 0.01).max(1e-9) * 0.05;
+    if is_from_zero { 0.0..high + margin } else { low - margin..high + margin }
 }
 
 fn format_axis_label(value: &f64) -> String {
     match value.abs() {
-        large if large >= 1e6 => format!("{:.1} M", value / 1e6),
-        large if large >= 1e4 => format!("{:.0} k", value / 1e3),
-        large if large >= 100.0 || value.fract() == 0.0 => format!("{value:.0}"),
-        large if large >= 1.0 => format!("{value:.2}"),
+        magnitude if magnitude >= 1e6 => format!("{:.1} M", value / 1e6),
+        magnitude if magnitude >= 1e4 => format!("{:.0} k", value / 1e3),
+        magnitude if magnitude >= 100.0 || value.fract() == 0.0 => format!("{value:.0}"),
+        magnitude if magnitude >= 1.0 => format!("{value:.2}"),
         _ => format!("{value:.4}"),
     }
 }
 
-/// plotters' errors are of its backend, which here is a string.
 fn describe_error<E: std::fmt::Display>(error: E) -> String {
     format!("a chart cannot be drawn: {error}")
 }

@@ -1,11 +1,13 @@
-//! A training job as a page that a person reads: what was trained, how good it is, and how the job went, drawn. One file without a single
-//! outer resource, with a table behind each drawing; it follows the reader's light or dark.
+//! The HTML report on a training job: its settings, its model's metrics, and charts of its progress.
 //!
-//! | module | owns |
+//! The report is a single file with no external resources. Each chart is also available as a table, and the page
+//! follows the reader's light or dark theme.
+//!
+//! | module | contents |
 //! |---|---|
-//! | [`course`] | pure: curves of a job's course |
-//! | [`chart`] | a drawing, as SVG |
-//! | [`page`] | the page around them |
+//! | `progress_history` | computes the charts' curves from a job's progress samples |
+//! | `chart` | renders one chart as SVG |
+//! | `page` | renders the page around the charts |
 
 mod chart;
 mod page;
@@ -13,16 +15,18 @@ mod progress_history;
 
 use docent_proto::v1;
 
-/// The page of a job, and of the version that it made.
+/// Renders the report on a job and, if it produced one, its model.
 ///
 /// # Errors
-/// A chart cannot be drawn.
+/// Returns a message if a chart cannot be drawn.
 pub fn render_page(job: &v1::Job, model: Option<&v1::Model>) -> Result<String, String> {
     let positives = model.and_then(|model| model.metrics.get("positives").copied());
-    let figures = progress_history::build_charts(&job.progress_history, positives);
-    let drawn =
-        figures.iter().map(|figure| Ok((figure, chart::render_svg(figure)?))).collect::<Result<Vec<_>, String>>()?;
-    Ok(page::render(job, model, &drawn).into_string())
+    let charts = progress_history::build_charts(&job.progress_history, positives);
+    let mut charts_with_svg = Vec::new();
+    for chart in &charts {
+        charts_with_svg.push((chart, chart::render_svg(chart)?));
+    }
+    Ok(page::render(job, model, &charts_with_svg).into_string())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The page around the drawings. maud escapes whatever the cluster has said.
+//! Renders the report's HTML. maud escapes all text that comes from the cluster.
 
 use super::chart::CHART_SIZE;
 use super::progress_history::ReportChart;
@@ -9,11 +9,11 @@ use crate::output;
 use docent_proto::v1;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The style sheet's words for curves, by their place.
+/// The CSS classes of a chart's curves, in order.
 const CURVE_CLASSES: [&str; 3] = ["blue", "orange", "red"];
 
-/// The whole page.
-pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&ReportChart, String)]) -> Markup {
+/// Renders the whole page. `charts` pairs each chart with its SVG.
+pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, charts: &[(&ReportChart, String)]) -> Markup {
     let title = format!("Training job {}", job.id);
     html! {
         (DOCTYPE)
@@ -28,11 +28,11 @@ pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&Report
                 h1 { (title) ": " (job.state) }
                 @if !job.error.is_empty() { p class="fail" { (job.error) } }
                 (render_summary(job, model))
-                @if drawn.is_empty() {
+                @if charts.is_empty() {
                     p class="soft" { "The history of this job is not kept: only the latest ten jobs have one." }
                 } @else {
-                    h2 { "How it went" }
-                    @for (at, (figure, svg)) in drawn.iter().enumerate() { (render_chart(at, figure, svg)) }
+                    h2 { "Training progress" }
+                    @for (index, (figure, svg)) in charts.iter().enumerate() { (render_chart(index, figure, svg)) }
                 }
                 @if let Some(model) = model { (render_metrics(model)) }
                 (render_settings(job))
@@ -43,33 +43,34 @@ pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, drawn: &[(&Report
 
 fn render_summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     let progress = job.progress.clone().unwrap_or_default();
-    let hosts = job.progress_history.last().map_or(0, |step| step.workers);
+    let worker_count = job.progress_history.last().map_or(0, |step| step.workers);
     let count =
         |name: &str| model.and_then(|model| model.metrics.get(name)).map(|value| output::format_count(*value as u64));
-    let mut figures = vec![
-        ("family", training_flags::format_setting(job.settings.as_ref(), "algorithm")),
-        ("asked for", output::format_time(job.created_ms)),
+    let mut facts = vec![
+        ("algorithm", training_flags::format_setting(job.settings.as_ref(), "algorithm")),
+        ("created", output::format_time(job.created_ms)),
         ("attempt", job.attempt.to_string()),
         ("seconds", format!("{:.1}", progress.seconds)),
-        ("hosts", hosts.to_string()),
+        ("workers", worker_count.to_string()),
         ("exchanged", output::format_bytes(progress.bytes)),
         ("mode", "synchronous: staleness 0".to_owned()),
     ];
     if let Some(model) = model {
-        figures.push(("version", format!("{}, {}", model.version, model.state)));
-        figures
+        facts.push(("version", format!("{}, {}", model.version, model.state)));
+        facts
             .push(("size", output::format_bytes(model.parts.iter().chain(&model.global).map(|part| part.bytes).sum())));
     }
     let counts = ["users", "items", "positives"].into_iter().filter_map(|name| Some((name, count(name)?)));
     html! {
         dl class="figures" {
-            @for (name, value) in figures.into_iter().chain(counts) { div { dt { (name) } dd { (value) } } }
+            @for (name, value) in facts.into_iter().chain(counts) { div { dt { (name) } dd { (value) } } }
         }
     }
 }
 
-fn render_chart(at: usize, figure: &ReportChart, svg: &str) -> Markup {
-    let (title, desc) = (format!("title-{at}"), format!("desc-{at}"));
+fn render_chart(index: usize, figure: &ReportChart, svg: &str) -> Markup {
+    let title = format!("title-{index}");
+    let desc = format!("desc-{index}");
     html! {
         figure {
             figcaption {
@@ -85,7 +86,7 @@ fn render_chart(at: usize, figure: &ReportChart, svg: &str) -> Markup {
                 (PreEscaped(svg))
             }
             p class="soft" { (figure.description) }
-            details { summary { "the same as a table" } div class="scroll" { (render_chart_table(figure)) } }
+            details { summary { "Show as a table" } div class="scroll" { (render_chart_table(figure)) } }
         }
     }
 }
@@ -105,17 +106,17 @@ fn render_chart_table(figure: &ReportChart) -> Markup {
     }
 }
 
-/// Every figure that was measured, with its 95 % interval where it has one.
+/// Renders all of the model's metrics, each with its 95 % confidence interval if it has one.
 fn render_metrics(model: &v1::Model) -> Markup {
-    let is_end = |name: &str| name.ends_with(".low") || name.ends_with(".high");
-    let mut names: Vec<&String> = model.metrics.keys().filter(|name| !is_end(name)).collect();
+    let is_interval_bound = |name: &str| name.ends_with(".low") || name.ends_with(".high");
+    let mut names: Vec<&String> = model.metrics.keys().filter(|name| !is_interval_bound(name)).collect();
     names.sort();
     html! {
-        h2 { "What was measured" }
+        h2 { "Metrics" }
         @if !model.held_back.is_empty() { p class="fail" { "Held back: " (model.held_back) } }
         @else if !model.comparison.is_empty() { p { (model.comparison) } }
         div class="scroll" { table {
-            thead { tr { th { "figure" } th class="n" { "value" } th { "95 % interval" } } }
+            thead { tr { th { "metric" } th class="n" { "value" } th { "95 % interval" } } }
             tbody {
                 @for name in names {
                     tr {
@@ -129,7 +130,7 @@ fn render_metrics(model: &v1::Model) -> Markup {
     }
 }
 
-/// Counts without decimals.
+/// Formats a metric with six decimals, or with none if it is a count.
 fn format_metric(value: f64) -> String {
     if value.fract() == 0.0 && value > 1.0 { format!("{value:.0}") } else { format!("{value:.6}") }
 }

@@ -1,4 +1,4 @@
-//! The binary as scripts meet it: exit codes, messages, files.
+//! Tests the binary as scripts use it: its exit codes, messages and files.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,8 +16,8 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// An address at which nobody listens: a port that was free a moment ago and stays bound to nobody.
-fn nobody() -> String {
+/// Returns an address on which nothing listens, by binding a free port and releasing it.
+fn unused_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
 }
@@ -25,7 +25,7 @@ fn nobody() -> String {
 #[test]
 fn an_unreachable_cluster_is_exit_code_3_and_says_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
-    let node = nobody();
+    let node = unused_address();
     for args in [&["status"][..], &["recommend", "u1"], &["jobs"], &["train"], &["export", "events"]] {
         let output = docent(dir.path(), &[args, &["--node", &node]].concat());
         assert_eq!(output.status.code(), Some(3), "{args:?}: {}", stderr(&output));
@@ -41,7 +41,7 @@ fn an_unreachable_cluster_is_exit_code_3_and_says_what_to_do() {
 fn an_import_that_meets_no_cluster_gives_up_with_the_way_to_resume() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("e.csv"), "user_id,item_id\nu,i\n").unwrap();
-    let output = docent(dir.path(), &["import", "csv", "e.csv", "--retry-timeout", "0", "--node", &nobody()]);
+    let output = docent(dir.path(), &["import", "csv", "e.csv", "--retry-timeout", "0", "--node", &unused_address()]);
     assert_eq!(output.status.code(), Some(3));
     assert!(stderr(&output).contains("same import again"), "{}", stderr(&output));
 }
@@ -71,8 +71,19 @@ fn the_environment_names_nodes_for_every_command() {
     let dir = tempfile::tempdir().unwrap();
     for (args, code) in [(&["jobs"][..], 3), (&["up", "--nodes", "0"], 2)] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_docent"));
-        command.args(args).current_dir(dir.path()).env_clear().env("DOCENT_NODES", nobody());
+        command.args(args).current_dir(dir.path()).env_clear().env("DOCENT_NODES", unused_address());
         assert_eq!(command.output().unwrap().status.code(), Some(code), "{args:?}");
+    }
+}
+
+#[test]
+fn completion_scripts_name_commands_and_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    for shell in ["bash", "zsh", "fish"] {
+        let output = docent(dir.path(), &["completions", shell]);
+        assert!(output.status.success(), "{shell}: {}", stderr(&output));
+        let script = String::from_utf8(output.stdout).unwrap();
+        assert!(script.contains("recommend") && script.contains("base-port"), "{shell}");
     }
 }
 
@@ -133,7 +144,7 @@ fn up_leaves_a_foreign_directory_alone() {
 #[test]
 fn a_url_is_refused_wherever_a_path_is_expected() {
     let dir = tempfile::tempdir().unwrap();
-    let node = nobody();
+    let node = unused_address();
     for command in [
         "backup create",
         "backup restore",

@@ -1,0 +1,59 @@
+//! The top-level `--help` page, which lists the commands under headings.
+//!
+//! clap can group flags under headings but not subcommands, so the list is rendered here.
+
+use clap::Command;
+
+/// The headings of the help page, each with its commands in the order in which they are listed.
+const COMMAND_GROUPS: &[(&str, &[&str])] = &[
+    ("Run a cluster", &["demo", "up", "coordinator", "node", "secret", "token"]),
+    ("Manage data", &["import", "imports", "export", "schema", "users", "items", "generate"]),
+    ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule"]),
+    ("Recommend", &["recommend", "similar", "popular", "onboarding", "explain", "features", "scenario"]),
+    ("Operate a cluster", &["status", "nodes", "shards", "verify", "backup", "recover"]),
+    ("Set up your shell", &["completions"]),
+];
+
+/// Replaces the flat list of subcommands on the help page of `root` with the grouped one.
+pub(crate) fn with_grouped_commands(root: Command) -> Command {
+    let header_style = *root.get_styles().get_header();
+    let name_style = *root.get_styles().get_literal();
+    let name_width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+
+    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in COMMAND_GROUPS {
+        template += &format!("\n{header_style}{heading}:{header_style:#}\n");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let name = command.get_name();
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            template += &format!("  {name_style}{name:name_width$}{name_style:#}  {about}\n");
+        }
+    }
+    template += &format!("\n{header_style}Options:{header_style:#}\n{{options}}{{after-help}}");
+    root.help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Cli;
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_command_is_in_exactly_one_group() {
+        let root = Cli::command();
+        let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(commands, grouped, "add a new command to COMMAND_GROUPS, or `docent --help` will not list it");
+    }
+
+    #[test]
+    fn the_help_page_shows_headings_commands_and_flags() {
+        let page = with_grouped_commands(Cli::command()).render_help().to_string();
+        for expected in ["Train models:", "List training jobs", "--node", "Exit codes"] {
+            assert!(page.contains(expected), "{expected:?} is not in\n{page}");
+        }
+    }
+}

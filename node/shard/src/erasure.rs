@@ -15,7 +15,6 @@ use docent_types::error::Result;
 use docent_types::event::Event;
 use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::Consent;
 use docent_types::{Slot, TenantId, UserId};
 use std::collections::BTreeSet;
@@ -152,11 +151,9 @@ impl UserShard {
         }
         let mut event_id_hashes = Vec::new();
         if user.is_some() {
-            if !is_active(Bug::EraseKeepsHistory) {
-                let removed = self.remove_events(tx, tenant, user_id)?;
-                erased_ms = erased_ms.max(removed.latest_ms);
-                event_id_hashes = removed.newest_id_hashes;
-            }
+            let removed = self.remove_events(tx, tenant, user_id)?;
+            erased_ms = erased_ms.max(removed.latest_ms);
+            event_id_hashes = removed.newest_id_hashes;
             tx.delete(self.key(tenant, RecordKind::User, user_id));
             tx.delete(self.key(tenant, RecordKind::Blocks, user_id));
             self.stored_recommendations(tenant, user_id).expire(tx, i64::MAX)?;

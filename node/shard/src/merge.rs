@@ -14,7 +14,6 @@ use docent_types::error::Result;
 use docent_types::event::Event;
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES};
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, EventId, TenantId, UserId};
 
@@ -39,10 +38,7 @@ pub(crate) fn conflict(message: impl Into<String>) -> UserOutcome {
 impl UserRecord {
     /// Returns true if writes under this id must wait for a merge or be forwarded to an account.
     pub(crate) fn redirects_writes(&self) -> bool {
-        match &self.merge_target {
-            None => false,
-            Some(target) => target.is_committed || !is_active(Bug::MergeWithoutFreeze),
-        }
+        self.merge_target.is_some()
     }
 
     /// Returns the account that this id is an alias of.

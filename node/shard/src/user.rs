@@ -194,9 +194,7 @@ impl UserShard {
                 outcomes.push(EventOutcome::Erased);
                 continue;
             }
-            if state.user.redirects_writes()
-                && let Some(target) = &state.user.merge_target
-            {
+            if let Some(target) = &state.user.merge_target {
                 if target.is_committed {
                     outcomes.push(EventOutcome::Alias(target.link(&event.user_id)));
                     self.record_moved_event(&tenant, &mut state.user, event.event_id.as_str());

@@ -7,7 +7,6 @@
 
 use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, UserReplicaState};
-use crate::sabotage;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::UserFeedback;
@@ -181,7 +180,6 @@ impl HistoryReader {
             Some(summary) => Some(summary.restrictions.clone()),
             None => stored.as_ref().map(UserRestrictions::from_history),
         };
-        let restrictions = sabotage::with_cached_consent(users, user_id, restrictions);
         let Some(restrictions) = restrictions else { return Ok((None, log_index)) };
 
         let history = match (cached, stored) {

@@ -53,7 +53,6 @@ mod readiness;
 mod recommendation_store;
 mod replica_blocks;
 mod replica_manager;
-mod sabotage;
 pub mod settings;
 pub mod shard_service;
 pub mod staging;

@@ -13,9 +13,7 @@ use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::ShardStore;
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::sabotage::PlantedBugState;
-use docent_types::user::Consent;
-use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange, UserId};
+use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -100,8 +98,6 @@ pub struct UserReplicaState {
     pub history_cache: VersionedCache<Arc<HistorySummary>>,
     /// The snapshots for backups and exports that this replica takes part in.
     pub snapshots: crate::user_snapshots::ReplicaSnapshots,
-    /// Used only by [`docent_types::sabotage::Bug::OptOutOnlyInCache`].
-    pub sabotaged_consents: PlantedBugState<UserId, Consent>,
 }
 
 /// The in-memory state of a replica of an item shard.

@@ -14,7 +14,6 @@ use docent_proto::internal::coordinator::{
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -294,7 +293,7 @@ async fn follow_metadata_stream(
     publisher: &watch::Sender<Arc<ClusterMetadata>>,
     attempt: usize,
 ) -> Result<()> {
-    let after_index = if is_active(Bug::CatalogGoesBack) { 0 } else { publisher.borrow().index };
+    let after_index = publisher.borrow().index;
     let mut chunks = coordinators.open_metadata_stream(after_index, attempt).await?;
     while let Some(chunk) = chunks.next().await {
         apply_metadata_update(coordinators, meta_store, publisher, &chunk?)?;
@@ -330,7 +329,7 @@ fn apply_metadata_update(
 ) -> Result<()> {
     let received: ClusterMetadata = codec::decode("the cluster metadata", bytes)?;
     let current = publisher.borrow().clone();
-    if received.index <= current.index && !is_active(Bug::CatalogGoesBack) {
+    if received.index <= current.index {
         return Ok(());
     }
     if is_from_another_cluster(&received, &current) {

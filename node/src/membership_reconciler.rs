@@ -14,7 +14,6 @@ use docent_raft::{GroupError, GroupStatus, RaftMember};
 use docent_runtime::Supervisor;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{NodeState, ReplicaMove};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{NodeId, Result, ShardId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +121,7 @@ fn next_move_step(
         return ReconcileStep::ChangeVoters(shard.target_replicas().iter().map(|replica| replica.id.0).collect());
     }
     // A sole voter has no successor yet, so the new replica must become a voter first.
-    if status.voters.len() == 1 && !is_active(Bug::SoleReplicaNeverMoves) {
+    if status.voters.len() == 1 {
         return ReconcileStep::ChangeVoters(status.voters.iter().copied().chain([new_replica_id]).collect());
     }
     choose_successor(status, is_alive).map_or(ReconcileStep::Wait, ReconcileStep::TransferLeadership)

@@ -481,7 +481,6 @@ impl ReplicaManager {
             popularity: Arc::default(),
             outcomes_cache: Arc::default(),
             snapshots: Default::default(),
-            sabotaged_consents: Default::default(),
         }
     }
 

@@ -9,7 +9,6 @@ use crate::outcomes;
 use crate::popularity_counter::PopularityCounter;
 use crate::recommendation_store;
 use crate::replica_blocks;
-use crate::sabotage;
 use crate::stubs;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::user_query::UserQueryService;
@@ -33,7 +32,6 @@ use docent_serving::search_batcher::SearchBatcher;
 use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
 use docent_types::item::ItemState;
 use docent_types::query::PopularityScope;
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -111,9 +109,6 @@ impl ShardService {
             ShardRequest::WriteUsers { shard, command } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 users.snapshots.wait_if_merges_paused(&command).await;
-                if let Some(response) = sabotage::ack_early(&replica, &command) {
-                    return Ok(response);
-                }
                 let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
                 match codec::decode("a write's outcome", &bytes)? {
                     UserOutcome::Restoring => Err(restoring_error(shard)),
@@ -291,7 +286,7 @@ impl ShardService {
         let machine = users.machine;
         let read = self.threads.run_blocking(move || machine.user(&*view, &tenant, &user_id)).await;
         let user = read.map_err(internal_error)??;
-        Ok(ShardResponse::User(sabotage::user_with_cached_consent(&users, user)))
+        Ok(ShardResponse::User(user))
     }
 
     /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
@@ -613,7 +608,6 @@ impl StalenessLimits {
     fn check(self, replica: &LocalReplica) -> Result<bool> {
         let shard = replica.shard_id;
         let message = match replica.group.millis_since_leader_contact() {
-            _ if is_active(Bug::StaleItemsNotRefused) => return Ok(false),
             Some(lag_ms) if lag_ms <= self.refuse_after_ms => return Ok(lag_ms > self.stale_after_ms),
             Some(lag_ms) => {
                 format!("shard {shard}: this replica is {lag_ms} ms behind its leader; try another replica")

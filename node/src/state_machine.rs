@@ -2,14 +2,12 @@
 //! to the store atomically, and the replica's caches are updated afterwards.
 
 use crate::local_replica::{ReplicaState, UserReplicaState};
-use crate::sabotage;
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 use docent_shard::view::{StateView, Transaction};
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{ErrorKind, UserId, codec};
 use std::sync::Arc;
 
@@ -37,18 +35,17 @@ impl ShardStateMachine {
         view: &ShardView,
         tx: &mut Transaction<'_>,
         command: &CommittedCommand,
-        applied: &AppliedState,
         effects: &mut Vec<ApplyEffects>,
     ) -> StateMachineResult<Bytes> {
         let Some(payload) = &command.payload else { return Ok(Bytes::new()) };
-        let log_index = sabotage::sequence_number(command.index, applied);
+        let log_index = command.index;
         let result = match &self.replica_state {
             ReplicaState::Users(users) => apply_user_command(&users.machine, tx, log_index, payload)?,
             ReplicaState::Items(items) => apply_item_command(&items.machine, tx, log_index, payload)?,
         };
         if result.is_digest {
             // Pin the state as of this entry, without the later entries of the batch.
-            self.store.digests().pin(command.index, view, tx.batch().clone());
+            self.store.digests().pin(log_index, view, tx.batch().clone());
         }
         effects.push(result.effects);
         Ok(result.response)
@@ -129,9 +126,7 @@ fn apply_item_command(
 fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
     users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
-    if !is_active(Bug::StaleUserVector) {
-        users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
-    }
+    users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
     users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
 }
 
@@ -191,7 +186,7 @@ impl StateMachine for ShardStateMachine {
         let mut effects = Vec::new();
         let mut responses = Vec::with_capacity(batch.len());
         for command in &batch {
-            responses.push(self.apply_one(&view, &mut tx, command, &applied, &mut effects)?);
+            responses.push(self.apply_one(&view, &mut tx, command, &mut effects)?);
         }
         let writes = tx.into_batch();
         // Release the view before the commit, so that the store need not preserve the old state for it.

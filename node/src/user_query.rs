@@ -12,7 +12,6 @@ use docent_serving::cache::CacheVersion;
 use docent_serving::models::{LoadedModel, LoadedModels};
 use docent_shard::{EventInterpretation, UserHistoryView};
 use docent_types::context::RequestContext;
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::schema::Schema;
 use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
 use std::sync::Arc;
@@ -96,12 +95,7 @@ impl UserQueryService {
         }
 
         let cache_key = user_id.as_arc();
-        let cached_query = if is_active(Bug::MixedVersions) {
-            users.query_cache.get_ignoring_version(cache_key)
-        } else {
-            users.query_cache.get(cache_key, cache_version)
-        };
-        if let Some(query) = cached_query {
+        if let Some(query) = users.query_cache.get(cache_key, cache_version) {
             return Ok(UserState { query, ..state });
         }
         // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.

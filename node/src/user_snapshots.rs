@@ -11,7 +11,6 @@ use docent_shard::merge;
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
 use docent_types::merge::{MergeActivity, MergeStep};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -55,7 +54,7 @@ impl ReplicaSnapshots {
             command.innermost(),
             UserCommand::Merge { step: MergeStep::Freeze, .. } | UserCommand::DeleteUser { .. }
         );
-        if !may_span_shards || is_active(Bug::SnapshotIgnoresMerges) {
+        if !may_span_shards {
             return;
         }
         let mut pauses = self.pauses.subscribe();
@@ -138,13 +137,11 @@ pub(crate) async fn snapshot_view(
     deadline: Deadline,
 ) -> Result<Arc<ShardView>> {
     let pinned = users.snapshots.pinned.lock().iter().find(|pin| pin.snapshot == snapshot).map(|pin| pin.view.clone());
-    if let Some(view) = pinned
-        && !is_active(Bug::SnapshotIgnoresMerges)
-    {
+    if let Some(view) = pinned {
         return Ok(view);
     }
     let view = current_view(replica, deadline).await?;
-    if merge::read_merge_activity(&*view)?.version == snapshot.merge_version || is_active(Bug::SnapshotIgnoresMerges) {
+    if merge::read_merge_activity(&*view)?.version == snapshot.merge_version {
         return Ok(view);
     }
     let message = format!(

@@ -283,7 +283,7 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
         "cluster/types/src/",
         "proto/src/",
     ];
-    let allowed = ["node/src/start.rs"];
+    let allowed = ["node/src/startup.rs"];
     let names = ["ials", "softmax", "towers", "graph", "blend", "transitions", "hybrid"];
     let mut broken = Vec::new();
     for path in sources() {
